@@ -123,6 +123,8 @@ enum Command {
     },
     /// Breaks each rule of the protocol once and checks that this is noticed.
     Exam(Exam),
+    /// Runs the real program behind real NATs, in network namespaces. Needs root.
+    Lab(hedgerow_lab::experiments::Arguments),
 }
 
 #[derive(clap::Args)]
@@ -217,6 +219,7 @@ fn execute(command: Command) -> Result<bool> {
         Command::Report { run, out } => report(&run, out),
         Command::Golden { write } => golden(write),
         Command::Exam(arguments) => examine(arguments),
+        Command::Lab(arguments) => arguments.run(),
     }
 }
 
