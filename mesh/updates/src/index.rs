@@ -1,0 +1,88 @@
+//! The list of the chunks of a content.
+//!
+//! The bytes decide where a chunk ends (FastCDC). So two versions share most chunks, even if the newer one has moved them.
+//! Signers and boards must cut alike: the sizes below are a part of the format.
+
+use std::io::{self, Read};
+
+use fastcdc::v2020::StreamCDC;
+
+use crate::Id;
+
+/// The most chunks of one content: about 4 GiB.
+pub(crate) const CHUNKS_MAX: usize = 1 << 16;
+const CHUNK_BYTES_MIN: usize = 16 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_BYTES_MAX: usize = 128 << 10;
+/// The length (u32, little endian) and the hash.
+const ENTRY_BYTES: usize = 36;
+
+/// The chunks of a content, in their order.
+#[derive(Clone, Default, Debug)]
+pub struct Index {
+    pub(crate) chunks: Vec<Chunk>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Chunk {
+    pub(crate) id: Id,
+    pub(crate) offset: u64,
+    pub(crate) len: u32,
+}
+
+impl Index {
+    /// Cuts a content.
+    ///
+    /// # Errors
+    /// It cannot be read, or it is too large.
+    pub fn of(content: impl Read) -> io::Result<Self> {
+        let mut index = Self::default();
+        for bytes in cut(content) {
+            let bytes = bytes?;
+            index.push(Id::of(&bytes), bytes.len() as u32).ok_or_else(|| {
+                io::Error::other(format!(
+                    "a release has at most {CHUNKS_MAX} chunks, about 4 GiB: split it"
+                ))
+            })?;
+        }
+        Ok(index)
+    }
+
+    /// The name of the content.
+    pub fn id(&self) -> Id {
+        Id::of(&self.encode())
+    }
+
+    /// The length of the content.
+    pub fn len_bytes(&self) -> u64 {
+        self.chunks.last().map_or(0, |last| last.offset + u64::from(last.len))
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.chunks.iter().flat_map(|it| it.len.to_le_bytes().into_iter().chain(it.id.0)).collect()
+    }
+
+    /// None: these bytes are not the index of that content.
+    pub(crate) fn decode(content: Id, bytes: &[u8]) -> Option<Self> {
+        if Id::of(bytes) != content {
+            return None;
+        }
+        let mut index = Self::default();
+        for entry in bytes.chunks(ENTRY_BYTES) {
+            let (len, id) = entry.split_first_chunk()?;
+            index.push(Id(id.try_into().ok()?), u32::from_le_bytes(*len))?;
+        }
+        Some(index)
+    }
+
+    fn push(&mut self, id: Id, len: u32) -> Option<()> {
+        let fits =
+            self.chunks.len() < CHUNKS_MAX && (1..=CHUNK_BYTES_MAX).contains(&(len as usize));
+        fits.then(|| self.chunks.push(Chunk { id, offset: self.len_bytes(), len }))
+    }
+}
+
+pub(crate) fn cut(content: impl Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    StreamCDC::new(content, CHUNK_BYTES_MIN, CHUNK_BYTES, CHUNK_BYTES_MAX)
+        .map(|chunk| Ok(chunk?.data))
+}

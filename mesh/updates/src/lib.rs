@@ -1,0 +1,46 @@
+//! Signed releases, from board to board and into their places.
+//!
+//! An [`Updater`] holds the rules of one board. It has no socket, clock, process or randomness, and its disk is a
+//! [`Vfs`](hedgerow_replication::vfs::Vfs). So boards and the simulator run the same code.
+//!
+//! ```text
+//! neighbours ─▶ metadata ─▶ releases ─┬─▶ fetch ─▶ content ─┐
+//!           └─▶ notes (results, pauses) ─▶ rollout ─────────┴─▶ install (journal) ─▶ Task
+//! ```
+//!
+//! | word | meaning |
+//! |---|---|
+//! | release | one version of one package: a target of The Update Framework with our `custom` fields |
+//! | content | the bytes of a release. The hash of its list of chunks names it. |
+//! | note | a signed statement of a board or an operator. Every board gets every note. |
+//! | slot | one of the two places for the versions of a package |
+//!
+//! Only [`steps`] uses the operating system: it has the parts of a [`Task`] that need no mesh.
+
+mod bits;
+mod content;
+mod disk;
+mod fetch;
+mod id;
+mod index;
+mod install;
+pub mod message;
+mod metadata;
+mod notes;
+mod release;
+mod rollout;
+mod status;
+pub mod steps;
+mod updater;
+
+pub use content::read_content;
+pub use hedgerow_tuf::{BUILD_TIME, Files};
+pub use id::Id;
+pub use index::Index;
+pub use install::{Installed, Step, Task};
+pub use metadata::{METADATA_BYTES_MAX, decode_files, encode_files, read_metadata};
+pub use notes::{Author, Decree, Notary, Note, Phase, Report, Statement};
+pub use release::{Hooks, Kind, Release, Rollout, Wave, Window};
+pub use rollout::{Fleet, Member};
+pub use status::{BoardStatus, ReleaseStatus, Status};
+pub use updater::{Abilities, Effect, Error, Now, Updater};

@@ -1,0 +1,203 @@
+//! Notes: signed statements that every board gets. For each subject, the note with the highest number counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Id, Release};
+
+/// The most notes of boards, and the most notes of operators.
+pub(crate) const NOTES_MAX: usize = 1024;
+/// The largest signed note, bytes.
+pub(crate) const NOTE_BYTES_MAX: usize = 64 << 10;
+
+/// Signs and checks with the keys of the mesh.
+pub trait Notary: Debug + Send {
+    /// Signs as this board.
+    fn seal(&self, body: &[u8]) -> Vec<u8>;
+
+    /// The signer and the body. None: the signature is wrong, or its operator is none.
+    fn open(&self, signed: &[u8]) -> Option<(Author, Vec<u8>)>;
+}
+
+/// The signer of a note.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Author {
+    /// This board.
+    Board(Id),
+    /// An operator of the mesh.
+    Operator,
+    /// An operator who is revoked or expired. A board keeps the notes that it has, and takes no new one.
+    FormerOperator,
+}
+
+/// The body of a note, as JSON.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Note {
+    /// It is higher than the number of the note that this one replaces.
+    pub number: u64,
+    /// The content.
+    pub says: Statement,
+}
+
+/// The content of a note. A board signs its results, and an operator signs everything else.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Statement {
+    /// The state of each package on the board.
+    Results(BTreeMap<String, Report>),
+    /// The first root of the repository. Only a board without a root takes it.
+    Anchor(String),
+    /// No further board shall begin with this target in this round. No other note replaces it.
+    Pause(String, u32),
+    /// An order about the service of this name, which runs everywhere.
+    Decree(String, Decree),
+}
+
+/// `hedgerow run` or `stop` for a service that runs everywhere.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Decree {
+    /// It takes the place of the releases up to this version.
+    pub over: u64,
+    /// The specification. None: the service does not run.
+    pub service: Option<serde_json::Value>,
+}
+
+/// The state of one package on one board.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The version that the board has committed. 0: none.
+    pub committed: u64,
+    /// The version that `phase` is about.
+    pub version: u64,
+    /// The round of that version.
+    pub round: u32,
+    /// How far the board is.
+    pub phase: Phase,
+    /// The reason of a failure, for people.
+    pub why: String,
+}
+
+/// How far a board is with a release.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Phase {
+    /// It gets the content.
+    Fetching,
+    /// It has the content, and waits for its turn.
+    Waiting,
+    /// It has begun, and has not committed.
+    Installing,
+    /// It has committed this version.
+    Committed,
+    /// It has set this version aside.
+    Failed,
+    /// It does not install this kind of release, or it has a later version.
+    Skipped,
+    /// It has said nothing.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Subject {
+    Anchor,
+    Pause(String, u32),
+    Decree(String),
+    Board(Id),
+}
+
+#[derive(Debug)]
+struct Kept {
+    note: Note,
+    digest: u64,
+    signed: Vec<u8>,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct Notes {
+    kept: BTreeMap<Subject, Kept>,
+    digests: BTreeSet<u64>,
+}
+
+impl Notes {
+    pub(crate) fn knows(&self, signed: &[u8]) -> bool {
+        self.digests.contains(&Id::of(signed).short())
+    }
+
+    /// Keeps a note whose signature is checked. False: it is outdated, or its author may not say that.
+    pub(crate) fn put(&mut self, author: Author, body: &[u8], signed: &[u8]) -> bool {
+        let Ok(note) = serde_json::from_slice::<Note>(body) else { return false };
+        let subject = match (author, &note.says) {
+            (Author::Board(board), Statement::Results(_)) => Subject::Board(board),
+            (Author::Operator, Statement::Anchor(_)) => Subject::Anchor,
+            (Author::Operator, Statement::Pause(target, round)) => {
+                Subject::Pause(target.clone(), *round)
+            }
+            (Author::Operator, Statement::Decree(name, _)) => Subject::Decree(name.clone()),
+            _ => return false,
+        };
+        let digest = Id::of(signed).short();
+        let is_alike =
+            |it: &&Subject| matches!(it, Subject::Board(_)) != (author == Author::Operator);
+        match self.kept.get(&subject) {
+            Some(old) if (old.note.number, old.digest) >= (note.number, digest) => return false,
+            Some(old) => drop(self.digests.remove(&old.digest)),
+            None if self.kept.keys().filter(is_alike).count() >= NOTES_MAX => return false,
+            None => {}
+        }
+        self.digests.insert(digest);
+        self.kept.insert(subject, Kept { note, digest, signed: signed.to_vec() });
+        true
+    }
+
+    pub(crate) fn forget(&mut self, board: Id) {
+        if let Some(old) = self.kept.remove(&Subject::Board(board)) {
+            self.digests.remove(&old.digest);
+        }
+    }
+
+    pub(crate) fn digests(&self) -> &BTreeSet<u64> {
+        &self.digests
+    }
+
+    pub(crate) fn hash(&self) -> u64 {
+        self.digests.iter().fold(0, |sum, digest| sum ^ digest)
+    }
+
+    /// Each signed note with its digest, those of operators first.
+    pub(crate) fn signed(&self) -> impl Iterator<Item = (u64, &[u8])> {
+        self.kept.values().map(|it| (it.digest, &it.signed[..]))
+    }
+
+    pub(crate) fn of_board(&self, board: Id) -> Option<&Note> {
+        self.kept.get(&Subject::Board(board)).map(|it| &it.note)
+    }
+
+    pub(crate) fn of_operators(&self) -> impl Iterator<Item = &Note> {
+        self.kept.range(..Subject::Board(Id::default())).map(|(_, it)| &it.note)
+    }
+
+    pub(crate) fn report(&self, board: Id, name: &str) -> Option<&Report> {
+        let Statement::Results(all) = &self.of_board(board)?.says else { return None };
+        all.get(name)
+    }
+
+    pub(crate) fn phase(&self, board: Id, release: &Release) -> Phase {
+        match self.report(board, &release.name) {
+            Some(it) if it.phase == Phase::Skipped => Phase::Skipped,
+            Some(it) if it.committed == release.version => Phase::Committed,
+            Some(it) if (it.version, it.round) == (release.version, release.round) => it.phase,
+            // A board that has passed this version by says nothing about it.
+            Some(it) if it.committed > release.version => Phase::Skipped,
+            _ => Phase::Unknown,
+        }
+    }
+
+    pub(crate) fn is_paused(&self, release: &Release) -> bool {
+        self.kept.contains_key(&Subject::Pause(release.target(), release.round))
+    }
+}

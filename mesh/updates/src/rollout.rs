@@ -1,0 +1,162 @@
+//! Waves: whether a board may begin with a release.
+//!
+//! No board leads. Each one computes the same waves from the list of members, and decides from the signed results of the
+//! others. A missing result only delays: a wave needs a success to end.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::notes::Notes;
+use crate::{Id, Phase, Release, Wave, Window};
+
+/// The mesh as one board sees it.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Fleet {
+    /// All members, with this board and those that are down.
+    pub members: BTreeMap<Id, Member>,
+    /// The members with a connection to this board. True: it is on the same LAN.
+    pub links: BTreeMap<Id, bool>,
+    /// The boards that have left the mesh.
+    pub gone: BTreeSet<Id>,
+    /// False while this board may not know all members. It then begins no release that has waves.
+    pub is_known: bool,
+    /// This board is a super-peer: it fetches the releases of all boards.
+    pub carries_all: bool,
+}
+
+/// One board.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Member {
+    /// The name for people.
+    pub name: String,
+    /// Its labels, as `key=value`.
+    pub labels: Vec<String>,
+    /// Its processor.
+    pub arch: String,
+    /// Its class.
+    pub class: String,
+    /// Whether it answers.
+    pub is_up: bool,
+}
+
+/// Why a board does not begin.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Hold {
+    #[error(
+        "halted: {failed} of {of} boards in wave {wave} failed; push a newer version, or resume"
+    )]
+    Halted { wave: usize, failed: usize, of: usize },
+    #[error("paused by an operator; the signer can resume")]
+    Paused,
+    #[error("waits for wave {0}")]
+    Wave(usize),
+    #[error("waits for wave {0}: no board has the label {1}")]
+    NoBoard(usize, String),
+    #[error("waits for {0}")]
+    Turn(String),
+    #[error("waits for the window at {:02}:{:02} UTC", .0.from / 60, .0.from % 60)]
+    Window(Window),
+}
+
+/// A board in a wave.
+#[derive(Debug)]
+pub(crate) struct Seat<'a> {
+    pub(crate) id: Id,
+    pub(crate) member: &'a Member,
+    pub(crate) phase: Phase,
+}
+
+/// The boards of a release, wave by wave.
+#[derive(Debug)]
+pub(crate) struct Plan<'a> {
+    release: &'a Release,
+    is_paused: bool,
+    pub(crate) waves: Vec<Vec<Seat<'a>>>,
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(release: &'a Release, fleet: &'a Fleet, notes: &Notes) -> Self {
+        let fitting = fleet.members.iter().filter(|(_, member)| release.fits(member));
+        let seats =
+            fitting.map(|(&id, member)| Seat { id, member, phase: notes.phase(id, release) });
+        let mut left: Vec<Seat<'_>> = seats.filter(|it| it.phase != Phase::Skipped).collect();
+        // Another board is the first one in each release and round.
+        let salt = format!("{} {}", release.target(), release.round);
+        left.sort_by_cached_key(|it| Id::of(&[&it.id.0, salt.as_bytes()].concat()));
+        let mut waves: Vec<Vec<Seat<'_>>> = Vec::new();
+        for wave in &release.rollout.waves {
+            let earlier = waves.iter().flatten().filter(|it| it.is_for(wave)).count();
+            let all = earlier + left.iter().filter(|it| it.is_for(wave)).count();
+            let count = (all * usize::from(wave.percent)).div_ceil(100).saturating_sub(earlier);
+            waves.push(left.extract_if(.., |it| it.is_for(wave)).take(count).collect());
+        }
+        waves.push(left);
+        Self { release, is_paused: notes.is_paused(release), waves }
+    }
+
+    /// The reason that holds all boards.
+    pub(crate) fn stop(&self) -> Option<Hold> {
+        let halted = self.waves.iter().zip(1..).find_map(|(seats, wave)| {
+            let failed = seats.iter().filter(|it| it.phase == Phase::Failed).count();
+            self.is_too_many(failed, seats).then_some(Hold::Halted {
+                wave,
+                failed,
+                of: seats.len(),
+            })
+        });
+        halted.or(self.is_paused.then_some(Hold::Paused))
+    }
+
+    /// None: the board may begin.
+    pub(crate) fn hold(&self, board: Id, unix: u64) -> Option<Hold> {
+        let closed = self.release.rollout.window.filter(|it| !it.is_open(unix));
+        self.stop().or_else(|| self.before(board)).or(closed.map(Hold::Window))
+    }
+
+    fn before(&self, board: Id) -> Option<Hold> {
+        let rollout = &self.release.rollout;
+        for (at, seats) in self.waves.iter().enumerate() {
+            if let Some(place) = seats.iter().position(|it| it.id == board) {
+                let is_ahead = |(at, it): &(usize, &Seat<'_>)| {
+                    *at != place && it.phase == Phase::Installing || *at < place && it.is_awaited()
+                };
+                let mut ahead = seats.iter().enumerate().filter(is_ahead);
+                let (_, seat) = ahead.nth(usize::from(rollout.at_once).checked_sub(1)?)?;
+                return Some(Hold::Turn(seat.member.name.clone()));
+            }
+            if let Some(wave) = rollout.waves.get(at)
+                && !self.waves.iter().flatten().any(|it| it.is_for(wave))
+            {
+                return Some(Hold::NoBoard(at + 1, wave.label.clone()));
+            }
+            if !seats.is_empty() && !self.has_passed(seats) {
+                return Some(Hold::Wave(at + 1));
+            }
+        }
+        None
+    }
+
+    fn has_passed(&self, seats: &[Seat<'_>]) -> bool {
+        // The release may be the reason why a board went down after it began.
+        let bad = seats.iter().filter(|it| matches!(it.phase, Phase::Failed | Phase::Installing));
+        !seats.iter().any(Seat::is_awaited)
+            && seats.iter().any(|it| it.phase == Phase::Committed)
+            && !self.is_too_many(bad.count(), seats)
+    }
+
+    fn is_too_many(&self, failed: usize, seats: &[Seat<'_>]) -> bool {
+        failed * 100 > seats.len() * usize::from(self.release.rollout.abort_percent)
+    }
+}
+
+impl Seat<'_> {
+    fn is_for(&self, wave: &Wave) -> bool {
+        wave.label.is_empty() || self.member.labels.contains(&wave.label)
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.member.is_up && !matches!(self.phase, Phase::Committed | Phase::Failed)
+    }
+}
+
+#[cfg(test)]
+mod tests;

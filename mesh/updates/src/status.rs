@@ -1,0 +1,113 @@
+//! The rollouts as one board sees them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::message::Versions;
+use crate::rollout::{Hold, Plan, Seat};
+use crate::{Phase, Release, Updater};
+
+/// The answer to `update status`.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The metadata of this board.
+    pub metadata: Versions,
+    /// The newest release of each package, channel and architecture.
+    pub releases: Vec<ReleaseStatus>,
+    /// The things that an operator should look at.
+    pub warnings: Vec<String>,
+    /// The number for the next note of an operator.
+    pub next_note: u64,
+    /// The bytes of all messages about updates that this board has sent since its start.
+    pub sent_bytes: u64,
+    /// The same for received messages.
+    pub received_bytes: u64,
+}
+
+/// One rollout.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReleaseStatus {
+    /// The release.
+    pub release: Release,
+    /// `spreading`, `done`, `halted`, `paused` or `stale`. Boards that are down do not keep it from being done.
+    pub state: String,
+    /// The reason of a halt or pause.
+    pub why: String,
+    /// Set if its metadata has expired: when, in unix seconds.
+    pub stale_since: Option<u64>,
+    /// Its boards, in the order of the rollout.
+    pub boards: Vec<BoardStatus>,
+}
+
+/// One board in a rollout.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BoardStatus {
+    /// The name of the board.
+    pub name: String,
+    /// Its wave, from 1.
+    pub wave: usize,
+    /// The version that it has committed, or 0.
+    pub committed: u64,
+    /// How far it is.
+    pub phase: Phase,
+    /// The reason why it waits or has failed.
+    pub why: String,
+}
+
+impl Updater {
+    /// The rollouts as this board sees them.
+    pub fn status(&self) -> Status {
+        let newest = self.metadata.releases.iter().filter(|it| self.metadata.age(it) == Some(0));
+        let last = Some(self.warning.clone()).filter(|it| !it.is_empty());
+        Status {
+            metadata: self.metadata.versions(),
+            releases: newest.map(|it| self.status_of(it)).collect(),
+            warnings: self.metadata.warnings().chain(last).collect(),
+            next_note: self
+                .notes
+                .of_operators()
+                .map(|it| it.number)
+                .max()
+                .unwrap_or(0)
+                .saturating_add(1),
+            sent_bytes: self.sent_bytes,
+            received_bytes: self.received_bytes,
+        }
+    }
+
+    fn status_of(&self, release: &Release) -> ReleaseStatus {
+        let plan = Plan::new(release, &self.fleet, &self.notes);
+        let board = |seat: &Seat<'_>, wave| {
+            let report = self.notes.report(seat.id, &release.name).cloned().unwrap_or_default();
+            let why = match seat.phase {
+                Phase::Committed => None,
+                Phase::Failed | Phase::Fetching | Phase::Waiting if !report.why.is_empty() => {
+                    Some(report.why)
+                }
+                _ if seat.id == self.me => self.obstacle(release),
+                _ if !seat.member.is_up => Some("the board is down".to_owned()),
+                Phase::Waiting => plan.hold(seat.id, self.now.unix).map(|hold| hold.to_string()),
+                _ => None,
+            };
+            let (name, why) = (seat.member.name.clone(), why.unwrap_or_default());
+            BoardStatus { name, wave, committed: report.committed, phase: seat.phase, why }
+        };
+        let (stop, stale_since) = (plan.stop(), self.metadata.stale_since(release, self.now.unix));
+        let state = match stop {
+            Some(Hold::Halted { .. }) => "halted",
+            _ if !plan.waves.iter().flatten().any(Seat::is_awaited) => "done",
+            Some(_) => "paused",
+            None if stale_since.is_some() => "stale",
+            None => "spreading",
+        };
+        let waves = plan.waves.iter().zip(1..);
+        ReleaseStatus {
+            release: release.clone(),
+            state: state.to_owned(),
+            why: stop.map(|hold| hold.to_string()).unwrap_or_default(),
+            stale_since,
+            boards: waves
+                .flat_map(|(seats, wave)| seats.iter().map(move |seat| board(seat, wave)))
+                .collect(),
+        }
+    }
+}

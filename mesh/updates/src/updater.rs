@@ -1,0 +1,336 @@
+//! The rules of one board, as a machine: calls go in, and [`Effect`]s come out.
+
+mod chunks;
+mod decide;
+mod gossip;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Seek};
+use std::sync::Arc;
+
+use hedgerow_replication::vfs::Vfs;
+
+use self::gossip::Gossip;
+use crate::bits::Bits;
+use crate::content::Store;
+use crate::fetch::Download;
+use crate::install::Journal;
+use crate::message::{self, Head};
+use crate::metadata::{Metadata, encode_files};
+use crate::notes::Notes;
+use crate::{Decree, Files, Fleet, Id, Index, Installed, Kind, Notary, Release, Statement, Task};
+
+/// The time between two ticks while something happens, and otherwise.
+const BUSY_MS: u64 = 50;
+const IDLE_MS: u64 = 1_000;
+/// How long a neighbour is ignored after it sent something false.
+const SHUN_MS: u64 = 30_000;
+/// The pause after a fault of the disk, or a step that must be repeated.
+const RETRY_MS: u64 = 5_000;
+
+/// The updates of one board.
+#[derive(Debug)]
+pub struct Updater {
+    pub(crate) me: Id,
+    pub(crate) now: Now,
+    pub(crate) fleet: Fleet,
+    pub(crate) metadata: Metadata,
+    pub(crate) notes: Notes,
+    pub(crate) store: Store,
+    pub(crate) journal: Journal,
+    pub(crate) sent_bytes: u64,
+    pub(crate) received_bytes: u64,
+    /// The last warning.
+    pub(crate) warning: String,
+    disk: Arc<dyn Vfs>,
+    notary: Box<dyn Notary>,
+    abilities: Abilities,
+    gossip: Gossip,
+    downloads: BTreeMap<Id, Download>,
+    /// The contents that this board fetches for a neighbour.
+    relayed: BTreeSet<Id>,
+    /// The contents that were imported here, and the chunks that were given to a neighbour.
+    published: BTreeMap<Id, Bits>,
+    /// The packages with a step that the driver works on.
+    working: BTreeSet<String>,
+    shunned: BTreeMap<Id, u64>,
+    opened_ms: u64,
+    tick_ms: u64,
+    retry_ms: u64,
+    effects: Vec<Effect>,
+}
+
+/// The clocks of the board.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Milliseconds that never run backwards.
+    pub ms: u64,
+    /// The clock of day in seconds. It may be wrong.
+    pub unix: u64,
+}
+
+/// The things that this board can do.
+#[derive(Clone, Default, Debug)]
+pub struct Abilities {
+    /// The releases that it installs. It passes the others on.
+    pub kinds: Vec<Kind>,
+    /// The room on its disk that releases may take.
+    pub free_bytes: u64,
+}
+
+/// Work for the driver.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send this message to this neighbour.
+    Send(Id, Vec<u8>),
+    /// Carry out this step, and then call [`Updater::done`].
+    Run(Box<Task>),
+    /// The step of this package may end early, because its release is revoked. It comes again until the step is done.
+    Cancel(String),
+    /// The download of this release begins. The driver may [offer](Updater::offer) a similar file.
+    Fetches(Box<Release>),
+    /// A line for the log.
+    Info(String),
+    /// A line for the log about something that went wrong.
+    Warn(String),
+}
+
+/// Why something was not accepted.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The board has no root.
+    #[error(
+        "this board trusts no repository yet: an operator must run `hedgerow update push` once"
+    )]
+    NoRoot,
+    /// The verifier refuses the metadata.
+    #[error(transparent)]
+    Refused(#[from] hedgerow_tuf::Error),
+    /// The bytes of this target are wrong.
+    #[error("the bytes of {0} are not the signed ones: copy the repository again")]
+    WrongContent(String),
+    /// The disk is too full for this target.
+    #[error("the disk has no room for {0}")]
+    NoRoom(String),
+    /// The note does not count.
+    #[error("the order is outdated, too large, or not signed by an operator of this mesh")]
+    Note,
+    /// The disk fails.
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+}
+
+impl Updater {
+    /// Reads the disk. The first [`tick`](Self::tick) goes on with the installations that a crash has interrupted.
+    ///
+    /// # Errors
+    /// The disk fails, or its journal or its root is damaged.
+    pub fn open(
+        me: Id,
+        disk: Arc<dyn Vfs>,
+        notary: Box<dyn Notary>,
+        now: Now,
+    ) -> Result<Self, Error> {
+        let mut updater = Self {
+            me,
+            now,
+            fleet: Fleet::default(),
+            metadata: Metadata::open(disk.clone())?,
+            notes: Notes::default(),
+            store: Store::open(disk.clone())?,
+            journal: Journal::open(disk.clone())?,
+            sent_bytes: 0,
+            received_bytes: 0,
+            warning: String::new(),
+            disk,
+            notary,
+            abilities: Abilities::default(),
+            gossip: Gossip::default(),
+            downloads: BTreeMap::new(),
+            relayed: BTreeSet::new(),
+            published: BTreeMap::new(),
+            working: BTreeSet::new(),
+            shunned: BTreeMap::new(),
+            opened_ms: now.ms,
+            tick_ms: now.ms,
+            retry_ms: 0,
+            effects: Vec::new(),
+        };
+        updater.load_notes()?;
+        Ok(updater)
+    }
+
+    /// To be called at the start, and when one of the two changes.
+    pub fn see(&mut self, fleet: Fleet, abilities: Abilities) {
+        fleet.gone.iter().for_each(|board| self.notes.forget(*board));
+        (self.fleet, self.abilities) = (fleet, abilities);
+    }
+
+    /// When [`tick`](Self::tick) is due. Every other call may change it.
+    pub fn tick_ms(&self) -> u64 {
+        self.tick_ms
+    }
+
+    /// Does everything that is due. An early call does no harm.
+    pub fn tick(&mut self, now: Now) {
+        (self.now, self.tick_ms) = (now, now.ms + IDLE_MS);
+        self.shunned.retain(|_, until_ms| *until_ms > now.ms);
+        if now.ms >= self.retry_ms {
+            // A full disk fails each of them, and only the last one makes room.
+            let results = [self.install(), self.save_notes(), self.carry()];
+            self.note_fault(results.into_iter().collect());
+        }
+        self.report();
+        self.gossip();
+    }
+
+    /// Handles a message of a member. No message can make it panic.
+    pub fn receive(&mut self, now: Now, from: Id, message: &[u8]) {
+        self.now = now;
+        self.received_bytes += message.len() as u64;
+        let Some((head, body)) =
+            message::decode(message).filter(|_| !self.shunned.contains_key(&from))
+        else {
+            return;
+        };
+        let result = self.dispatch(from, head, body);
+        self.note_fault(result);
+    }
+
+    fn dispatch(&mut self, from: Id, head: Head, body: &[u8]) -> io::Result<()> {
+        match head {
+            Head::Summary { versions, notes, asks } => {
+                self.on_summary(from, (versions, notes), asks)
+            }
+            Head::WantMetadata { versions } => {
+                self.send(from, Head::Metadata, &encode_files(&self.metadata.files_since(versions)))
+            }
+            Head::Metadata => self.on_metadata(from, body),
+            Head::WantNotes => self.on_want_notes(from, body),
+            Head::Notes => self.on_notes(body)?,
+            Head::Have { content, asks, starves } => {
+                self.on_have(from, content, body, asks, starves)
+            }
+            Head::WantIndex { content } => self.on_want_index(from, content),
+            Head::Index { content } => self.on_index(from, content, body)?,
+            Head::Want { content, chunk, starves } => {
+                self.on_want(from, content, chunk, starves)?
+            }
+            Head::Chunk { content, chunk } => self.on_chunk(from, content, chunk.into(), body)?,
+            Head::Given { content, chunk } => self.on_given(from, content, chunk.into(), body),
+        }
+        Ok(())
+    }
+
+    /// Takes the effects of the calls so far.
+    pub fn effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    /// Takes metadata from a file or folder. Returns the releases whose [content](Self::import_content) this board would take.
+    ///
+    /// # Errors
+    /// The metadata is refused, or cannot be stored.
+    pub fn import(&mut self, now: Now, files: &Files) -> Result<Vec<Release>, Error> {
+        self.now = now;
+        self.accept(files)?;
+        Ok(self.worth_keeping().filter(|it| !self.store.is_whole(it.content)).cloned().collect())
+    }
+
+    /// Takes the content of a release from a file. This board is its publisher then.
+    ///
+    /// # Errors
+    /// The bytes are not the signed ones, or cannot be stored.
+    pub fn import_content(
+        &mut self,
+        release: &Release,
+        mut file: impl Read + Seek,
+    ) -> Result<(), Error> {
+        let (start, content) = (file.stream_position()?, release.content);
+        let index = Index::of((&mut file).take(release.bytes))?;
+        if index.id() != content {
+            return Err(Error::WrongContent(release.target()));
+        }
+        if !self.has_room(release) {
+            return Err(Error::NoRoom(release.target()));
+        }
+        file.seek(io::SeekFrom::Start(start))?;
+        self.store.begin(content, index)?;
+        self.store.fill(content, file.take(release.bytes))?;
+        self.published.entry(content).or_default();
+        Ok(())
+    }
+
+    /// Takes the chunks of a download that are in `file`.
+    pub fn offer(&mut self, content: Id, file: impl Read) {
+        let result = self.store.fill(content, file);
+        self.note_fault(result);
+    }
+
+    /// The version of each package that shall run now. It may be on trial.
+    pub fn current(&self) -> impl Iterator<Item = &Installed> {
+        self.journal.packages.values().filter_map(|package| package.current())
+    }
+
+    /// The orders about services that run everywhere, by name.
+    pub fn decrees(&self) -> impl Iterator<Item = (&str, &Decree)> {
+        self.notes.of_operators().filter_map(|note| match &note.says {
+            Statement::Decree(name, decree) => Some((&**name, decree)),
+            _ => None,
+        })
+    }
+
+    fn accept(&mut self, files: &Files) -> Result<(), Error> {
+        let before = self.metadata.versions();
+        let result = self.metadata.accept(files);
+        let after = self.metadata.versions();
+        if after != before {
+            self.relayed.clear();
+            self.warning.clear();
+            self.effects.push(Effect::Info(format!(
+                "metadata: root {}, timestamp {}",
+                after.root, after.timestamp
+            )));
+            self.soon();
+        }
+        result
+    }
+
+    fn send(&mut self, to: Id, head: Head, body: &[u8]) {
+        let message = message::encode(head, body);
+        self.sent_bytes += message.len() as u64;
+        self.effects.push(Effect::Send(to, message));
+    }
+
+    fn soon(&mut self) {
+        self.tick_ms = self.tick_ms.min(self.now.ms + BUSY_MS);
+    }
+
+    fn shun(&mut self, peer: Id, what: &str) {
+        self.shunned.insert(peer, self.now.ms + SHUN_MS);
+        self.warn(format!(
+            "{} sent {what}, and is ignored for {} s",
+            self.name_of(peer),
+            SHUN_MS / 1000
+        ));
+    }
+
+    fn name_of(&self, board: Id) -> String {
+        self.fleet.members.get(&board).map_or_else(|| format!("{board:.8}"), |it| it.name.clone())
+    }
+
+    fn note_fault(&mut self, result: io::Result<()>) {
+        if let Err(error) = result {
+            self.retry_ms = self.now.ms + RETRY_MS;
+            self.warn(format!("the disk fails: {error}"));
+        }
+    }
+
+    fn warn(&mut self, text: String) {
+        if self.warning != text {
+            self.warning.clone_from(&text);
+            self.effects.push(Effect::Warn(text));
+        }
+    }
+}

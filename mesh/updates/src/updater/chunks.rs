@@ -1,0 +1,186 @@
+//! The contents that a board fetches and keeps, and its answers about chunks.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::{Effect, Error, Updater};
+use crate::fetch::Download;
+use crate::message::Head;
+use crate::{Id, Index, Release};
+
+/// The newest versions of a package whose contents stay on the disk, for boards that are behind.
+const VERSIONS_KEPT: usize = 3;
+
+impl Updater {
+    /// Begins and ends downloads, and removes old contents.
+    pub(super) fn carry(&mut self) -> io::Result<()> {
+        let own: BTreeSet<Id> =
+            self.choices().filter(|it| self.needs(it)).map(|it| it.content).collect();
+        let is_wanted = |it: &&Release| {
+            own.contains(&it.content)
+                || self.relayed.contains(&it.content)
+                || self.fleet.carries_all && self.metadata.age(it) == Some(0)
+        };
+        let wanted = self.metadata.releases.iter().filter(is_wanted);
+        let lacking = wanted.clone().filter(|it| !self.store.is_whole(it.content));
+        let (possible, too_large): (Vec<_>, Vec<_>) = lacking.partition(|it| self.has_room(it));
+        let fetched: BTreeSet<Id> = possible.iter().map(|it| it.content).collect();
+        let no_room = too_large.first().map(|it| Error::NoRoom(it.target()).to_string());
+        let packages = self.journal.packages.values();
+        let installed = packages
+            .flat_map(|it| it.committed.iter().chain(it.attempt.as_ref().map(|it| &it.new)));
+        let kept = wanted.chain(self.worth_keeping()).chain(installed.map(|it| &it.release));
+        let kept: BTreeSet<Id> = kept.map(|it| it.content).collect();
+
+        no_room.into_iter().for_each(|text| self.warn(text));
+        let ended: Vec<Id> =
+            self.downloads.keys().copied().filter(|it| !fetched.contains(it)).collect();
+        for content in ended {
+            self.downloads.remove(&content);
+            self.announce(content, Head::Have { content, asks: false, starves: false });
+        }
+        fetched.into_iter().for_each(|content| self.fetch(content));
+        self.published.retain(|content, _| kept.contains(content));
+        // Between a new root and its timestamp, a board knows no releases.
+        if self.metadata.releases.is_empty() { Ok(()) } else { self.store.keep(&kept) }
+    }
+
+    pub(super) fn worth_keeping(&self) -> impl Iterator<Item = &Release> {
+        self.metadata
+            .releases
+            .iter()
+            .filter(|it| self.metadata.age(it).is_some_and(|age| age < VERSIONS_KEPT))
+    }
+
+    /// The content and its slot must fit.
+    pub(super) fn has_room(&self, release: &Release) -> bool {
+        let copies = if self.store.get(release.content).is_some() { 1 } else { 2 };
+        release.bytes.saturating_mul(copies) <= self.abilities.free_bytes
+    }
+
+    pub(super) fn on_have(
+        &mut self,
+        from: Id,
+        content: Id,
+        bits: &[u8],
+        asks: bool,
+        starves: bool,
+    ) {
+        if starves && self.metadata.release_with(content).is_some() && self.relayed.insert(content)
+        {
+            self.soon();
+        }
+        if asks && let Some(have) = self.store.get(content).map(|item| item.have.clone()) {
+            self.send(from, Head::Have { content, asks: false, starves: false }, &have.0);
+        }
+        if let (Some(download), Some(is_near)) =
+            (self.downloads.get_mut(&content), self.fleet.links.get(&from))
+        {
+            download.on_have(from, *is_near, bits);
+        }
+    }
+
+    pub(super) fn on_want_index(&mut self, from: Id, content: Id) {
+        if let Some(index) = self.store.get(content).map(|item| item.index.encode()) {
+            self.send(from, Head::Index { content }, &index);
+        }
+    }
+
+    pub(super) fn on_index(&mut self, from: Id, content: Id, body: &[u8]) -> io::Result<()> {
+        let is_awaited = self.downloads.contains_key(&content) && self.store.get(content).is_none();
+        let Some(release) = self.metadata.release_with(content).filter(|_| is_awaited) else {
+            return Ok(());
+        };
+        match Index::decode(content, body).filter(|index| index.len_bytes() == release.bytes) {
+            Some(index) => {
+                self.store.begin(content, index)?;
+                self.effects.push(Effect::Fetches(release.clone().into()));
+            }
+            None => self.shun(from, "a false list of chunks"),
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_want(
+        &mut self,
+        from: Id,
+        content: Id,
+        chunk: u16,
+        starves: bool,
+    ) -> io::Result<()> {
+        if let Some(given) = self.published.get_mut(&content) {
+            if given.has(chunk.into()) && !starves {
+                let given = given.clone();
+                self.send(from, Head::Given { content, chunk }, &given.0);
+                return Ok(());
+            }
+            given.add(chunk.into());
+        }
+        if let Some(bytes) = self.store.read(content, chunk.into())? {
+            self.send(from, Head::Chunk { content, chunk }, &bytes);
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_chunk(
+        &mut self,
+        from: Id,
+        content: Id,
+        chunk: usize,
+        body: &[u8],
+    ) -> io::Result<()> {
+        let (Some(download), Some(item)) =
+            (self.downloads.get_mut(&content), self.store.get(content))
+        else {
+            return Ok(());
+        };
+        let id = Id::of(body);
+        if item.index.chunks.get(chunk).is_none_or(|signed| signed.id != id) {
+            self.shun(from, "a false chunk");
+            return Ok(());
+        }
+        download.on_chunk(from, chunk, self.now.ms);
+        self.store.put(content, id, body)?;
+        self.request(content);
+        Ok(())
+    }
+
+    pub(super) fn on_given(&mut self, from: Id, content: Id, chunk: usize, bits: &[u8]) {
+        if let Some(download) = self.downloads.get_mut(&content) {
+            download.on_given(from, chunk, bits, self.now.ms);
+        }
+    }
+
+    fn fetch(&mut self, content: Id) {
+        if content == Index::default().id() {
+            // An empty file has no chunk that a neighbour could announce.
+            let result = self.store.begin(content, Index::default());
+            return self.note_fault(result);
+        }
+        let download = self
+            .downloads
+            .entry(content)
+            .or_insert_with(|| Download::new(self.me, content, self.now.ms));
+        download
+            .retain(|peer| self.fleet.links.contains_key(peer) && !self.shunned.contains_key(peer));
+        if let Some(head) = download.announcement(self.now.ms) {
+            self.announce(content, head);
+        }
+        self.request(content);
+        self.soon();
+    }
+
+    fn announce(&mut self, content: Id, head: Head) {
+        let have = self.store.get(content).map(|item| item.have.clone()).unwrap_or_default();
+        for peer in Vec::from_iter(self.fleet.links.keys().copied()) {
+            self.send(peer, head, &have.0);
+        }
+    }
+
+    fn request(&mut self, content: Id) {
+        let Some(download) = self.downloads.get_mut(&content) else { return };
+        for (peer, head) in download.requests(self.store.get(content), self.now.ms) {
+            self.send(peer, head, &[]);
+        }
+    }
+}

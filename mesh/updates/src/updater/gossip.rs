@@ -1,0 +1,204 @@
+//! Metadata and notes. A board tells its neighbours a summary, and a board that lacks something asks for it.
+//!
+//! A mesh that has no repository and no notes sends nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use super::{Error, Updater};
+use crate::message::{Head, Versions};
+use crate::notes::{NOTE_BYTES_MAX, NOTES_MAX};
+use crate::{Author, Id, Statement, decode_files, disk};
+
+const FILE: &str = "notes";
+/// One neighbour after the other gets the summary again, since messages may be lost.
+const REPEAT_MS: u64 = 3_000;
+/// The shortest time between two summaries for one neighbour.
+const TELL_MS: u64 = 200;
+/// The time that a neighbour gets to send metadata, before the next one is asked too.
+const ASK_MS: u64 = 500;
+/// The longest time until the results of other boards are on the disk.
+const SAVE_MS: u64 = 5_000;
+/// The most bytes of notes in one message.
+const NOTES_BYTES_MAX: usize = 1 << 20;
+
+type Summary = (Versions, u64);
+
+#[derive(Default, Debug)]
+pub(super) struct Gossip {
+    told: BTreeMap<Id, Summary>,
+    /// The neighbours that say that they have other metadata.
+    ahead: BTreeMap<Id, Versions>,
+    /// The neighbours whose metadata is awaited.
+    asked: BTreeSet<Id>,
+    last_asked: Id,
+    last_repeated: Id,
+    ask_ms: u64,
+    tell_ms: u64,
+    repeat_ms: u64,
+    save_ms: u64,
+    saved: u64,
+    /// Whether this board has compared its notes with a neighbour since its start.
+    pub(super) has_compared: bool,
+}
+
+impl Updater {
+    /// Takes the signed note of an operator, durably.
+    ///
+    /// # Errors
+    /// The note does not count, or cannot be stored.
+    pub fn order(&mut self, signed: &[u8]) -> Result<(), Error> {
+        match self.notes.knows(signed) || self.take_note(signed) {
+            true => Ok(self.save_notes()?),
+            false => Err(Error::Note),
+        }
+    }
+
+    pub(super) fn gossip(&mut self) {
+        let (now_ms, summary) = (self.now.ms, self.summary());
+        let Self { gossip, fleet, .. } = self;
+        gossip.told.retain(|peer, _| fleet.links.contains_key(peer));
+        if now_ms >= gossip.repeat_ms {
+            gossip.repeat_ms = now_ms + REPEAT_MS;
+            take_turn(&mut gossip.told, &mut gossip.last_repeated);
+        }
+        let is_due = |peer: &Id| gossip.told.get(peer).copied().unwrap_or_default() != summary;
+        let due: Vec<Id> = fleet.links.keys().copied().filter(is_due).collect();
+        if !due.is_empty() {
+            if now_ms >= gossip.tell_ms {
+                gossip.tell_ms = now_ms + TELL_MS;
+                due.into_iter().for_each(|peer| self.tell(peer, true));
+            }
+            self.soon();
+        }
+        self.ask_for_metadata();
+    }
+
+    pub(super) fn on_summary(&mut self, from: Id, theirs: Summary, asks: bool) {
+        let mine = self.summary();
+        if asks && theirs != mine {
+            self.tell(from, false);
+        }
+        if theirs.1 == mine.1 {
+            self.gossip.has_compared = true;
+        } else {
+            let known: Vec<u8> =
+                self.notes.digests().iter().flat_map(|it| it.to_le_bytes()).collect();
+            self.send(from, Head::WantNotes, &known);
+        }
+        self.gossip.ahead.insert(from, theirs.0);
+        self.ask_for_metadata();
+    }
+
+    pub(super) fn on_metadata(&mut self, from: Id, body: &[u8]) {
+        // Each answer costs signature checks. Old files may be an honest answer that another one has overtaken.
+        if self.gossip.asked.remove(&from)
+            && let Err(error) = self.accept(&decode_files(body))
+        {
+            self.warn(format!("from {}: {error}", self.name_of(from)));
+        }
+    }
+
+    pub(super) fn on_want_notes(&mut self, from: Id, body: &[u8]) {
+        let known = body.as_chunks().0.iter().take(2 * NOTES_MAX);
+        let known: BTreeSet<u64> = known.map(|it| u64::from_le_bytes(*it)).collect();
+        let mut bytes = 0;
+        let lacking =
+            self.notes.signed().filter(|(digest, _)| !known.contains(digest)).map(|it| it.1);
+        let body = disk::join(lacking.take_while(|signed| {
+            bytes += signed.len();
+            bytes <= NOTES_BYTES_MAX
+        }));
+        self.send(from, Head::Notes, &body);
+    }
+
+    pub(super) fn on_notes(&mut self, body: &[u8]) -> io::Result<()> {
+        for signed in disk::split(body).take(2 * NOTES_MAX) {
+            self.take_note(signed);
+        }
+        self.gossip.has_compared = true;
+        self.save_notes()
+    }
+
+    /// Returns whether the note is new and counts.
+    pub(super) fn take_note(&mut self, signed: &[u8]) -> bool {
+        if signed.len() > NOTE_BYTES_MAX || self.notes.knows(signed) {
+            return false;
+        }
+        let Some((author, body)) = self.notary.open(signed) else { return false };
+        let is_stranger =
+            matches!(author, Author::Board(board) if !self.fleet.members.contains_key(&board));
+        if is_stranger || !self.notes.put(author, &body, signed) {
+            return false;
+        }
+        if author == Author::Operator {
+            self.gossip.save_ms = 0;
+            self.take_anchor();
+        }
+        self.soon();
+        true
+    }
+
+    pub(super) fn load_notes(&mut self) -> io::Result<()> {
+        for signed in disk::split(&disk::read(&*self.disk, FILE)?.unwrap_or_default()) {
+            if let Some((author, body)) = self.notary.open(signed) {
+                let author =
+                    if author == Author::FormerOperator { Author::Operator } else { author };
+                self.notes.put(author, &body, signed);
+            }
+        }
+        self.gossip.saved = self.notes.hash();
+        self.take_anchor();
+        Ok(())
+    }
+
+    pub(super) fn save_notes(&mut self) -> io::Result<()> {
+        if self.gossip.saved != self.notes.hash() && self.now.ms >= self.gossip.save_ms {
+            disk::replace(&*self.disk, FILE, &disk::join(self.notes.signed().map(|it| it.1)))?;
+            (self.gossip.saved, self.gossip.save_ms) = (self.notes.hash(), self.now.ms + SAVE_MS);
+        }
+        Ok(())
+    }
+
+    fn take_anchor(&mut self) {
+        let first = self.notes.of_operators().next().map(|it| &it.says);
+        if let Some(Statement::Anchor(root)) = first
+            && let Err(error) = self.metadata.anchor(root.as_bytes())
+        {
+            self.warn(format!("the operator's root: {error}"));
+        }
+    }
+
+    fn ask_for_metadata(&mut self) {
+        let (mine, gossip) = (self.metadata.versions(), &mut self.gossip);
+        gossip.ahead.retain(|_, theirs| *theirs != mine && theirs.signed() >= mine.signed());
+        if gossip.ahead.is_empty() || mine.root == 0 {
+            return;
+        }
+        // In turns, so that a neighbour that boasts cannot keep the others from being asked.
+        if self.now.ms >= gossip.ask_ms
+            && let Some(peer) = take_turn(&mut gossip.ahead, &mut gossip.last_asked)
+        {
+            gossip.ask_ms = self.now.ms + ASK_MS;
+            self.gossip.asked.insert(peer);
+            self.send(peer, Head::WantMetadata { versions: mine }, &[]);
+        }
+        self.soon();
+    }
+
+    fn tell(&mut self, peer: Id, asks: bool) {
+        let (versions, notes) = self.summary();
+        self.gossip.told.insert(peer, (versions, notes));
+        self.send(peer, Head::Summary { versions, notes, asks }, &[]);
+    }
+
+    fn summary(&self) -> Summary {
+        (self.metadata.versions(), self.notes.hash())
+    }
+}
+
+/// Removes the peer after `last`, which becomes the last one.
+fn take_turn<T>(peers: &mut BTreeMap<Id, T>, last: &mut Id) -> Option<Id> {
+    *last = *peers.keys().find(|peer| **peer > *last).or(peers.keys().next())?;
+    peers.remove(last).map(|_| *last)
+}
