@@ -209,6 +209,9 @@ pub(crate) enum Command {
     /// Make, list and revoke tickets.
     #[command(subcommand)]
     Ticket(TicketCommand),
+    /// Sign new software and bring it to the boards.
+    #[command(subcommand)]
+    Update(crate::update::Command),
     /// Run a small key-value store over HTTP, as an example of a service.
     #[command(hide = true)]
     Kv {

@@ -37,6 +37,7 @@ mod ticket;
 mod typo;
 mod unattended;
 mod up;
+mod update;
 mod upkeep;
 mod which;
 
@@ -112,6 +113,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Logs { name } => client(service::logs::logs(context, &name)),
         Command::Ticket(command) => client(ticket::run(context, command)),
+        Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {
             client(kv::serve(&data, (listen, port), commit))
         }
