@@ -36,7 +36,7 @@ impl Scene {
     }
 
     fn report(&mut self, board: u8, phase: Phase) {
-        let report = Report { version: 2, phase, ..Report::default() };
+        let report = Report { version: 2, round: self.release.round, phase, ..Report::default() };
         self.say(
             Author::Board(Id([board; 32])),
             Statement::Results([("app".into(), report)].into()),
