@@ -14,7 +14,8 @@ impl Id {
         Self(blake3::hash(bytes).into())
     }
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    /// The inverse of `Display`.
+    pub fn parse(text: &str) -> Option<Self> {
         blake3::Hash::from_hex(text).ok().map(|hash| Self(hash.into()))
     }
 

@@ -1,5 +1,7 @@
 //! The rollouts as one board sees them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::message::Versions;
@@ -15,6 +17,8 @@ pub struct Status {
     pub releases: Vec<ReleaseStatus>,
     /// The things that an operator should look at.
     pub warnings: Vec<String>,
+    /// The services that an operator has ordered to run everywhere (true), or has stopped.
+    pub decrees: BTreeMap<String, bool>,
     /// The number for the next note of an operator.
     pub next_note: u64,
     /// The bytes of all messages about updates that this board has sent since its start.
@@ -69,6 +73,10 @@ impl Updater {
                 .max()
                 .unwrap_or(0)
                 .saturating_add(1),
+            decrees: self
+                .decrees()
+                .map(|(name, it)| (name.to_owned(), it.service.is_some()))
+                .collect(),
             sent_bytes: self.sent_bytes,
             received_bytes: self.received_bytes,
         }

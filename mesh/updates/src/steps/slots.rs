@@ -145,7 +145,7 @@ impl Slots {
     }
 }
 
-/// Writes a folder as a tar archive, without times and owners. Equal folders give equal bytes.
+/// Writes a folder, or one file, as a tar archive, without times and owners. Equal folders give equal bytes.
 ///
 /// # Errors
 /// The folder cannot be read, or `to` does not take it.
@@ -156,6 +156,9 @@ pub fn pack(folder: &Path, to: impl Write) -> io::Result<()> {
     archive.sparse(false);
     walk(folder, &mut |path| match path.strip_prefix(folder) {
         Ok(name) if path != folder => archive.append_path_with_name(path, name),
+        _ if path.is_file() => {
+            archive.append_path_with_name(path, path.file_name().unwrap_or_default())
+        }
         _ => Ok(()),
     })?;
     archive.into_inner()?.flush()
