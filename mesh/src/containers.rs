@@ -10,12 +10,18 @@
 //! and networks are in namespaces, and cables end with their networks.
 
 mod bundle;
+mod cgroup;
+mod container;
 pub(crate) mod memory;
 mod network;
+pub(crate) mod news;
+mod output;
 mod pages;
 pub(crate) mod plan;
 mod ports;
 mod root;
+mod runc;
+mod setup;
 mod supervisor;
 mod user;
 

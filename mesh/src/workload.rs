@@ -48,7 +48,8 @@ pub(crate) mod run_folder;
 pub mod wire;
 
 pub(crate) mod address;
-mod cgroup;
+pub(crate) mod cgroup;
+mod check;
 mod commits;
 pub(crate) mod contain;
 mod deadline;
@@ -96,6 +97,7 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         "shim" => match dir() {
             Some(dir) if flag("--serve") => shim::launch::serve_main(&dir),
             Some(dir) if flag("--address") => address::keeper_main(&dir),
+            Some(dir) if flag("--check") => check::main(&dir, rest.last()?),
             Some(dir) if flag("--write") => disk::writer_main(&dir),
             Some(dir) => shim::launch::launch_main(&dir),
             None => {

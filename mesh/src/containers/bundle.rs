@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{major, minor};
 use serde_json::{Value, json};
 
+use super::cgroup::Parent;
 use super::plan::Planned;
 use super::user::User;
 use crate::proto::containers::{Device, Mount, Source};
@@ -22,8 +23,8 @@ pub(super) struct Surroundings<'a> {
     pub(super) network: Option<String>,
     /// The files for `/etc/hosts` and `/etc/resolv.conf`.
     pub(super) names: [PathBuf; 2],
-    /// The control group of the container.
-    pub(super) cgroup: String,
+    /// The control group of the service.
+    pub(super) cgroup: &'a Parent,
     /// The settings of CRIU, if the memory is kept.
     pub(super) criu: Option<PathBuf>,
 }
@@ -124,13 +125,12 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
     });
     let mut resources = json!({"devices": allowed});
     if container.memory_bytes > 0 {
-        // With cgroup v2, the group of the service has processes, so none below it can have a limit.
-        match Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-            true => eprintln!(
-                "hedgerow: the memory limit of container {} is not enforced: give the whole service `limits.memory`",
+        match given.cgroup.limits_memory {
+            true => resources["memory"] = json!({"limit": container.memory_bytes}),
+            false => eprintln!(
+                "hedgerow: the memory limit of container {} is not enforced: `hedgerow doctor` says why",
                 container.name
             ),
-            false => resources["memory"] = json!({"limit": container.memory_bytes}),
         }
     }
     let working_dir = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
@@ -160,7 +160,7 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "namespaces": namespaces,
             "devices": devices,
             "resources": resources,
-            "cgroupsPath": given.cgroup,
+            "cgroupsPath": given.cgroup.group(&container.name),
             "sysctl": container.sysctls,
             "maskedPaths": hidden(&MASKED),
             "readonlyPaths": hidden(&READ_ONLY),

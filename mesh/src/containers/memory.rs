@@ -9,300 +9,237 @@
 //! The images are valid only together with the files of the same moment. So the file [`WHOLE`] is beside them only while the
 //! agent reads: a state has it, and the folder in which the service runs on does not.
 
-use std::fs;
-use std::io::{self, Read};
-use std::os::unix::net::UnixStream;
+pub(crate) mod probe;
+pub(crate) mod still;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::future::join_all;
 use rustix::mount::{MountFlags, mount};
-use tokio::io::AsyncReadExt as _;
-use tokio::io::AsyncWriteExt as _;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
-use tokio::process::{Child, Command};
-use tokio::sync::Mutex;
+use tokio::process::Child;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::container::{Group, State, States};
 use super::pages;
 use super::plan::{FOLDER, Plan};
+use super::runc::{self, Runc};
 use crate::proto::containers::VOLUMES;
+use crate::proto::id::Digest16;
 
 /// The folder of the memory in the state.
 const MEMORY: &str = ".hedgerow-memory";
-/// Says that the images belong to the files around them. Its content is the digest of the container's settings.
-const WHOLE: &str = "whole";
+/// Says that the images belong to the files around them. No container has a name with a dot in front.
+const WHOLE: &str = ".whole";
 const SOCKET: &str = "memory.sock";
 const STILL: &[u8] = b"still\n";
 /// Files of a dump that are no images.
 const NOTES: [&str; 4] = ["dump.log", "stats-dump", "restore.log", "stats-restore"];
 /// The longest time in which all processes must stop.
 const DUMP_MAX: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(3);
+/// Connections are closed, since the next board has another address. Databases hold locks and removed files. runc puts the
+/// restored processes into their new control group.
+const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
 
-/// One container whose memory is kept.
-#[derive(Clone, Debug)]
-pub(super) struct Kept {
-    pub(super) name: String,
-    pub(super) id: String,
-    /// The folder in which runc keeps its notes.
-    pub(super) notes: PathBuf,
-    /// Names the container with all its settings.
-    pub(super) digest: String,
-    pub(super) service: PathBuf,
-    /// No program may be started in the container while its memory is written.
-    pub(super) quiet: Arc<Mutex<()>>,
+/// The content of [`WHOLE`].
+#[derive(Serialize, Deserialize)]
+struct Whole {
+    /// The digest of the settings with which the containers ran.
+    settings: Digest16,
+    states: States,
 }
 
-/// Makes room for images that are never on the disk.
-pub(super) fn prepare(service: &Path) -> io::Result<()> {
-    let folder = service.join(FOLDER).join("memory");
-    fs::create_dir_all(&folder)?;
-    mount("hedgerow", &folder, "tmpfs", MountFlags::NOSUID, c"mode=0700,size=75%")?;
-    Ok(())
+/// The memory of the containers of one service.
+pub(super) struct Memory {
+    service: PathBuf,
+    /// A tmpfs for the images in the format of CRIU.
+    scratch: PathBuf,
+    settings: Digest16,
 }
 
-impl Kept {
-    fn images(&self) -> PathBuf {
-        self.service.join(FOLDER).join("memory").join(&self.name)
+impl Memory {
+    pub(super) fn prepare(service: &Path, plan: &Plan) -> io::Result<Self> {
+        let scratch = service.join(FOLDER).join("memory");
+        fs::create_dir_all(&scratch)?;
+        mount("hedgerow", &scratch, "tmpfs", MountFlags::NOSUID, c"mode=0700,size=75%")?;
+        Ok(Self { service: service.to_owned(), scratch, settings: settings_of(plan) })
     }
 
-    fn state(&self) -> PathBuf {
-        self.service.join(VOLUMES).join(MEMORY).join(&self.name)
+    /// The states of the containers, if they can continue with the memory in the state folder. No later start gets this
+    /// memory: from now on the files change, and the images do not.
+    pub(super) fn take_saved(service: &Path, plan: &Plan) -> io::Result<Option<States>> {
+        let text = fs::read(folder(service).join(WHOLE)).unwrap_or_default();
+        discard(service)?;
+        let whole = serde_json::from_slice::<Whole>(&text).ok();
+        let Some(Whole { mut states, .. }) = whole.filter(|it| it.settings == settings_of(plan))
+        else {
+            // The images would be copied for nothing.
+            let _ = fs::remove_dir_all(folder(service));
+            return Ok(None);
+        };
+        // A container must pass its health check on this board, too.
+        states.values_mut().filter(|state| state.runs()).for_each(|state| *state = State::Runs);
+        Ok(Some(states))
     }
 
-    fn hold(&self) -> PathBuf {
-        self.images().with_extension("hold")
-    }
-
-    fn reached(&self) -> PathBuf {
-        self.images().with_extension("reached")
-    }
-
-    /// The settings of CRIU, and the script that holds the processes until the agent has read the files.
-    pub(super) fn settings(&self) -> io::Result<PathBuf> {
-        let folder = self.service.join(FOLDER).join(&self.name);
-        let script = folder.join("still.sh");
-        let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
-        fs::write(
-            &script,
-            format!(
-                "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > {}\nwhile [ -e {} ]; do sleep 0.01; done\n",
-                quoted(&self.reached()),
-                quoted(&self.hold())
-            ),
-        )?;
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        fs::set_permissions(&script, mode)?;
-        let settings = folder.join("criu.conf");
-        let text = format!("tcp-close\nnetwork-lock skip\naction-script {}\n", script.display());
-        fs::write(&settings, text)?;
+    /// Writes the settings of CRIU, and the script that holds the processes until the agent has read the files.
+    pub(super) fn settings(&self, runc: &Runc) -> io::Result<PathBuf> {
+        let script = runc.bundle.join("still.sh");
+        let quoted = |path: PathBuf| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        let text = format!(
+            "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > {}\nwhile [ -e {} ]; do sleep 0.01; done\n",
+            quoted(self.reached(runc)),
+            quoted(self.hold())
+        );
+        fs::write(&script, text)?;
+        fs::set_permissions(&script, Permissions::from_mode(0o700))?;
+        let settings = runc.bundle.join("criu.conf");
+        fs::write(&settings, format!("{SETTINGS}action-script \"{}\"\n", script.display()))?;
         Ok(settings)
     }
 
-    /// The images with which the container can go on, if the state has them.
-    pub(super) fn restorable(&self) -> Option<PathBuf> {
-        let state = self.state();
-        let digest = fs::read_to_string(state.join(WHOLE)).ok()?;
-        let images = self.images();
-        let _ = fs::remove_dir_all(&images);
-        let unpacked = (digest == self.digest).then(|| pages::unpack(&state, &images));
-        // From now on the files change, and the images do not. This holds for a start without the memory, too.
-        fs::remove_file(state.join(WHOLE)).ok()?;
-        match unpacked? {
-            Ok(()) => Some(images),
-            Err(error) => {
-                eprintln!("hedgerow: the memory of {} cannot be read: {error}", self.name);
-                None
-            }
-        }
-    }
-
-    fn runc(&self, words: &[&str]) -> Command {
-        let mut command = Command::new("runc");
-        command.arg("--root").arg(&self.notes).args(words);
-        command.stdin(std::process::Stdio::null()).kill_on_drop(true);
-        command
-    }
-
-    /// Stops the container and writes its memory into the state folder.
-    async fn stop_and_write(&self) -> Result<Child, String> {
-        let images = self.images();
-        let _ = fs::remove_dir_all(&images);
-        let _ = fs::remove_file(self.reached());
-        fs::create_dir_all(&images)
-            .and_then(|()| fs::write(self.hold(), ""))
-            .map_err(|e| e.to_string())?;
-        let shown = images.to_string_lossy().into_owned();
-        let words = [
-            "checkpoint",
-            "--leave-running",
-            "--image-path",
-            &shown,
-            "--work-path",
-            &shown,
-            &self.id,
-        ];
-        let mut command = self.runc(&words);
-        command.stderr(std::process::Stdio::piped());
-        let mut criu = command.spawn().map_err(|error| error.to_string())?;
-        let begun = Instant::now();
-        while !self.reached().exists() {
-            if let Ok(Some(_)) = criu.try_wait() {
-                let output = criu.wait_with_output().await.map_err(|error| error.to_string())?;
-                let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-                return Err(format!(
-                    "{}: {why}; {}",
-                    self.name,
-                    last_error(&images.join("dump.log"))
-                ));
-            }
-            if begun.elapsed() > DUMP_MAX {
-                return Err(format!(
-                    "{}: its processes did not stop within {DUMP_MAX:?}",
-                    self.name
-                ));
-            }
-            sleep(LOOK_AGAIN).await;
-        }
-        let (state, digest) = (self.state(), self.digest.clone());
-        let write = move || {
-            pages::pack(&images, &state, &NOTES)?;
-            fs::write(state.join(WHOLE), digest)
+    /// Lets the containers continue that ran when their memory was written. Returns their runc by name.
+    pub(super) async fn restore(&self, group: &Group) -> Result<BTreeMap<String, Child>, String> {
+        let running = group.running(&group.states.borrow());
+        let restore = async |runc: &Runc| {
+            let restored = self.restore_one(runc, group.has_several()).await;
+            let images = self.images(runc);
+            let restored = restored.map_err(|why| explain(runc, &images.join("restore.log"), why));
+            let _ = fs::remove_dir_all(images);
+            Ok((runc.name.clone(), restored?))
         };
-        match spawn_blocking(write).await.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
-            Ok(()) => Ok(criu),
-            Err(error) => Err(format!("cannot write the memory of {}: {error}", self.name)),
+        join_all(running.iter().map(restore)).await.into_iter().collect()
+    }
+
+    async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, String> {
+        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
+        let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
+        unpacked.map_err(|error| format!("its memory cannot be read: {error}"))?;
+        runc.start(Some(&self.images(runc)), labelled).await
+    }
+
+    /// Makes a checkpoint for each agent that connects.
+    pub(super) async fn serve(self, group: Arc<Group>) -> io::Result<()> {
+        let listener = at_socket(&self.service, UnixListener::bind)?;
+        loop {
+            let (mut agent, _) = listener.accept().await?;
+            let _no_starts = group.starts.write().await;
+            let states = group.states.borrow().clone();
+            let mut dumps: Vec<_> =
+                group.running(&states).into_iter().map(|it| (it, None)).collect();
+            let written = self.stop_and_write(&mut dumps, states).await;
+            let answer = written.as_ref().map_or_else(String::as_bytes, |()| STILL);
+            if agent.write_all(answer).await.is_ok() && written.is_ok() {
+                // The agent hangs up when it has read the files, or when it dies.
+                let _ = agent.read(&mut [0; 1]).await;
+            }
+            self.go_on(dumps).await;
         }
     }
 
-    /// Lets the container go on, whatever has happened.
-    async fn go_on(&self, criu: Option<Child>) {
-        let _ = fs::remove_file(self.state().join(WHOLE));
+    /// Stops the containers, all at once, and writes their memory into the state folder.
+    async fn stop_and_write(&self, dumps: &mut [Dump], states: States) -> Result<(), String> {
+        if dumps.is_empty() {
+            return Err("no container runs".to_owned());
+        }
+        fs::write(self.hold(), "").map_err(|error| error.to_string())?;
+        let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
+        written.into_iter().collect::<Result<(), _>>()?;
+        let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
+        fs::write(folder(&self.service).join(WHOLE), whole).map_err(|error| error.to_string())
+    }
+
+    async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), String> {
+        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
+        let begun = fs::create_dir_all(&images).and_then(|()| runc.checkpoint(&images));
+        let child = child.insert(begun.map_err(|error| error.to_string())?);
+        let dumped = runc.wait_for(child, &self.reached(runc), DUMP_MAX).await;
+        dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
+        let packed = off_thread(move || pages::pack(&images, &packed, &NOTES)).await;
+        packed.map_err(|error| format!("cannot write the memory of {}: {error}", runc.name))
+    }
+
+    /// Lets the containers go on, whatever has happened.
+    async fn go_on(&self, dumps: Vec<Dump>) {
+        let _ = discard(&self.service);
         let _ = fs::remove_file(self.hold());
-        if let Some(mut criu) = criu {
-            let _ = timeout(DUMP_MAX, criu.wait()).await;
-        }
-        let _ = fs::remove_dir_all(self.images());
-        // After a failed checkpoint, the container may be paused. If it is not, this fails.
-        let mut resume = self.runc(&["resume", &self.id]);
-        let _ = resume.stderr(std::process::Stdio::null()).status().await;
-    }
-}
-
-/// The last error in a log of CRIU that says more than that it has failed.
-fn last_error(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
-    let says_more = |line: &&str| line.contains("Error") && !line.contains("FAILED");
-    text.lines().rfind(says_more).unwrap_or("no log").to_owned()
-}
-
-/// Answers the agent. `all` is asked for the containers that run at that moment.
-pub(super) async fn serve(service: PathBuf, all: impl Fn() -> Vec<Kept>) -> io::Result<()> {
-    // The path of a socket must be short.
-    let folder = fs::File::open(service.join(FOLDER))?;
-    let path = format!("/proc/self/fd/{}/{SOCKET}", std::os::fd::AsRawFd::as_raw_fd(&folder));
-    let listener = UnixListener::bind(path)?;
-    loop {
-        let (mut agent, _) = listener.accept().await?;
-        let containers = all();
-        let mut quiet = Vec::new();
-        for one in &containers {
-            quiet.push(one.quiet.clone().lock_owned().await);
-        }
-        let mut held: Vec<Child> = Vec::new();
-        let mut failed = containers.is_empty().then(|| "no container runs".to_owned());
-        for one in &containers {
-            match one.stop_and_write().await {
-                Ok(criu) => held.push(criu),
-                Err(why) => {
-                    failed = Some(why);
-                    break;
-                }
+        for (runc, child) in dumps {
+            if let Some(mut child) = child
+                && !matches!(timeout(DUMP_MAX, child.wait()).await, Ok(Ok(it)) if it.success())
+            {
+                runc::kill(&mut child).await;
+                runc.resume().await;
             }
+            let _ = fs::remove_dir_all(self.images(&runc));
+            let _ = fs::remove_file(self.reached(&runc));
         }
-        let answer = failed.map_or(STILL.to_vec(), |why| why.into_bytes());
-        if agent.write_all(&answer).await.is_ok() && answer == STILL {
-            // The agent hangs up when it has read the files, or when it dies.
-            let _ = agent.read(&mut [0; 1]).await;
-        }
-        let mut held = held.into_iter();
-        for one in &containers {
-            one.go_on(held.next()).await;
-        }
+    }
+
+    fn images(&self, runc: &Runc) -> PathBuf {
+        self.scratch.join(&runc.name)
+    }
+
+    /// The processes stand still as long as this file exists.
+    fn hold(&self) -> PathBuf {
+        self.scratch.join(".hold")
+    }
+
+    /// This file appears when the images are complete.
+    fn reached(&self, runc: &Runc) -> PathBuf {
+        self.scratch.join(format!(".reached-{}", runc.name))
     }
 }
 
-/// A service with containers that stand still until this is dropped.
-#[derive(Debug)]
-pub(crate) struct Still(UnixStream);
+/// A container, and the runc that holds it still.
+type Dump = (Runc, Option<Child>);
 
-impl Still {
-    /// Stops the containers of a service whose memory is kept. `None`: it is not kept.
-    ///
-    /// # Errors
-    /// They run on, for users.
-    pub(crate) fn new(service: &Path) -> Result<Option<Self>, String> {
-        let folder = fs::File::open(service.join(FOLDER)).ok();
-        let path = folder.as_ref().map(|folder| {
-            format!("/proc/self/fd/{}/{SOCKET}", std::os::fd::AsRawFd::as_raw_fd(folder))
-        });
-        let Some(mut supervisor) = path.and_then(|path| UnixStream::connect(path).ok()) else {
-            // A state without memory must not replace one that has it.
-            return match Plan::load(service).is_ok_and(|plan| plan.memory) {
-                true => Err("its containers are being started".to_owned()),
-                false => Ok(None),
-            };
-        };
-        let read = || -> io::Result<Vec<u8>> {
-            supervisor.set_read_timeout(Some(DUMP_MAX * 2))?;
-            let mut answer = vec![0; 4096];
-            let count = supervisor.read(&mut answer)?;
-            answer.truncate(count);
-            Ok(answer)
-        };
-        match { read }() {
-            Ok(answer) if answer == STILL => Ok(Some(Self(supervisor))),
-            Ok(answer) => Err(format!("its memory: {}", String::from_utf8_lossy(&answer))),
-            Err(error) => Err(format!("its memory: {error}")),
-        }
-    }
-
-    /// Whether the containers still stand still.
-    pub(crate) fn lasts(&self) -> bool {
-        // The supervisor says nothing more until it ends.
-        self.0.set_nonblocking(true).is_ok()
-            && (&self.0)
-                .read(&mut [0; 1])
-                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-    }
+/// Makes the next start of a service one without its memory.
+pub(crate) fn discard(service: &Path) -> io::Result<()> {
+    let whole = folder(service).join(WHOLE);
+    if whole.exists() { fs::remove_file(whole) } else { Ok(()) }
 }
 
-/// Tries whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
-pub(crate) fn probe(folder: &Path) -> Result<(), String> {
-    let images = folder.join("probe");
-    let _ = fs::remove_dir_all(&images);
-    fs::create_dir_all(&images).map_err(|error| error.to_string())?;
-    let script = "setsid sleep 60 </dev/null >/dev/null 2>&1 & pid=$!\n\
-                  criu dump -t $pid -D \"$1\" -o dump.log || exit 1\n\
-                  criu restore -d -D \"$1\" -o restore.log --pidfile pid || exit 2\n\
-                  kill \"$(cat \"$1/pid\")\"\n";
-    let tried = std::process::Command::new("sh").args(["-c", script, "sh"]).arg(&images).output();
-    let result = match tried {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => {
-            let log = if output.status.code() == Some(2) { "restore.log" } else { "dump.log" };
-            let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            let why = if images.join(log).exists() { last_error(&images.join(log)) } else { said };
-            Err(format!(
-                "this board cannot keep the memory of programs; it needs `criu` 4.1 or newer ({why})"
-            ))
-        }
-        Err(error) => Err(error.to_string()),
-    };
-    let _ = fs::remove_dir_all(&images);
-    result
+fn folder(service: &Path) -> PathBuf {
+    service.join(VOLUMES).join(MEMORY)
+}
+
+fn settings_of(plan: &Plan) -> Digest16 {
+    let containers: Vec<_> = plan.containers.iter().map(|planned| &planned.container).collect();
+    Digest16::of(serde_json::json!([containers, plan.files, plan.memory]).to_string().as_bytes())
+}
+
+/// Calls `open` with a path of the supervisor's socket that is short enough for a socket.
+fn at_socket<T>(service: &Path, open: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    let folder = File::open(service.join(FOLDER))?;
+    open(format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into())
+}
+
+async fn off_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    spawn_blocking(work).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
+}
+
+/// The log of CRIU says more about a failure than runc does.
+fn explain(runc: &Runc, log: &Path, why: String) -> String {
+    format!("container {}: {}", runc.name, first_error(log).unwrap_or(why))
+}
+
+/// The first error in a log of CRIU. Later ones follow from it.
+fn first_error(log: &Path) -> Option<String> {
+    let text = fs::read_to_string(log).ok()?;
+    let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
+    // CRIU tries features of the kernel first, and goes on without those that fail.
+    let mut errors = errors.filter(|(place, _)| !place.contains("kerndat"));
+    errors.next().map(|(_, said)| format!("CRIU says: {said}"))
 }
 
 #[cfg(test)]
@@ -310,26 +247,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_that_one_start_did_not_use_is_never_used_later() {
-        let folder = std::env::temp_dir().join(format!("hedgerow-memory-{}", std::process::id()));
-        let kept = |digest: &str| Kept {
-            name: "web".into(),
-            id: "web".into(),
-            notes: folder.clone(),
-            digest: digest.into(),
-            service: folder.clone(),
-            quiet: Arc::default(),
+    fn memory_is_used_once_and_only_with_its_own_settings() {
+        let service = std::env::temp_dir().join(format!("hedgerow-memory-{}", std::process::id()));
+        let first = Plan { memory: true, ..Plan::default() };
+        let files = BTreeMap::from([("config/a".to_owned(), "changed".to_owned())]);
+        let other = Plan { memory: true, files, ..Plan::default() };
+        let states = |web| States::from([("web".into(), web), ("setup".into(), State::Ended(0))]);
+        let save = || {
+            let whole = Whole { settings: settings_of(&first), states: states(State::Healthy) };
+            fs::create_dir_all(folder(&service)).unwrap();
+            fs::write(folder(&service).join(WHOLE), serde_json::json!(whole).to_string()).unwrap();
         };
-        let (first, other) = (kept("first settings"), kept("other settings"));
-        let whole = first.state().join(WHOLE);
-        fs::create_dir_all(first.state()).unwrap();
+        let take = |plan| Memory::take_saved(&service, plan).unwrap();
 
-        fs::write(&whole, &first.digest).unwrap();
-        assert_eq!(first.restorable(), Some(first.images()));
-
-        fs::write(&whole, &first.digest).unwrap();
-        assert_eq!(other.restorable(), None);
-        assert_eq!(first.restorable(), None, "the files have changed since");
-        fs::remove_dir_all(&folder).unwrap();
+        save();
+        assert_eq!(take(&first), Some(states(State::Runs)));
+        assert_eq!(take(&first), None, "the files have changed since");
+        save();
+        assert_eq!(take(&other), None);
+        assert_eq!(take(&first), None, "the files have changed since");
+        fs::remove_dir_all(&service).unwrap();
     }
 }

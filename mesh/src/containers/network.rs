@@ -47,6 +47,9 @@ impl Network {
             let there = route(ip, index(&outside)?);
             ask(RouteNetlinkMessage::NewRoute(there), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)?;
             apart(Some(&space), || {
+                // As with docker, each user of the container may listen on low ports, and may ping.
+                let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
+                let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
                 up("lo")?;
                 put_address(INSIDE, ip)?;
                 up(INSIDE)?;

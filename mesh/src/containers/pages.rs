@@ -14,6 +14,8 @@ use rustix::param::page_size;
 
 /// As large as the chunks in which states are copied.
 const BLOCK: u64 = 16 * 1024;
+/// Images are read and written in pieces of this size.
+const BUFFER: usize = 256 * 1024;
 /// Pages that are in the image, and not only mentioned.
 const PRESENT: u64 = 1 << 2;
 /// An entry of an index is a few numbers.
@@ -35,9 +37,9 @@ pub(super) fn pack(from: &Path, to: &Path, skips: &[&str]) -> io::Result<()> {
     {
         let (pages, runs) = read_index(&from.join(index))?;
         let name = format!("pages-{pages}.img");
-        let mut pages = BufReader::new(File::open(from.join(&name))?);
+        let mut pages = BufReader::with_capacity(BUFFER, File::open(from.join(&name))?);
         let mut blocks = Blocks::create(&to.join(&name))?;
-        let mut page = vec![0; page_size()];
+        let mut page = vec![0; piece() as usize];
         for address in addresses(&runs) {
             pages.read_exact(&mut page)?;
             blocks.put(address, &page)?;
@@ -66,8 +68,8 @@ pub(super) fn unpack(from: &Path, to: &Path) -> io::Result<()> {
             let (pages, runs) = read_index(&from.join(&name))?;
             let name = format!("pages-{pages}.img");
             let packed = File::open(from.join(&name))?;
-            let mut out = BufWriter::new(File::create(to.join(&name))?);
-            let mut page = vec![0; page_size()];
+            let mut out = BufWriter::with_capacity(BUFFER, File::create(to.join(&name))?);
+            let mut page = vec![0; piece() as usize];
             let (mut block, mut number) = (None, 0);
             for address in addresses(&runs) {
                 let own = address / BLOCK;
@@ -87,9 +89,17 @@ pub(super) fn unpack(from: &Path, to: &Path) -> io::Result<()> {
 /// Pages in a row: the address of the first one, and their number.
 type Run = (u64, u64);
 
+/// The bytes that are moved at once: a page, or a block on a board with larger pages.
+fn piece() -> u64 {
+    BLOCK.min(page_size() as u64)
+}
+
+/// The address of each piece.
 fn addresses(runs: &[Run]) -> impl Iterator<Item = u64> + '_ {
-    let page = page_size() as u64;
-    runs.iter().flat_map(move |(first, count)| (0..*count).map(move |number| first + number * page))
+    runs.iter().flat_map(|(first, count)| {
+        let end = first.saturating_add(count.saturating_mul(page_size() as u64));
+        (*first..end).step_by(piece() as usize)
+    })
 }
 
 /// The number of the file with the pages, and what it holds.
@@ -237,8 +247,8 @@ mod tests {
         fs::create_dir_all(folder).unwrap();
         fs::write(folder.join("pagemap-1.img"), index).unwrap();
         // The content of each page depends only on its address.
-        let pages =
-            addresses(runs).flat_map(|at| vec![(at / page_size() as u64 % 251) as u8; page_size()]);
+        let pages = addresses(runs)
+            .flat_map(|at| vec![(at / page_size() as u64 % 251) as u8; piece() as usize]);
         fs::write(folder.join("pages-7.img"), pages.collect::<Vec<_>>()).unwrap();
         fs::write(folder.join("core-1.img"), "core").unwrap();
     }

@@ -13,7 +13,7 @@ pub(crate) use crate::workload::view::CONTAINERS as FOLDER;
 const FILE: &str = "plan.json";
 
 /// The containers, in the order in which they start.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) service: String,
     pub(crate) containers: Vec<Planned>,
@@ -22,6 +22,9 @@ pub(crate) struct Plan {
     /// Whether the memory is kept.
     #[serde(default)]
     pub(crate) memory: bool,
+    /// Whether the writable layers are kept.
+    #[serde(default)]
+    pub(crate) disk: bool,
 }
 
 /// A container, and what its image says.
@@ -58,7 +61,7 @@ impl Plan {
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
     }
 
-    pub(super) fn load(service: &Path) -> Result<Self, String> {
+    pub(crate) fn load(service: &Path) -> Result<Self, String> {
         let path = service.join(FOLDER).join(FILE);
         let text = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))

@@ -12,8 +12,9 @@ use rustix::fs::OFlags;
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-use super::plan::{FOLDER, Planned};
+use super::plan::Planned;
 use super::user::open_in;
+use crate::net::write_durably;
 use crate::proto::containers::{Mount, Source, VOLUMES};
 
 /// The folder of what containers write beside their volumes, in the state.
@@ -32,24 +33,18 @@ pub(super) fn hide_mounts() -> io::Result<()> {
     Ok(mount_change("/", all)?)
 }
 
-/// The folder of one container below that of the service.
-pub(super) fn folder(service: &Path, planned: &Planned) -> PathBuf {
-    service.join(FOLDER).join(&planned.container.name)
-}
-
-/// Mounts the root of a container. What it writes there is gone with the next start, unless its memory is kept: memory is
-/// valid only with the files that it knows.
+/// Mounts the root of a container in its `bundle`. Unless its writable layer is `kept`, the layer is gone with the next start.
 pub(super) fn mount_root(
     service: &Path,
+    bundle: &Path,
     planned: &Planned,
-    with_memory: bool,
+    kept: bool,
 ) -> Result<PathBuf, String> {
-    let folder = folder(service, planned);
-    let root = folder.join("root");
-    // Both must be on one file system, and the state may have one of its own.
-    let layer = match with_memory {
-        true => service.join(VOLUMES).join(LAYERS).join(&planned.container.name),
-        false => folder,
+    let root = bundle.join("root");
+    // The layer and its work folder must be on one file system, and the state may have one of its own.
+    let layer = match kept {
+        true => kept_layer(service, planned).map_err(|error| format!("its layer: {error}"))?,
+        false => bundle.to_owned(),
     };
     let [upper, work] = ["upper", "work"].map(|name| layer.join(name));
     for path in [&root, &upper, &work] {
@@ -72,6 +67,19 @@ pub(super) fn mount_root(
         format!("cannot lay a folder over the image ({error}): the data folder must be on a disk with ext4, xfs or btrfs")
     })?;
     Ok(root)
+}
+
+/// The folder of a writable layer in the state. A layer fits only the image on which it was written. So another image begins
+/// with an empty layer, as with docker.
+fn kept_layer(service: &Path, planned: &Planned) -> io::Result<PathBuf> {
+    let layer = service.join(VOLUMES).join(LAYERS).join(&planned.container.name);
+    let (note, image) = (layer.join("image"), &planned.container.image.digest);
+    match fs::read_to_string(&note) {
+        Ok(noted) if noted == *image => return Ok(layer),
+        Ok(_) if layer.join("upper").exists() => fs::remove_dir_all(layer.join("upper"))?,
+        _ => fs::create_dir_all(&layer)?,
+    }
+    write_durably(&note, image.as_bytes()).map(|()| layer)
 }
 
 /// Writes the texts of the specification into their volumes. A text that was written before is left alone, since the program

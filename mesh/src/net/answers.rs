@@ -170,6 +170,7 @@ impl Client {
         let locked_out = locked_out.get(&view.instance).cloned();
         let known =
             known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
+        let known = known.chain(self.workers.remark(&view.instance));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
     }
 

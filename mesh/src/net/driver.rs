@@ -253,7 +253,7 @@ impl Driver {
         unless: Option<CheckpointId>,
     ) {
         let folder = self.workloads.folder(&instance);
-        let freezer = self.workloads.workers().freezer(&instance, freeze, &folder);
+        let freezer = self.workloads.workers().freezer(&instance, freeze);
         if let Err(why) = self.copies.capture(&instance, (id, unless), folder, freeze, freezer) {
             let result = Err(why);
             self.state.backlog.push_back(Input::Captured { instance, id, result });

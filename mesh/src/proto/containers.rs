@@ -6,6 +6,7 @@
 //! containers without it.
 
 use core::net::IpAddr;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,12 @@ pub const CONTAINERS_MAX: usize = 16;
 pub const COMMAND: &str = "@containers";
 /// The state folder of a service with containers. It has one folder for each volume.
 pub const VOLUMES: &str = "volumes";
+/// A container that ends again and again within this time ends its service.
+pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
+/// The time that docker gives a container to end.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The most time that all containers of a service get to end.
+const STOP_GRACE_MAX: Duration = Duration::from_secs(600);
 
 /// All containers of one service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -32,6 +39,10 @@ pub struct Containers {
     /// Whether the memory of the containers is a part of the state, too: another board continues in the middle of their work.
     #[serde(default, skip_serializing_if = "is_false")]
     pub memory: bool,
+    /// Whether the writable layers are a part of the state: the files that containers write beside their volumes. With
+    /// `memory`, they always are.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub disk: bool,
 }
 
 /// One container.
@@ -114,7 +125,7 @@ pub struct Container {
     /// The signal that asks it to end. None: that of the image, or `SIGTERM`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// The time that it then has, milliseconds. 0: as long as every service.
+    /// The time that it then has, milliseconds. 0: ten seconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stop_grace_ms: u64,
     /// How to find out whether it works. None: it is not checked.
@@ -298,6 +309,18 @@ impl Containers {
         order
     }
 
+    /// The longest time from a start until a container that does not work has ended the service, milliseconds. The container
+    /// itself is started again first.
+    pub(super) fn noticed_after_ms(&self) -> u32 {
+        let checks = self.containers.iter().filter_map(|container| container.health.as_ref());
+        let longest = checks.map(|health| {
+            let round = health.every_ms.saturating_add(health.timeout_ms);
+            health.start_ms.saturating_add(round.saturating_mul(health.retries.into()))
+        });
+        let run = Duration::from_millis(longest.max().unwrap_or(0)) + stop_grace(&self.containers);
+        u32::try_from((ENDS_WITHIN + run * 2).as_millis()).unwrap_or(u32::MAX)
+    }
+
     fn check(&self) -> Result<(), ContainersError> {
         if !(1..=CONTAINERS_MAX).contains(&self.containers.len()) {
             return Err(ContainersError::Count(self.containers.len()));
@@ -325,6 +348,21 @@ impl Containers {
             self.containers.iter().find(|it| !order.iter().any(|first| first.name == it.name));
         waits.map_or(Ok(()), |it| Err(ContainersError::Circle(it.name.clone())))
     }
+}
+
+impl Container {
+    /// The time that it has to end by itself.
+    pub fn stop_grace(&self) -> Duration {
+        match self.stop_grace_ms {
+            0 => STOP_GRACE,
+            ms => Duration::from_millis(ms).min(STOP_GRACE_MAX),
+        }
+    }
+}
+
+/// The time that containers have to end by themselves, one after the other.
+pub fn stop_grace<'a>(containers: impl IntoIterator<Item = &'a Container>) -> Duration {
+    containers.into_iter().map(Container::stop_grace).sum::<Duration>().min(STOP_GRACE_MAX)
 }
 
 /// Whether this address belongs to containers, or to the board's end of their cables. It is the same on every board, and comes

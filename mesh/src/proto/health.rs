@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bounded::Text;
+use super::bounded::{List, Text};
 use super::record::Name;
-use super::spec::{Port, Publish};
+use super::spec::{COMMAND_WORDS_MAX, Port, Publish, Word};
 
 /// The longest path of an HTTP request, bytes.
 pub const PATH_BYTES_MAX: usize = 512;
@@ -43,6 +43,8 @@ pub enum Check {
         /// The path, with the query.
         path: Text<PATH_BYTES_MAX>,
     },
+    /// This program ends with code 0. It runs as a part of the service.
+    Command(List<Word, COMMAND_WORDS_MAX>),
 }
 
 /// A port of the loopback interface of the service's board.
@@ -69,6 +71,9 @@ pub enum HealthError {
     /// The path cannot be part of a request.
     #[error("the health check cannot ask for `{0}`: a path begins with `/` and has no spaces")]
     Path(String),
+    /// The command has no program.
+    #[error("the `command` of the health check is empty: name a program")]
+    NoCommand,
     /// A number is too small.
     #[error(
         "a health check needs `every` and `timeout` of at least \"{TIME_MS_MIN}ms\", and `fail_after` of at least 1"
@@ -91,6 +96,8 @@ impl Health {
     pub(super) fn check(&self, ports: &[Port], published: &[Publish]) -> Result<(), HealthError> {
         let port = match &self.check {
             Check::None => return Ok(()),
+            Check::Command(words) if words.is_empty() => return Err(HealthError::NoCommand),
+            Check::Command(_) => return self.check_times(),
             Check::Tcp(port) => port,
             Check::Http { port, path } => {
                 // A line break would begin another request.
@@ -109,6 +116,10 @@ impl Health {
             }
             LocalPort::Named(_) | LocalPort::Number(_) => {}
         }
+        self.check_times()
+    }
+
+    fn check_times(&self) -> Result<(), HealthError> {
         match self.every_ms.min(self.timeout_ms) < TIME_MS_MIN || self.fail_after == 0 {
             true => Err(HealthError::TooSmall),
             false => Ok(()),

@@ -1,12 +1,13 @@
 //! The specification of a service, as an operator writes it in a service file.
 
 use core::net::IpAddr;
+use core::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
 use super::bounded::{List, Text};
-use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES};
+use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
 use super::exit::Exit;
 use super::health::{Health, HealthError};
 use super::id::Digest16;
@@ -286,15 +287,24 @@ impl ServiceSpec {
         }
     }
 
+    /// The containers of the service, if it has some.
+    pub fn containers(&self) -> Option<Containers> {
+        Containers::parse(Some(&self.later.containers).filter(|json| !json.is_empty())?).ok()
+    }
+
+    /// The time that the service gets to end by itself, beyond the time that every service gets.
+    pub(super) fn stop_grace(&self) -> Duration {
+        self.containers().map_or(Duration::ZERO, |all| stop_grace(&all.containers))
+    }
+
     /// How often the service may end as it did now.
     pub(super) fn restart_after(&self, exit: &Exit) -> Restart {
         let Restart { max, within_ms } = self.restart;
-        if !matches!(exit, Exit::Unhealthy { .. }) {
-            return self.restart;
-        }
         // Each time, the board needs a while to notice that the service does not work. Without this, a slow check
         // would keep a service for ever on a board where it cannot work.
-        let noticed_ms = self.later.health.noticed_after_ms();
+        let is_unhealthy = matches!(exit, Exit::Unhealthy { .. });
+        let noticed_ms = if is_unhealthy { self.later.health.noticed_after_ms() } else { 0 };
+        let noticed_ms = noticed_ms.max(self.containers().map_or(0, |it| it.noticed_after_ms()));
         let longer_ms = noticed_ms.saturating_mul(u32::from(max).saturating_add(1));
         Restart { max, within_ms: within_ms.saturating_add(longer_ms) }
     }
@@ -331,7 +341,9 @@ impl ServiceSpec {
             return Err(SpecError::EngineOfNothing);
         }
         self.check_published()?;
-        self.later.health.check(&self.ports, &self.later.publish)?;
+        // A container is asked in its own network, where no board answers.
+        let published = if self.later.containers.is_empty() { &*self.later.publish } else { &[] };
+        self.later.health.check(&self.ports, published)?;
         if !self.later.containers.is_empty() {
             Containers::parse(&self.later.containers)?;
             if self.state.as_ref().is_none_or(|state| **state != *VOLUMES) {

@@ -100,8 +100,13 @@ impl Cgroup {
         }
     }
 
-    /// Removes it; it must be empty.
+    /// Removes it, with the groups of containers below it. The kernel refuses that for a group with processes.
     pub(crate) fn remove(&self) {
+        for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                Self::left_at(entry.path()).remove();
+            }
+        }
         let _ = fs::remove_dir(&self.path);
     }
 
@@ -151,14 +156,13 @@ pub(crate) fn sweep() {
             .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
             .is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
         if is_left {
-            // The kernel refuses that if a process is left.
-            let _ = fs::remove_dir(entry.path());
+            Cgroup::left_at(entry.path()).remove();
         }
     }
 }
 
 /// Moves all processes of a group into one below it.
-fn make_room(group: &Path) -> io::Result<()> {
+pub(crate) fn make_room(group: &Path) -> io::Result<()> {
     let below = group.join("shim");
     fs::create_dir(&below)?;
     for _ in 0..MOVES_MAX {

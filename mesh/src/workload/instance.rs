@@ -215,6 +215,22 @@ impl Instance {
         all
     }
 
+    /// The environment of the service if it runs as this user.
+    pub(super) fn environment_of(
+        &self,
+        files: &Files,
+        owner: Option<&Owner>,
+    ) -> BTreeMap<String, String> {
+        let mut all = self.environment(files);
+        for (name, value) in owner.iter().flat_map(|owner| owner.environment()) {
+            // The service file may set it, too.
+            if !self.env.contains_key(name) {
+                all.insert(name.to_owned(), value);
+            }
+        }
+        all
+    }
+
     /// The command with every `${NAME}` replaced from `environment`.
     ///
     /// # Errors

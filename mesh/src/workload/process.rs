@@ -9,7 +9,7 @@
 //! can copy the content of the state folder, but never the memory. The code that does the copying is
 //! elsewhere.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpListener};
@@ -275,6 +275,20 @@ impl ProcessRuntime {
     #[must_use]
     pub(crate) fn with_health(self, health: Health) -> Self {
         Self { health, ..self }
+    }
+
+    /// The program and arguments that run the health command of an instance once, see [`super::check`].
+    pub(crate) fn health_command(&self, handle: &Handle) -> Vec<OsString> {
+        let (dir, shim) = (handle.files().dir(), handle.shim_pid().to_string());
+        let program = self.program.clone();
+        vec![
+            program.into(),
+            "shim".into(),
+            "--dir".into(),
+            dir.into(),
+            "--check".into(),
+            shim.into(),
+        ]
     }
 
     /// Checks whether the program of a service could be started here.

@@ -11,6 +11,8 @@
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
 //! start while that disk is missing ([`identity`]).
 
+#[cfg(feature = "containers")]
+pub(crate) mod again;
 mod identity;
 mod seen;
 

@@ -1,16 +1,15 @@
 //! Services with containers: gets their images, and tells the supervisor what to run ([`crate::containers`]).
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hedgerow_images::{Blobs, Image, ImageConfiguration, ImageError, Progress, Store};
 use rustix::process::geteuid;
 
-use crate::containers::memory;
+use crate::containers::memory::probe::installed;
 use crate::containers::plan::{Defaults, FOLDER, Plan, Planned};
 use crate::net::copies::parts::Found;
 use crate::net::copies::parts::fetch::Seeker;
@@ -36,10 +35,6 @@ pub(crate) struct Images {
     /// Opened at the first use.
     store: Mutex<Option<Store>>,
     seeker: Seeker,
-    /// The services whose images are being fetched for a standby.
-    fetching: Mutex<BTreeSet<String>>,
-    /// Set once this board has shown that it can keep the memory of programs.
-    keeps_memory: OnceLock<()>,
     /// When images were removed last.
     tidied: Mutex<Instant>,
 }
@@ -66,8 +61,6 @@ impl Images {
             folder: home.join(IMAGES),
             store: Mutex::default(),
             seeker: Seeker::default(),
-            fetching: Mutex::default(),
-            keeps_memory: OnceLock::new(),
             tidied: Mutex::new(Instant::now()),
         }))
     }
@@ -139,35 +132,10 @@ impl Images {
             containers: planned.flatten().collect(),
             files: containers.files.clone(),
             memory: containers.memory,
+            disk: containers.disk,
         };
         plan.save(folder).map_err(|error| format!("{}: {error}", folder.join(FOLDER).display()))?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
-    }
-
-    /// Gets the images of a service before this board needs them, and passes on whether it could run them. Does nothing if that
-    /// is under way already.
-    pub(super) fn prefetch(
-        self: &Arc<Self>,
-        spec: &ServiceSpec,
-        swarm: &Swarm,
-        tell: impl FnOnce(Result<(), String>) + Send + 'static,
-    ) {
-        let (this, name) = (self.clone(), spec.name.to_string());
-        let swarm = swarm.clone();
-        let text = spec.later.containers.to_string();
-        if !this.fetching.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone()) {
-            return;
-        }
-        let fetch = move || {
-            let containers = Containers::parse(&text).map_err(|error| error.to_string());
-            tell(containers.and_then(|containers| this.get(&containers, &swarm)).map(drop));
-            this.fetching.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
-        };
-        let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
-        if let Err(error) = thread.spawn(fetch) {
-            tracing::warn!(%error, "cannot fetch images");
-            self.fetching.lock().unwrap_or_else(PoisonError::into_inner).remove(&*spec.name);
-        }
     }
 
     /// Removes images that none of these containers needs, if that was not done lately.
@@ -202,23 +170,19 @@ impl Images {
         let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(tidy);
     }
 
-    fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, String> {
+    /// Gets the images of these containers. Blocks.
+    pub(super) fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, String> {
         if !geteuid().is_root() {
             return Err("containers need an agent that runs as root".to_owned());
         }
         for (program, package) in PROGRAMS {
-            let path = std::env::var_os("PATH").unwrap_or_default();
-            if !std::env::split_paths(&path).any(|folder| folder.join(program).exists()) {
+            if installed(program).is_none() {
                 return Err(format!(
                     "containers need the program `{program}`: install the package {package}"
                 ));
             }
         }
         let store = self.store().map_err(|error| error.to_string())?;
-        if containers.memory && self.keeps_memory.get().is_none() {
-            memory::probe(&self.folder)?;
-            let _first = self.keeps_memory.set(());
-        }
         let one = |container: &crate::proto::containers::Container| {
             let image = &container.image;
             if let Some(image) = store.get(&image.digest) {

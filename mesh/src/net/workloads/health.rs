@@ -4,9 +4,11 @@
 //! for the first time, or that it does not work any more. Nothing else waits for the answers. While the service
 //! stands still for a capture, its time to answer does not run.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::pin::pin;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc as sync;
@@ -18,10 +20,8 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::proto::bounded::List;
+use super::shims::Ports;
 use crate::proto::health::{Check, Health, LocalPort};
-use crate::proto::record::Name;
-use crate::proto::spec::PORTS_MAX;
 
 /// Until it is reached for the first time, a service is asked at least this often: clients may wait for it.
 const FIRST_EVERY: Duration = Duration::from_millis(500);
@@ -45,6 +45,24 @@ pub(super) enum Verdict {
     Fails(String),
 }
 
+/// How the checks reach a service.
+pub(super) struct Target {
+    /// The ports on which it listens.
+    pub(super) ports: Ports,
+    /// Gives the addresses on which it may listen.
+    pub(super) hosts: Box<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
+    /// The program and arguments that run its health command, and print the error.
+    pub(super) command: Vec<OsString>,
+}
+
+impl Target {
+    /// A service in the network of this board. It may listen on one kind of address only.
+    pub(super) fn on_board(ports: Ports) -> Self {
+        let hosts = || vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        Self { ports, hosts: Box::new(hosts), command: Vec::new() }
+    }
+}
+
 /// The checks of one run of a service. They end when this is dropped.
 #[derive(Debug)]
 pub(super) struct Checks {
@@ -55,7 +73,9 @@ pub(super) struct Checks {
 /// The task's part.
 struct Task {
     health: Health,
-    port: u16,
+    target: Target,
+    /// The port that is asked. None: the check is a command.
+    port: Option<u16>,
     stands_still: Arc<AtomicBool>,
     verdicts: sync::SyncSender<Verdict>,
     /// Wakes the thread of the service.
@@ -63,24 +83,28 @@ struct Task {
 }
 
 impl Checks {
-    /// Begins to check a service that runs with these ports. `None`: it has no health check. `stands_still` is true
+    /// Begins to check a service. `None`: it has no health check. `stands_still` is true
     /// while the service is frozen.
     pub(super) fn start(
         runtime: &Handle,
         health: &Health,
-        ports: &List<(Name, u16), PORTS_MAX>,
+        target: Target,
         stands_still: Arc<AtomicBool>,
         wake: Arc<OwnedFd>,
     ) -> Option<Self> {
-        let (Check::Tcp(port) | Check::Http { port, .. }) = &health.check else { return None };
-        let port = match port {
-            LocalPort::Number(number) => *number,
-            // The specification was checked: there is such a port.
-            LocalPort::Named(name) => ports.iter().find(|(own, _)| own == name)?.1,
+        let port = match &health.check {
+            Check::None => return None,
+            Check::Command(_) => None,
+            Check::Tcp(port) | Check::Http { port, .. } => Some(match port {
+                LocalPort::Number(number) => *number,
+                // The specification was checked: there is such a port.
+                LocalPort::Named(name) => target.ports.iter().find(|(own, _)| own == name)?.1,
+            }),
         };
         // There are two verdicts at most.
         let (told, verdicts) = sync::sync_channel(2);
-        let task = Task { health: health.clone(), port, stands_still, verdicts: told, wake };
+        let task =
+            Task { health: health.clone(), target, port, stands_still, verdicts: told, wake };
         Some(Self { verdicts, task: runtime.spawn(task.run()).abort_handle() })
     }
 
@@ -145,15 +169,18 @@ impl Task {
                 left -= step;
             }
             if left.is_zero() {
-                return Err(format!("port {} did not answer within {longest:?}", self.port));
+                return Err(match self.port {
+                    Some(port) => format!("port {port} did not answer within {longest:?}"),
+                    None => format!("the command did not end within {longest:?}"),
+                });
             }
         }
     }
 
     async fn answer(&self) -> Result<(), String> {
-        let port = self.port;
+        let Some(port) = self.port else { return run(&self.target.command).await };
         let refused = |error| format!("port {port} does not accept connections: {error}");
-        let mut stream = connect(port).await.map_err(refused)?;
+        let mut stream = connect((self.target.hosts)(), port).await.map_err(refused)?;
         let Check::Http { path, .. } = &self.health.check else { return Ok(()) };
         let broken = |error| format!("http://127.0.0.1:{port}{}: {error}", &**path);
         let request = format!(
@@ -178,15 +205,31 @@ impl Task {
     }
 }
 
-/// Connects to this board itself. The service may listen on one kind of address only.
-async fn connect(port: u16) -> std::io::Result<TcpStream> {
-    match TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await {
-        Ok(stream) => Ok(stream),
-        Err(error) => {
-            let other = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
-            TcpStream::connect(other).await.map_err(|_| error)
+/// Runs the health command. If this future is dropped, the standard input is closed, which kills the command.
+async fn run(command: &[OsString]) -> Result<(), String> {
+    let (program, words) = command.split_first().ok_or("this service cannot run a command")?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let failed = |error| format!("cannot run the command: {error}");
+    let mut child = command.spawn().map_err(failed)?;
+    let _open = child.stdin.take();
+    let output = child.wait_with_output().await.map_err(failed)?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+    }
+}
+
+/// Connects to the first host that accepts. The error is that of the first host.
+async fn connect(hosts: Vec<IpAddr>, port: u16) -> std::io::Result<TcpStream> {
+    let mut first = None;
+    for host in hosts {
+        match TcpStream::connect((host, port)).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => first = first.or(Some(error)),
         }
     }
+    Err(first.unwrap_or_else(|| std::io::ErrorKind::NetworkDown.into()))
 }
 
 async fn first_line(stream: &mut TcpStream) -> std::io::Result<String> {

@@ -7,19 +7,21 @@
 //! ```
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::runtime::Handle;
 
+use super::freezer::Pause;
+use super::runtime::{Job, NotRun, Run, Runtime};
+use super::state::State;
 use super::worker::{Thread, report_address};
 use super::workers::Order;
-use super::{Start, StoreWorkers, prepare};
 use crate::clock;
-use crate::net::copies::folder::Begun;
+use crate::net::copies::capture::Frozen;
 use crate::net::copies::store_worker::Queue;
-use crate::net::hosted::{self, End, Hosts, Live, Overrun};
+use crate::net::hosted::{self, CLOSING, End, Hosts, Live, Overrun};
 use crate::proto::bounded::List;
 use crate::proto::id::Epoch;
 use crate::proto::io::{Exit, Report};
@@ -36,95 +38,79 @@ pub(super) fn is_meant(spec: &ServiceSpec) -> bool {
     spec.command.first().is_some_and(|program| **program == *hosted::COMMAND)
 }
 
-/// The parameters of a run.
-pub(super) struct Job {
-    pub(super) start: Start,
-    pub(super) folder: std::path::PathBuf,
-    pub(super) store_workers: StoreWorkers,
+#[derive(Debug)]
+pub(super) struct InProcess {
     pub(super) hosts: Hosts,
-    pub(super) runtime: Handle,
+    /// Polls the services.
+    pub(super) tasks: Handle,
 }
 
-/// Runs the service from its start to its end. `None`: the state that it needed is lost, and that was
-/// reported.
-pub(super) fn run(thread: &Thread, job: Job) -> Option<Exit> {
-    let Job { start, folder, store_workers, hosts, runtime } = job;
-    let failed = |why: String| Some(Exit::Failed { why });
-    let name = start.instance.service.to_string();
-    let found =
-        hosts.find(&name, || !thread.was_stopped() && clock::now_ns() < until(thread, &start));
-    let service = match found {
-        Ok(service) => service,
-        Err(why) => return failed(why),
-    };
-    let queue = match store_workers.of(&start.instance) {
-        Ok(queue) => queue,
-        Err(error) => return failed(error.to_string()),
-    };
-    // Nothing captures the folder before the service runs: `launched` is set below.
-    match prepare(&start, &folder, None, store_workers, Arc::default()) {
-        Ok(Begun::Ready) => {}
-        Ok(Begun::Lost) => {
-            thread.report(Report::Lost { epoch: start.epoch });
-            return None;
+impl Runtime for InProcess {
+    fn check(&self, Job { instance, .. }: &Job) -> Option<Result<(), String>> {
+        if self.hosts.is_closing() {
+            return Some(Err(CLOSING.to_owned()));
         }
-        Ok(Begun::Missing(why)) => {
-            thread.report(Report::Missing { epoch: start.epoch, why });
-            return None;
+        // A program that has just started may still register the service.
+        let is_hosted = self.hosts.hosts(&instance.service)?;
+        Some(if is_hosted { Ok(()) } else { Err(Hosts::lacks(&instance.service)) })
+    }
+
+    fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
+        let hosts = &self.hosts;
+        let until = || run.until.0.max(thread.until());
+        let is_wanted = || !thread.was_stopped() && clock::now_ns() < until();
+        let service = hosts.find(&job.instance.service, is_wanted)?;
+        let queue = state.queue(job)?;
+        // Nothing freezes the service before it runs: it is launched below.
+        state.prepare(job, None, || ())?;
+        let (says_ready, folder) = (service.says_ready, job.folder.clone());
+        let service =
+            queue.wait(move |_| service.begin(&folder)).map_err(|it| it.to_string())??;
+        let ports = ports_of(&job.spec).map_err(|error| format!("no free port: {error}"))?;
+        let bound = u64::try_from(run.kill_bound.as_nanos()).unwrap_or(u64::MAX);
+        let valid_until = until().saturating_sub(bound);
+        if thread.was_stopped() || valid_until <= clock::now_ns() || hosts.is_closing() {
+            return Ok(Exit::Stopped);
         }
-        Err(why) => return failed(why),
-    }
-    let says_ready = service.says_ready;
-    let (at, made) = (folder.clone(), service);
-    let service = match queue.wait(move |_| made.begin(&at)) {
-        Ok(Ok(service)) => service,
-        Ok(Err(why)) => return failed(why),
-        Err(error) => return failed(error.to_string()),
-    };
-    let ports = match ports_of(&start.spec) {
-        Ok(ports) => ports,
-        Err(error) => return failed(format!("no free port: {error}")),
-    };
-    if thread.was_stopped() {
-        return Some(Exit::Stopped);
-    }
-    let bound = u64::try_from(start.kill_bound.as_nanos()).unwrap_or(u64::MAX);
-    let valid_until = until(thread, &start).saturating_sub(bound);
-    if valid_until <= clock::now_ns() || hosts.is_closing() {
-        return Some(Exit::Stopped);
-    }
-    let live = Live::start(
-        service,
-        hosted::Start {
-            instance: start.instance.clone(),
-            epoch: start.epoch.0,
+        let start = hosted::Start {
+            instance: job.instance.clone(),
+            epoch: run.epoch.0,
             run_id: thread.run_id,
-            folder,
+            folder: job.folder.clone(),
             ports: ports.clone(),
             says_ready,
             valid_until,
             reports: thread.reports.clone(),
             wake: thread.wake.clone(),
-        },
-        &runtime,
-    );
-    hosts.note(&live);
-    let _first = thread.live.set(live.clone());
-    thread.launched.store(true, Ordering::Release);
-    let when_ready = report_start(thread, start.epoch, ports, says_ready);
-    let keeper = keep_addresses(thread, &start, &live);
-    let first = start.until.0;
-    let exit = Watch { thread, live: &live, hosts: &hosts, bound, first, keeper }.watch(when_ready);
-    Some(finish(&live, &hosts, &queue, exit))
+        };
+        let live = Live::start(service, start, &self.tasks);
+        hosts.note(&live);
+        let _first = thread.shared.pause.set(live.clone());
+        thread.launch()();
+        let when_ready = report_start(thread, run.epoch, ports, says_ready);
+        let keeper = keep_addresses(thread, &job.spec, &live);
+        let watch = Watch { thread, live: &live, hosts, bound, first: run.until.0, keeper };
+        Ok(finish(&live, hosts, &queue, watch.watch(when_ready)))
+    }
+}
+
+impl Pause for Live {
+    fn freeze(self: Arc<Self>, stays: Arc<AtomicBool>) -> Result<Option<Box<dyn Frozen>>, String> {
+        Live::freeze(&self, stays)
+    }
+
+    fn writes_on_demand(&self) -> bool {
+        true
+    }
 }
 
 /// Keeps the floating addresses of the service on this board while it runs.
-fn keep_addresses(thread: &Thread, start: &Start, live: &Arc<Live>) -> Option<Keeper> {
-    let addresses = start.spec.later.addresses.clone();
+fn keep_addresses(thread: &Thread, spec: &ServiceSpec, live: &Arc<Live>) -> Option<Keeper> {
+    let addresses = spec.later.addresses.clone();
     if addresses.is_empty() {
         return None;
     }
-    let (lease, epoch) = (live.clone(), start.epoch);
+    let (lease, epoch) = (live.clone(), thread.epoch);
     let valid_until = move || if lease.has_ended() { 0 } else { lease.valid_until() };
     let (instance, reports) = (thread.instance.clone(), thread.reports.clone());
     let tell = move |why: String| report_address(&reports, &instance, epoch, why);
@@ -159,10 +145,6 @@ fn finish(live: &Arc<Live>, hosts: &Hosts, queue: &Queue, exit: Exit) -> Exit {
         }
     }
     exit
-}
-
-fn until(thread: &Thread, start: &Start) -> u64 {
-    start.until.0.max(thread.until())
 }
 
 fn ports_of(spec: &ServiceSpec) -> std::io::Result<List<(Name, u16), PORTS_MAX>> {

@@ -4,9 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::net::copies::parts::Found;
-use crate::net::swarm::Swarm;
 use crate::proto::id::NodeId;
-use crate::proto::spec::ServiceSpec;
 
 /// There are none.
 #[derive(Clone, Copy, Debug)]
@@ -18,19 +16,6 @@ impl Images {
     }
 
     pub(super) fn tidy(&self, _: Vec<String>) {
-        match *self {}
-    }
-
-    pub(super) fn command(
-        &self,
-        _: &ServiceSpec,
-        _: &Path,
-        _: &Swarm,
-    ) -> Result<Vec<String>, String> {
-        match *self {}
-    }
-
-    pub(super) fn prefetch(&self, _: &ServiceSpec, _: &Swarm, _: impl FnOnce(Result<(), String>)) {
         match *self {}
     }
 

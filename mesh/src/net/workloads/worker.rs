@@ -5,28 +5,24 @@
 //! captured, or waits for its commits.
 
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc as sync;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::process::Pid;
 use tokio::sync::mpsc;
 
 use super::Reported;
-use super::health::{Checks, Verdict};
-use super::workers::{Order, Stands};
-use crate::net::hosted::Live;
-use crate::proto::bounded::List;
-use crate::proto::health::Health;
+use super::health::{Checks, Target, Verdict};
+use super::shims::Ports;
+use super::workers::{Order, Shared, Stands};
 use crate::proto::id::Epoch;
 use crate::proto::io::{CommitOutcome, Exit, Report};
 use crate::proto::order::Instance;
-use crate::proto::record::Name;
-use crate::proto::spec::PORTS_MAX;
 use crate::workload::client::ClientError;
 use crate::workload::handle::Handle;
+use crate::workload::instance::Beside;
 use crate::workload::wire::{Cause, CommitResult, How, Message, Notice, Reply, Request};
 
 /// How long a service may take to end by itself after `SIGTERM`.
@@ -40,16 +36,7 @@ pub(super) struct Thread {
     pub(super) epoch: Epoch,
     pub(super) run_id: u32,
     pub(super) orders: sync::Receiver<Order>,
-    pub(super) until: Arc<AtomicU64>,
-    pub(super) launched: Arc<AtomicBool>,
-    /// Set once the service runs, if it runs inside this program.
-    pub(super) live: Arc<OnceLock<Arc<Live>>>,
-    /// To be set if the service can reach the keys of this board.
-    pub(super) exposed: Arc<OnceLock<&'static str>>,
-    /// To be set if a limit of the service is not enforced.
-    pub(super) unlimited: Arc<OnceLock<&'static str>>,
-    /// The shim's process, once there is one.
-    pub(super) shim: Arc<OnceLock<Pid>>,
+    pub(super) shared: Arc<Shared>,
     pub(super) wake: Arc<OwnedFd>,
     pub(super) reports: mpsc::Sender<Reported>,
 }
@@ -69,14 +56,17 @@ struct Asked {
     checks: Option<Checks>,
     /// The error of the health check because of which the service is being killed.
     unhealthy: Option<String>,
+    /// The time that the service gets to end by itself.
+    stop_grace: Duration,
 }
 
-/// What the health checks of a service need.
-pub(super) struct Checked {
-    pub(super) health: Health,
-    pub(super) ports: List<(Name, u16), PORTS_MAX>,
-    /// Where the checks run.
-    pub(super) runtime: tokio::runtime::Handle,
+/// The facts about a running service that only its runtime knows.
+pub(super) struct Watched {
+    /// The ports for clients.
+    pub(super) ports: Ports,
+    pub(super) target: Target,
+    /// The time that it needs to end by itself, if that is more than [`STOP_GRACE`].
+    pub(super) stop_grace: Duration,
 }
 
 impl Thread {
@@ -93,12 +83,20 @@ impl Thread {
 
     /// The end of the lease, as far as it was extended since this thread began.
     pub(super) fn until(&self) -> u64 {
-        self.until.load(Ordering::Relaxed)
+        self.shared.until.load(Ordering::Relaxed)
     }
 
-    /// To be set once the service may be running.
-    pub(super) fn launched(&self) -> Arc<AtomicBool> {
-        self.launched.clone()
+    /// To be called once the service may be running.
+    pub(super) fn launch(&self) -> impl FnOnce() + Send + 'static {
+        let shared = self.shared.clone();
+        move || shared.launched.store(true, Ordering::Release)
+    }
+
+    /// Tells the operator something about this start, in the log and in `ps`.
+    #[cfg(feature = "containers")]
+    pub(super) fn remark(&self, text: String) {
+        tracing::warn!("service {}: {text}", self.instance);
+        *super::workers::locked(&self.shared.remark) = Some(text);
     }
 
     /// Whether the service was stopped before it was started. All earlier orders are void then.
@@ -118,14 +116,19 @@ impl Thread {
     }
 
     /// Passes orders and reports on, until the shim has ended.
-    pub(super) fn watch(&self, mut handle: Handle, checked: Checked) -> Exit {
-        let mut asked = Asked::default();
-        let Checked { health, ports, runtime } = checked;
-        let (still, wake) = (asked.stands_still.clone(), self.wake.clone());
-        asked.checks = Checks::start(&runtime, &health, &ports, still, wake);
-        if let Some(shim) = i32::try_from(handle.shim_pid()).ok().and_then(Pid::from_raw) {
-            let _ = self.shim.set(shim);
-        }
+    pub(super) fn watch(
+        &self,
+        mut handle: Handle,
+        watched: Watched,
+        tasks: &tokio::runtime::Handle,
+    ) -> Exit {
+        let Watched { ports, target, stop_grace } = watched;
+        let health = Beside::load(handle.files()).unwrap_or_default().health;
+        let stands_still = self.shared.stands_still.clone();
+        let checks = Checks::start(tasks, &health, target, stands_still.clone(), self.wake.clone());
+        let stop_grace = stop_grace.max(STOP_GRACE);
+        let mut asked = Asked { checks, stands_still, stop_grace, ..Asked::default() };
+        self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         // The answer says what this service can reach. If there is none, the shim is gone.
         let _ = handle.connection().send(Request::Status);
         loop {
@@ -197,7 +200,7 @@ impl Thread {
                     asked.goes_on();
                     // A service that is about to end need not answer.
                     asked.checks = None;
-                    let grace_ms = u32::try_from(STOP_GRACE.as_millis()).unwrap_or(u32::MAX);
+                    let grace_ms = u32::try_from(asked.stop_grace.as_millis()).unwrap_or(u32::MAX);
                     connection.send(Request::Stop { grace_ms })?;
                 }
                 Order::Kill => drop(connection.send(Request::Kill)?),
@@ -221,8 +224,8 @@ impl Thread {
             if !status.address_fault.is_empty() {
                 self.report_address(&status.address_fault);
             }
-            let exposed = (status.containment.exposure(), &self.exposed);
-            for (why, told) in [exposed, (status.unlimited(), &self.unlimited)] {
+            let exposed = (status.containment.exposure(), &self.shared.exposed);
+            for (why, told) in [exposed, (status.unlimited(), &self.shared.unlimited)] {
                 if let Some(why) = why {
                     tracing::warn!("service {}: {why}", self.instance);
                     let _ = told.set(why);

@@ -1,33 +1,28 @@
 //! The handle of the threads of [`super::worker`]: which instances run, and how to send them orders.
 //!
-//! Nothing here waits, with one exception: a capture waits until its service is frozen.
+//! Nothing here waits.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::mpsc as sync;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use hedgerow_replication::capture::OpenFiles;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
 use tokio::sync::mpsc;
 
+use super::freezer::{OneFreezer, Pause};
+use super::runtime::NotRun;
 use super::worker::Thread;
 use super::{Reported, locked_out};
-#[cfg(feature = "containers")]
-use crate::containers::memory::Still;
-use crate::net::copies::capture::{Freezer, Frozen};
+use crate::net::copies::capture::Freezer;
 use crate::net::home::SERVICES;
-use crate::net::hosted::Live;
 use crate::proto::id::Epoch;
 use crate::proto::io::{CommitOutcome, Exit, Report};
 use crate::proto::machine::Time;
 use crate::proto::order::Instance;
-use crate::workload::handle::START_WAIT;
-use crate::workload::process::RuntimeError;
-use crate::workload::tree;
 
 /// Orders that may wait for one instance: every commit that may wait, and a few more.
 const ORDERS_MAX: usize = 64;
@@ -41,29 +36,42 @@ pub(crate) struct Workers {
     run_ids: Arc<AtomicU32>,
     /// Services that stay frozen after their last capture, until they are told to go on.
     last: Arc<Mutex<BTreeMap<Instance, Arc<AtomicBool>>>>,
-    /// Those of them whose memory is kept.
-    #[cfg(feature = "containers")]
-    still: Arc<Mutex<BTreeMap<Instance, Still>>>,
 }
 
 /// The handle of one thread.
 #[derive(Clone, Debug)]
-struct Worker {
+pub(super) struct Worker {
     run_id: u32,
     orders: sync::SyncSender<Order>,
-    /// The newest end of the lease. It is no order, since an order could be lost in a full queue.
-    until: Arc<AtomicU64>,
-    /// Whether the service may be running: from then on it can be frozen.
-    launched: Arc<AtomicBool>,
-    /// Set once the service runs, if it runs inside this program.
-    live: Arc<OnceLock<Arc<Live>>>,
-    /// Set if the service can reach the keys of this board: why, and what to do.
-    exposed: Arc<OnceLock<&'static str>>,
-    /// Set if a limit of the service is not enforced: which one, and why.
-    unlimited: Arc<OnceLock<&'static str>>,
-    /// The shim's process, once there is one.
-    shim: Arc<OnceLock<Pid>>,
+    pub(super) shared: Arc<Shared>,
     wake: Arc<OwnedFd>,
+}
+
+/// The facts that a thread and its handle share.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    /// The newest end of the lease. It is no order, since an order could be lost in a full queue.
+    pub(super) until: AtomicU64,
+    /// Whether the service may be running: from then on it can be frozen.
+    pub(super) launched: AtomicBool,
+    /// Set if the runtime freezes the service itself.
+    pub(super) pause: OnceLock<Arc<dyn Pause>>,
+    /// True while the service is frozen, for its health checks.
+    pub(super) stands_still: Arc<AtomicBool>,
+    /// Set if the service can reach the keys of this board: why, and what to do.
+    pub(super) exposed: OnceLock<&'static str>,
+    /// Set if a limit of the service is not enforced: which one, and why.
+    pub(super) unlimited: OnceLock<&'static str>,
+    /// Something that the operator must know about the start of the service.
+    pub(super) remark: Mutex<Option<String>>,
+    /// The process id of the shim. 0: there is none yet.
+    pub(super) shim: AtomicU32,
+}
+
+impl Shared {
+    pub(super) fn shim(&self) -> Option<Pid> {
+        Pid::from_raw(self.shim.load(Ordering::Relaxed).try_into().ok()?)
+    }
 }
 
 /// A flag that is true as long as the service is frozen, or the reason why it is not, for users.
@@ -86,14 +94,7 @@ pub(super) enum Order {
 
 impl Workers {
     pub(super) fn new(reports: mpsc::Sender<Reported>) -> Self {
-        Self {
-            all: Arc::default(),
-            reports,
-            run_ids: Arc::default(),
-            last: Arc::default(),
-            #[cfg(feature = "containers")]
-            still: Arc::default(),
-        }
+        Self { all: Arc::default(), reports, run_ids: Arc::default(), last: Arc::default() }
     }
 
     /// Runs `work` on a new thread for that instance and epoch, and reports the exit that it returns.
@@ -102,7 +103,7 @@ impl Workers {
         &self,
         (instance, epoch): (Instance, Epoch),
         launched: bool,
-        work: impl FnOnce(&Thread) -> Result<Option<Exit>, RuntimeError> + Send + 'static,
+        work: impl FnOnce(&Thread) -> Result<Exit, NotRun> + Send + 'static,
     ) {
         let failed = |what: &dyn std::fmt::Display| {
             let exit = Exit::Failed { why: what.to_string() };
@@ -116,34 +117,15 @@ impl Workers {
             }
         };
         let (orders, queue) = sync::sync_channel(ORDERS_MAX);
-        let until = Arc::new(AtomicU64::new(0));
         let run_id = self.run_ids.fetch_add(1, Ordering::Relaxed);
-        let launched = Arc::new(AtomicBool::new(launched));
-        let live = Arc::new(OnceLock::new());
-        let (exposed, unlimited) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
-        let shim = Arc::new(OnceLock::new());
-        let worker = Worker {
-            run_id,
-            orders,
-            until: until.clone(),
-            launched: launched.clone(),
-            live: live.clone(),
-            exposed: exposed.clone(),
-            unlimited: unlimited.clone(),
-            shim: shim.clone(),
-            wake: wake.clone(),
-        };
+        let shared = Arc::new(Shared { launched: launched.into(), ..Shared::default() });
+        let worker = Worker { run_id, orders, shared: shared.clone(), wake: wake.clone() };
         let thread = Thread {
             instance: instance.clone(),
             epoch,
             run_id,
             orders: queue,
-            until,
-            launched,
-            live,
-            exposed,
-            unlimited,
-            shim,
+            shared,
             wake,
             reports: self.reports.clone(),
         };
@@ -151,12 +133,14 @@ impl Workers {
         self.all().insert(instance.clone(), worker);
         let spawned =
             std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn(move || {
-                let exit = work(&thread)
-                    .unwrap_or_else(|error| Some(Exit::Failed { why: error.to_string() }));
+                let report = match work(&thread) {
+                    Ok(exit) => Report::Ended { epoch, exit },
+                    Err(NotRun::Failed(why)) => Report::Ended { epoch, exit: Exit::Failed { why } },
+                    Err(NotRun::Lost) => Report::Lost { epoch },
+                    Err(NotRun::Missing(why)) => Report::Missing { epoch, why },
+                };
                 workers.forget(&thread.instance, run_id);
-                if let Some(exit) = exit {
-                    thread.report(Report::Ended { epoch, exit });
-                }
+                thread.report(report);
             });
         if let Err(error) = spawned {
             self.forget(&instance, run_id);
@@ -172,7 +156,7 @@ impl Workers {
     /// Extends a lease.
     pub(super) fn extend(&self, instance: &Instance, until: Time) {
         if let Some(worker) = self.all().get(instance) {
-            worker.until.fetch_max(until.0, Ordering::Relaxed);
+            worker.shared.until.fetch_max(until.0, Ordering::Relaxed);
             worker.wake();
         }
     }
@@ -198,34 +182,28 @@ impl Workers {
         let all: Vec<(String, Worker)> =
             self.all().iter().map(|(name, worker)| (name.to_string(), worker.clone())).collect();
         let find = |(name, worker): (String, Worker)| {
-            let hidden = worker.exposed.get().is_none().then_some(home);
+            let hidden = worker.shared.exposed.get().is_none().then_some(home);
             let why =
-                locked_out::find(*worker.shim.get()?, &home.join(SERVICES).join(&name), hidden)?;
+                locked_out::find(worker.shared.shim()?, &home.join(SERVICES).join(&name), hidden)?;
             Some((name, why))
         };
         all.into_iter().filter_map(find).collect()
     }
 
-    fn told(&self, of: fn(&Worker) -> &OnceLock<&'static str>) -> BTreeMap<String, &'static str> {
+    fn told(&self, of: fn(&Shared) -> &OnceLock<&'static str>) -> BTreeMap<String, &'static str> {
         let all = self.all();
-        let told = all.iter().filter_map(|(name, one)| Some((name, *of(one).get()?)));
+        let told = all.iter().filter_map(|(name, one)| Some((name, *of(&one.shared).get()?)));
         told.map(|(name, why)| (name.to_string(), why)).collect()
     }
 
     /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is
     /// told to go on.
-    pub(crate) fn freezer(
-        &self,
-        instance: &Instance,
-        last: bool,
-        folder: &Path,
-    ) -> impl Freezer + Send + 'static {
+    pub(crate) fn freezer(&self, instance: &Instance, last: bool) -> impl Freezer + Send + 'static {
         let stays = Arc::new(AtomicBool::new(last));
         if last {
             locked(&self.last).insert(instance.clone(), stays.clone());
         }
-        let folder = folder.to_owned();
-        OneFreezer { workers: self.clone(), instance: instance.clone(), stays, folder }
+        OneFreezer { workers: self.clone(), instance: instance.clone(), stays }
     }
 
     /// Notes that this instance need not stay frozen.
@@ -233,8 +211,21 @@ impl Workers {
         if let Some(stays) = locked(&self.last).remove(instance) {
             stays.store(false, Ordering::Release);
         }
-        #[cfg(feature = "containers")]
-        locked(&self.still).remove(instance);
+        if let Some(pause) = self.all().get(instance).and_then(|it| it.shared.pause.get()) {
+            pause.release();
+        }
+    }
+
+    /// The thread of an instance that may be running.
+    pub(super) fn launched(&self, instance: &Instance) -> Option<Worker> {
+        self.all().get(instance).filter(|it| it.shared.launched.load(Ordering::Acquire)).cloned()
+    }
+
+    /// Something that the operator must know about the start of this instance.
+    pub(crate) fn remark(&self, instance: &str) -> Option<String> {
+        let all = self.all();
+        let (_, worker) = all.iter().find(|(known, _)| known.to_string() == instance)?;
+        locked(&worker.shared.remark).clone()
     }
 
     fn forget(&self, instance: &Instance, run_id: u32) {
@@ -251,12 +242,12 @@ impl Workers {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Worker {
-    fn tell(&self, order: Order) -> bool {
+    pub(super) fn tell(&self, order: Order) -> bool {
         let told = self.orders.try_send(order).is_ok();
         self.wake();
         told
@@ -265,120 +256,5 @@ impl Worker {
     fn wake(&self) {
         // If the counter is full, the thread is awake.
         let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
-    }
-}
-
-struct OneFreezer {
-    workers: Workers,
-    instance: Instance,
-    stays: Arc<AtomicBool>,
-    /// The folder of the service.
-    #[cfg_attr(not(feature = "containers"), allow(dead_code, reason = "only containers need it"))]
-    folder: PathBuf,
-}
-
-struct StandsStill {
-    worker: Worker,
-    still: Arc<AtomicBool>,
-    stays: Arc<AtomicBool>,
-}
-
-impl Freezer for OneFreezer {
-    fn open_files(&self) -> OpenFiles {
-        let worker = self.workers.all().get(&self.instance).cloned();
-        let Some(worker) = worker.filter(|worker| worker.launched.load(Ordering::Acquire)) else {
-            return OpenFiles::none();
-        };
-        if worker.live.get().is_some() {
-            // It writes only when it is asked for a checkpoint.
-            return OpenFiles::none();
-        }
-        let processes = worker.shim.get().and_then(|shim| tree::below(*shim).ok());
-        processes.map_or(OpenFiles::Unknown, |processes| {
-            let alive = processes.iter().filter(|process| !process.is_dead());
-            OpenFiles::of(alive.map(|process| process.pid.as_raw_nonzero().get()))
-        })
-    }
-
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String> {
-        let worker = self.workers.all().get(&self.instance).cloned();
-        let Some(worker) = worker.filter(|worker| worker.launched.load(Ordering::Acquire)) else {
-            return Ok(None);
-        };
-        if let Some(live) = worker.live.get() {
-            return live.freeze(self.stays.clone());
-        }
-        #[cfg(feature = "containers")]
-        if let Some(still) = Still::new(&self.folder)? {
-            let (workers, instance) = (self.workers.clone(), self.instance.clone());
-            let (still, stays) = (Mutex::new(Some(still)), self.stays.clone());
-            return Ok(Some(Box::new(WithMemory { workers, instance, still, stays })));
-        }
-        let (answer, stands) = sync::sync_channel(1);
-        if !worker.tell(Order::Freeze(answer)) {
-            return Err("it is busy with other orders".to_owned());
-        }
-        match stands.recv_timeout(START_WAIT) {
-            Ok(Ok(still)) => {
-                let stays = self.stays.clone();
-                Ok(Some(Box::new(StandsStill { worker, still, stays })))
-            }
-            Ok(Err(why)) => Err(why),
-            // The instance ended before it could be asked.
-            Err(sync::RecvTimeoutError::Disconnected) => Ok(None),
-            Err(sync::RecvTimeoutError::Timeout) => {
-                // If it is frozen after all, its thread finds no waiting caller, and lets it go on.
-                Err(format!("its shim did not answer within {START_WAIT:?}"))
-            }
-        }
-    }
-}
-
-/// A service whose memory was written, too.
-#[cfg(feature = "containers")]
-struct WithMemory {
-    workers: Workers,
-    instance: Instance,
-    still: Mutex<Option<Still>>,
-    stays: Arc<AtomicBool>,
-}
-
-#[cfg(feature = "containers")]
-impl Frozen for WithMemory {
-    fn still(&self) -> bool {
-        locked(&self.still).as_ref().is_some_and(Still::lasts)
-    }
-
-    fn stays(&self) -> bool {
-        self.stays.load(Ordering::Acquire)
-    }
-
-    fn thaw(&self) {
-        locked(&self.still).take();
-    }
-}
-
-#[cfg(feature = "containers")]
-impl Drop for WithMemory {
-    fn drop(&mut self) {
-        // `goes_on` changes `stays` first, and then looks here.
-        let mut all = locked(&self.workers.still);
-        if let Some(still) = locked(&self.still).take().filter(|_| self.stays()) {
-            all.insert(self.instance.clone(), still);
-        }
-    }
-}
-
-impl Frozen for StandsStill {
-    fn still(&self) -> bool {
-        self.still.load(Ordering::Acquire)
-    }
-
-    fn stays(&self) -> bool {
-        self.stays.load(Ordering::Acquire)
-    }
-
-    fn thaw(&self) {
-        self.worker.tell(Order::Thaw);
     }
 }

@@ -210,7 +210,9 @@ impl Failover {
         assignment.note_began(ctx, &instance);
         // The former agent may have died during a handover: the service may still be frozen.
         ctx.out.push(Effect::Thaw { instance: instance.clone() });
-        let wanted = ctx.specs.get(&assignment.row.spec).map(ServiceSpec::digest);
+        let spec = ctx.specs.get(&assignment.row.spec);
+        assignment.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
+        let wanted = spec.map(ServiceSpec::digest);
         if found.spec.is_some() && wanted.is_some() && found.spec != wanted {
             // The former agent died after it learnt of another specification, and before it restarted the
             // service.
@@ -306,6 +308,7 @@ impl Failover {
         assignment.run = Run::Starting;
         assignment.run_epoch = assignment.row.epoch;
         assignment.started_by = hash;
+        assignment.stop_grace = spec.stop_grace();
         assignment.starts += 1;
         ctx.out.push(Effect::Start {
             instance: instance.clone(),

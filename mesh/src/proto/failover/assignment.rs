@@ -41,6 +41,8 @@ pub struct Assignment {
     pub last_exit: Option<Exit>,
     /// Why a floating address does not lead to the instance. Empty: it does.
     pub(super) address_fault: String,
+    /// The further time that the running instance gets to end by itself.
+    pub(super) stop_grace: Duration,
     /// How often the instance was started in this epoch.
     pub starts: u64,
     /// The epoch under which the instance was started or found last. Reports about other epochs are late.
@@ -125,6 +127,7 @@ impl Assignment {
             run: Run::Idle,
             last_exit: None,
             address_fault: String::new(),
+            stop_grace: Duration::ZERO,
             starts: 0,
             run_epoch: Epoch::default(),
             started_by: SpecHash::default(),
@@ -255,7 +258,7 @@ impl Assignment {
     /// instance.
     pub(super) fn is_saving(&self, now: Time) -> bool {
         let asked = self.run == Run::Stopping && self.handover.is_none();
-        asked && self.run_epoch == self.row.epoch && now < self.learnt + STOP_MAX
+        asked && self.run_epoch == self.row.epoch && now < self.learnt + STOP_MAX + self.stop_grace
     }
 
     pub(super) fn due(&self) -> Time {

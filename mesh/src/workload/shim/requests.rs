@@ -4,13 +4,9 @@
 //! file becomes valid, the gate opens → the process reads the clock and execs → `Running`. Any error on the
 //! way ends this shim, since its PID namespace cannot be used again.
 
-use std::collections::BTreeMap;
-
 use super::{Killing, Notice, Phase, Refusal, Reply, Run, Shim};
 use crate::clock;
 use crate::workload::init::Release;
-use crate::workload::instance::{Files, Instance};
-use crate::workload::owner::Owner;
 use crate::workload::peers::PeerId;
 use crate::workload::view::View;
 use crate::workload::wire::{
@@ -66,7 +62,7 @@ impl Shim {
         if self.phase != Phase::Waiting || self.run.is_some() {
             return Err(Refusal::StartedBefore);
         }
-        let environment = environment(&self.instance, &self.files, self.owner.as_ref());
+        let environment = self.instance.environment_of(&self.files, self.owner.as_ref());
         let argv = self
             .instance
             .argv(&environment)
@@ -105,7 +101,7 @@ impl Shim {
             return self.give_up(now, Refusal::CannotStart { what });
         }
         let (owner, data) = (self.owner.clone(), self.data.as_ref().map(|data| data.path.clone()));
-        let env = environment(&self.instance, &self.files, owner.as_ref());
+        let env = self.instance.environment_of(&self.files, owner.as_ref());
         let low_ports = self.instance.ports.values().any(|port| *port < LOW_PORTS);
         let (folder, nice) = (self.instance.folder.clone(), self.nice);
         let released =
@@ -273,21 +269,6 @@ impl Shim {
             Phase::Waiting | Phase::Killing => Err(Refusal::NotRunning),
         }
     }
-}
-
-fn environment(
-    instance: &Instance,
-    files: &Files,
-    owner: Option<&Owner>,
-) -> BTreeMap<String, String> {
-    let mut all = instance.environment(files);
-    for (name, value) in owner.iter().flat_map(|owner| owner.environment()) {
-        // The service file may set it, too.
-        if !instance.env.contains_key(name) {
-            all.insert(name.to_owned(), value);
-        }
-    }
-    all
 }
 
 fn refused(result: Result<Reply, Refusal>) -> Reply {

@@ -1,8 +1,9 @@
 //! The key `health` of the service file.
 
-use hedgerow::proto::bounded::Text;
+use hedgerow::proto::bounded::{List, Text};
 use hedgerow::proto::health::{Check, Health, LocalPort, PATH_BYTES_MAX};
 use hedgerow::proto::record::Name;
+use hedgerow::proto::spec::{COMMAND_WORDS_MAX, Word};
 use serde::{Deserialize, Deserializer, de};
 
 use crate::service::amount::Millis;
@@ -19,28 +20,24 @@ pub(super) struct HealthTable(pub(super) Health);
 struct Table {
     http: Option<Url>,
     tcp: Option<TcpPort>,
-    #[serde(default, rename = "command", deserialize_with = "no_command")]
-    _command: (),
+    command: Option<List<Word, COMMAND_WORDS_MAX>>,
     every: Option<Millis>,
     timeout: Option<Millis>,
     fail_after: Option<u16>,
     grace: Option<Millis>,
 }
 
-fn no_command<'de, D: Deserializer<'de>>(_: D) -> Result<(), D::Error> {
-    Err(de::Error::custom("a health check cannot run a command yet: use `http` or `tcp`"))
-}
-
 impl TryFrom<Table> for HealthTable {
     type Error = &'static str;
 
     fn try_from(table: Table) -> Result<Self, Self::Error> {
-        let check = match (table.http, table.tcp) {
-            (Some(Url { port, path }), None) => Check::Http { port, path },
-            (None, Some(TcpPort(port))) => Check::Tcp(port),
+        let check = match (table.http, table.tcp, table.command) {
+            (Some(Url { port, path }), None, None) => Check::Http { port, path },
+            (None, Some(TcpPort(port)), None) => Check::Tcp(port),
+            (None, None, Some(words)) => Check::Command(words),
             _ => {
                 return Err(
-                    "a health check has either `http` or `tcp`, as in { tcp = \"${PORT_MQTT}\" }",
+                    "a health check has one of `http`, `tcp` and `command`, as in { tcp = \"${PORT_MQTT}\" }",
                 );
             }
         };

@@ -3,8 +3,9 @@
 
 use hedgerow::proto::bounded::{List, Text};
 use hedgerow::proto::containers::{
-    COMMAND, Container, ContainerPort, Containers, Image, Mount, Source, VOLUMES,
+    COMMAND, Container, ContainerHealth, ContainerPort, Containers, Image, Mount, Source, VOLUMES,
 };
+use hedgerow::proto::health::Check;
 use hedgerow::proto::spec::{ServiceSpec, Word};
 use serde::Deserialize;
 
@@ -15,7 +16,9 @@ pub(super) enum Keep {
     /// Its volumes.
     #[default]
     Volumes,
-    /// Its memory, too.
+    /// Its volumes, and the other files that it writes.
+    Disk,
+    /// All its files and its memory.
     Memory,
 }
 
@@ -62,6 +65,16 @@ pub(super) fn contain(
         mounts: volumes.iter().map(|text| mount(text)).collect::<Result<_, _>>()?,
         ..Container::default()
     };
+    if let Check::Command(words) = spec.later.health.check.clone() {
+        let health = std::mem::take(&mut spec.later.health);
+        container.health = Some(ContainerHealth {
+            command: words.iter().map(ToString::to_string).collect(),
+            every_ms: health.every_ms.into(),
+            timeout_ms: health.timeout_ms.into(),
+            retries: health.fail_after.into(),
+            start_ms: health.grace_ms.into(),
+        });
+    }
     let mut ports = spec.ports.clone().into_vec();
     for port in &mut ports {
         if port.port == 0 {
@@ -75,6 +88,7 @@ pub(super) fn contain(
     }
     let containers = Containers {
         containers: vec![container],
+        disk: keep == Keep::Disk,
         memory: keep == Keep::Memory,
         ..Containers::default()
     };

@@ -53,7 +53,7 @@ fn each_mistake_is_told_with_its_place_and_what_to_write() {
     for (text, told) in [
         (with("onisolation = \"fence\""), "3:1: unknown field `onisolation`"),
         (with("on_isolation = \"fense\""), "3:16: unknown variant `fense`"),
-        (with("health = { every = \"5s\" }"), "3:10: a health check has either `http` or `tcp`"),
+        (with("health = { every = \"5s\" }"), "3:10: a health check has one of `http`, `tcp` and"),
         (
             with("health = { http = \"http://10.0.0.1/\" }"),
             "3:19: `http://10.0.0.1/` does not lead",
@@ -73,7 +73,7 @@ fn each_mistake_is_told_with_its_place_and_what_to_write() {
         (with("health = { http = \"http://[::1]/a b\" }"), "3:10: the health check cannot ask for"),
         (with("health = { tcp = 0 }"), "3:18: `tcp` is a port of the service"),
         (with("health = { tcp = \"${PORT_A}\" }"), "3:10: the health check names ${PORT_A}, but"),
-        (with("health = { command = [\"./check\"] }"), "3:22: a health check cannot run a command"),
+        (with("health = { command = [] }"), "3:10: the `command` of the health check is empty"),
         (with("health = { tcp = 1, timeout = \"1ms\" }"), "3:10: a health check needs `every`"),
         (
             with("health = { tcp = 8080 }\nport = [{ name = \"http\", publish = 8080 }]"),

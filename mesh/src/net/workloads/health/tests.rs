@@ -7,7 +7,8 @@ use std::thread;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::*;
-use crate::proto::bounded::Text;
+use crate::proto::bounded::{List, Text};
+use crate::proto::record::Name;
 
 /// More time than any check here needs on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -28,7 +29,8 @@ fn verdict(checks: &Checks) -> Verdict {
 fn start(health: &Health, stands_still: &Arc<AtomicBool>) -> Checks {
     let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK).unwrap());
     let ports = List::capped([(Name::capped("web"), 1)]);
-    Checks::start(&Handle::current(), health, &ports, stands_still.clone(), wake).expect("a check")
+    Checks::start(&Handle::current(), health, Target::on_board(ports), stands_still.clone(), wake)
+        .expect("a check")
 }
 
 /// A service that gives these answers, one for each connection, and ends.

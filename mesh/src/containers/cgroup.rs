@@ -1,0 +1,61 @@
+//! The control groups of containers. They are below the group of their service: so the shim freezes the containers for a
+//! copy, and the limits of the service hold for them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::clock;
+use crate::workload::cgroup::{self, Cgroup, PREFIX};
+
+const ROOT: &str = "/sys/fs/cgroup";
+
+/// The group that holds the groups of the containers.
+pub(super) struct Parent {
+    /// As runc names groups: without the mount point.
+    path: PathBuf,
+    /// Whether a container can have a memory limit of its own.
+    pub(super) limits_memory: bool,
+}
+
+impl Parent {
+    pub(super) fn prepare(service: &str) -> Self {
+        let text = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let own = text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from);
+        let own = own.filter(|own| is_ours(own));
+        let folder = own.as_ref().and_then(|_| cgroup::own());
+        let path = own.unwrap_or_else(|| format!("/{PREFIX}{service}").into());
+        if !Path::new(ROOT).join("cgroup.controllers").exists() {
+            sweep_version_1(&path, folder.as_deref());
+            return Self { path, limits_memory: Path::new(ROOT).join("memory").exists() };
+        }
+        // The kernel enforces limits only below a group that has no processes itself.
+        let limits_memory = folder.is_some_and(|folder| {
+            cgroup::make_room(&folder).is_ok()
+                && fs::write(folder.join("cgroup.subtree_control"), "+memory").is_ok()
+        });
+        Self { path, limits_memory }
+    }
+
+    /// Each run has a new group: if a container was killed while it stood still, its old group may be frozen for good.
+    pub(super) fn group(&self, container: &str) -> PathBuf {
+        self.path.join(format!("{container}-{:x}", clock::now_ns()))
+    }
+}
+
+fn is_ours(group: &Path) -> bool {
+    group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
+}
+
+/// With cgroup v1, runc makes a group in the folder of every controller, and no shim removes those. This removes the empty
+/// groups of services that have ended. `unified` is the folder of this service in cgroup v2.
+fn sweep_version_1(own: &Path, unified: Option<&Path>) {
+    let Some(above) = own.parent().and_then(|above| above.strip_prefix("/").ok()) else { return };
+    for controller in fs::read_dir(ROOT).into_iter().flatten().flatten() {
+        for group in fs::read_dir(controller.path().join(above)).into_iter().flatten().flatten() {
+            let runs = unified.is_some_and(|own| own.with_file_name(group.file_name()).exists());
+            if is_ours(&group.path()) && !runs {
+                Cgroup::left_at(group.path()).remove();
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The commands of runc for one container.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::output;
+use super::plan::FOLDER;
+
+/// The longest time for a start, also with much memory on a slow board.
+const START_MAX: Duration = Duration::from_secs(120);
+const LOOK_AGAIN: Duration = Duration::from_millis(3);
+
+/// One container, as runc knows it.
+#[derive(Clone, Debug)]
+pub(super) struct Runc {
+    pub(super) name: String,
+    /// The folder with `config.json`.
+    pub(super) bundle: PathBuf,
+    /// The folder in which runc keeps its notes.
+    notes: PathBuf,
+}
+
+impl Runc {
+    pub(super) fn new(service: &Path, name: &str) -> Self {
+        let folder = service.join(FOLDER);
+        let bundle = folder.join("bundles").join(name);
+        Self { name: name.to_owned(), bundle, notes: folder.join("runc") }
+    }
+
+    /// Starts the container, or continues it from `images`. Returns when it runs. `labelled`: each line of its output begins
+    /// with its name.
+    pub(super) async fn start(
+        &self,
+        images: Option<&Path>,
+        labelled: bool,
+    ) -> Result<Child, String> {
+        if self.notes.join(&self.name).exists() {
+            // A runc that was killed has left its notes.
+            self.tell(&["delete", "--force", &self.name]).await;
+        }
+        let started = self.bundle.join("pid");
+        let _ = fs::remove_file(&started);
+        let mut command = match images {
+            None => self.logged("run"),
+            Some(images) => self.with_images("restore", images),
+        };
+        command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&started).arg(&self.name);
+        if labelled {
+            command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        }
+        let mut runc = command.spawn().map_err(|error| {
+            format!("`runc` does not start ({error}): install the package runc on this board")
+        })?;
+        output::pass_on(&mut runc, &self.name);
+        self.wait_for(&mut runc, &started, START_MAX).await.map(|()| runc)
+    }
+
+    /// Begins to write the memory of the container to `images`.
+    pub(super) fn checkpoint(&self, images: &Path) -> io::Result<Child> {
+        let mut command = self.with_images("checkpoint", images);
+        command.args(["--leave-running", &self.name]).stderr(Stdio::null()).spawn()
+    }
+
+    /// Waits until the command has made a file. A command that takes too long is killed, together with its CRIU.
+    pub(super) async fn wait_for(
+        &self,
+        runc: &mut Child,
+        file: &Path,
+        longest: Duration,
+    ) -> Result<(), String> {
+        let began = Instant::now();
+        loop {
+            let ended = runc.try_wait().map_err(|error| error.to_string())?;
+            if file.exists() {
+                return Ok(());
+            }
+            if let Some(status) = ended {
+                return Err(self.last_error().unwrap_or_else(|| format!("runc failed: {status}")));
+            }
+            if began.elapsed() > longest {
+                kill(runc).await;
+                return Err(format!("runc did not finish within {longest:?}"));
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// Runs a health check in the container. The error does not show the command, which may have a password.
+    pub(super) async fn check(&self, words: &[String], longest: Duration) -> Result<(), String> {
+        let started = self.bundle.join("check.pid");
+        let _ = fs::remove_file(&started);
+        let mut command = self.command();
+        command.args(["exec", "--pid-file"]).arg(&started).arg(&self.name).args(words);
+        let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let mut runc = spawned.map_err(|error| error.to_string())?;
+        let Ok(ended) = timeout(longest, runc.wait()).await else {
+            // The check is no child of the container, so it would be in the way of each later checkpoint.
+            let id = fs::read_to_string(&started).ok().and_then(|id| id.trim().parse().ok());
+            if let Some(id) = id.and_then(Pid::from_raw) {
+                let _ = kill_process_group(id, Signal::KILL);
+                let _ = kill_process(id, Signal::KILL);
+            }
+            return Err(format!("the command did not end within {longest:?}"));
+        };
+        match ended.map_err(|error| error.to_string())? {
+            status if status.success() => Ok(()),
+            _ if !started.exists() => Err("the container cannot run the command".to_owned()),
+            status => Err(format!("the command failed ({status})")),
+        }
+    }
+
+    /// Sends a signal to the first process of the container.
+    pub(super) async fn signal(&self, signal: &str) {
+        self.tell(&["kill", &self.name, signal]).await;
+    }
+
+    /// Thaws the container if it is paused.
+    pub(super) async fn resume(&self) {
+        self.tell(&["resume", &self.name]).await;
+    }
+
+    /// Runs a command that fails if there is nothing to do.
+    async fn tell(&self, words: &[&str]) {
+        let _ = self.command().args(words).output().await;
+    }
+
+    fn with_images(&self, verb: &str, images: &Path) -> Command {
+        let mut command = self.logged(verb);
+        command.arg("--image-path").arg(images).arg("--work-path").arg(images);
+        command
+    }
+
+    fn logged(&self, verb: &str) -> Command {
+        let _ = fs::remove_file(self.log());
+        let mut command = self.command();
+        command.arg("--log").arg(self.log()).args(["--log-format", "json", verb]);
+        command
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new("runc");
+        // The shim signals the whole group of the supervisor, and runc would pass the signal on at once.
+        command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);
+        command.arg("--root").arg(&self.notes);
+        command
+    }
+
+    fn log(&self) -> PathBuf {
+        self.bundle.join("runc.log")
+    }
+
+    fn last_error(&self) -> Option<String> {
+        let text = fs::read_to_string(self.log()).ok()?;
+        let line: serde_json::Value = serde_json::from_str(text.lines().last()?).ok()?;
+        let said = line["msg"].as_str()?.trim_start_matches("runc run failed: ");
+        Some(said.trim_start_matches("unable to start container process: ").to_owned())
+    }
+}
+
+/// Kills a command of runc together with its CRIU.
+pub(super) async fn kill(runc: &mut Child) {
+    if let Some(group) = runc.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+        let _ = kill_process_group(group, Signal::KILL);
+    }
+    let _ = runc.wait().await;
+}

@@ -1,0 +1,104 @@
+//! Makes the files and the network of each container, and describes it for runc.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use super::bundle::{self, Surroundings};
+use super::cgroup::Parent;
+use super::memory::Memory;
+use super::network::{GATEWAY, Network};
+use super::plan::{Plan, Planned};
+use super::root;
+use super::runc::Runc;
+use crate::proto::containers::Source;
+
+/// The parts that all containers of a service share.
+pub(super) struct Setup<'a> {
+    pub(super) service: &'a Path,
+    pub(super) plan: &'a Plan,
+    /// The address of each container, in the order of the plan.
+    pub(super) ips: &'a [Ipv4Addr],
+    pub(super) cgroup: Parent,
+    pub(super) memory: Option<&'a Memory>,
+}
+
+impl Setup<'_> {
+    /// Prepares all containers. Their networks must be kept for as long as a container may be started.
+    pub(super) fn all(&self) -> Result<Vec<Option<Network>>, String> {
+        let one = |(planned, ip): (&Planned, &Ipv4Addr)| {
+            let name = &planned.container.name;
+            self.one(planned, *ip).map_err(|why| format!("container {name}: {why}"))
+        };
+        self.plan.containers.iter().zip(self.ips).map(one).collect()
+    }
+
+    fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, String> {
+        let (service, plan, container) = (self.service, self.plan, &planned.container);
+        let runc = Runc::new(service, &container.name);
+        let root = root::mount_root(service, &runc.bundle, planned, plan.memory || plan.disk)?;
+        let mut mounts = Vec::new();
+        for mount in root::mounts(planned) {
+            let place = match &mount.source {
+                Source::Volume(name) => Some(root::volume(service, planned, name, &mount.target)?),
+                Source::Board(path) if Path::new(path).exists() => Some(PathBuf::from(path)),
+                Source::Board(path) => return Err(format!("this board has no {path}")),
+                Source::Tmpfs(_) => None,
+            };
+            mounts.push((mount, place));
+        }
+        let network = match container.host_network {
+            true => None,
+            false => Some(Network::new(ip)?),
+        };
+        let write = |name: &str, text: String| {
+            let path = runc.bundle.join(name);
+            fs::write(&path, text).map(|()| path).map_err(|error| error.to_string())
+        };
+        let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
+        let given = Surroundings {
+            criu: criu.map_err(|error| error.to_string())?,
+            root: &root,
+            mounts: &mounts,
+            network: network.as_ref().map(Network::path),
+            names: [
+                write("hosts", hosts(plan, planned, self.ips))?,
+                write("resolv.conf", resolvers())?,
+            ],
+            cgroup: &self.cgroup,
+        };
+        write("config.json", bundle::describe(planned, &given)?.to_string())?;
+        Ok(network)
+    }
+}
+
+/// `/etc/hosts`: the containers know each other by name.
+fn hosts(plan: &Plan, own: &Planned, ips: &[Ipv4Addr]) -> String {
+    let mut text = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned();
+    for (planned, ip) in plan.containers.iter().zip(ips) {
+        let container = &planned.container;
+        let ip = match (container.host_network, own.container.host_network) {
+            (true, true) => Ipv4Addr::LOCALHOST,
+            (true, false) => GATEWAY,
+            (false, _) => *ip,
+        };
+        let hostname = container.hostname.as_deref().unwrap_or_default();
+        let aliases = container.aliases.join(" ");
+        text.push_str(&format!("{ip} {} {hostname} {aliases}\n", container.name));
+    }
+    for (name, ip) in &own.container.hosts {
+        let ip = if ip == "host-gateway" { GATEWAY.to_string() } else { ip.clone() };
+        text.push_str(&format!("{ip} {name}\n"));
+    }
+    text
+}
+
+/// `/etc/resolv.conf`: a resolver on the board's loopback interface cannot be reached from a container, so its own resolvers
+/// are named.
+fn resolvers() -> String {
+    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
+    let own = read("/etc/resolv.conf");
+    let is_near = own.lines().any(|line| line.starts_with("nameserver 127."));
+    let behind = read("/run/systemd/resolve/resolv.conf");
+    if is_near && !behind.is_empty() { behind } else { own }
+}
