@@ -32,8 +32,24 @@ pub(crate) fn read(home: &Home, class: Option<Class>) -> Board {
         cores,
         class: class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
         durable: outlives_power_cut(home.path()),
-        runtimes: List::capped([(Name::capped("process"), Fidelity::AppState)]),
+        runtimes: List::capped([
+            (Name::capped("process"), Fidelity::AppState),
+            #[cfg(feature = "containers")]
+            (Name::capped("oci"), containers_keep(home)),
+        ]),
     }
+}
+
+/// Tries how much of a container this board can keep.
+#[cfg(feature = "containers")]
+fn containers_keep(home: &Home) -> Fidelity {
+    use crate::containers::memory::probe::{installed, probe};
+    match probe(&home.path().join(super::home::RUN)) {
+        Ok(()) => return Fidelity::Memory,
+        Err(why) if installed("criu").is_some() => tracing::info!("{why}"),
+        Err(_) => {}
+    }
+    Fidelity::DiskOnly
 }
 
 fn memory_bytes() -> u64 {

@@ -1,7 +1,9 @@
 //! Placement: which board runs a service, and which one stands by. Pure functions.
 //!
 //! A board must be up, have the wanted class and labels, have a durable disk if the service has state, and
-//! have room. Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
+//! have room. Memory moves only between boards that can keep it and have the same kind of processor.
+//!
+//! Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
 //! services spread evenly and every board would choose alike. The master's board comes last among equal ones.
 //! As a standby it comes after all others: if one board is both and dies, nobody can renew the active's
 //! lease.
@@ -11,7 +13,7 @@ use std::collections::BTreeSet;
 use super::id::NodeId;
 use super::members::{Member, Members};
 use super::order::Instance;
-use super::record::Class;
+use super::record::{Board, Class, Fidelity};
 use super::spec::ServiceSpec;
 use super::table::{Row, Table};
 
@@ -37,8 +39,14 @@ pub fn choose_active(
     let full = |node: &NodeId, member: &Member| {
         used(node, table) >= usize::from(member.record.board.class.index())
     };
-    let rank = |node: &NodeId| (used(node, table), node == master, tie(instance, node));
-    choose(spec, (members, silent), table, full, |_| false, rank)
+    let needs = Needs::of(spec, None);
+    let is_alone = |node: &NodeId| {
+        let beside = Needs { beside: members.get(node).map(|it| &it.record.board), ..needs };
+        needs.memory && members.up().all(|(other, it)| other == node || beside.unfit(it).is_some())
+    };
+    let rank =
+        |node: &NodeId| (is_alone(node), used(node, table), node == master, tie(instance, node));
+    choose(needs, (members, silent), table, full, |_| false, rank)
 }
 
 /// The best board to stand by for `row`. It is not the row's active, its present standby or the board that is
@@ -71,11 +79,12 @@ pub fn choose_standby(
         (node == master, used(node, table) + standing_by, tie(&instance, node))
     };
     let taken = |node: &NodeId| *node == row.active || holds(row, node);
-    choose(spec, (members, silent), table, full, taken, rank)
+    let needs = Needs::of(spec, members.get(&row.active).map(|active| &active.record.board));
+    choose(needs, (members, silent), table, full, taken, rank)
 }
 
 fn choose<R: Ord>(
-    spec: &ServiceSpec,
+    needs: Needs<'_>,
     (members, silent): (&Members, &BTreeSet<NodeId>),
     table: &Table,
     full: impl Fn(&NodeId, &Member) -> bool,
@@ -87,7 +96,8 @@ fn choose<R: Ord>(
         .up()
         .filter(|(node, _)| !taken(node))
         .filter(|(node, member)| {
-            match unfit(member, spec)
+            match needs
+                .unfit(member)
                 .or(table.is_drained(node).then_some("drained"))
                 .or(table.is_leaving(node).then_some("leaving"))
                 .or(silent.contains(node).then_some("silent"))
@@ -113,20 +123,46 @@ fn choose<R: Ord>(
     })
 }
 
-/// Why a board cannot run a service. `None` if it can.
-fn unfit(member: &Member, spec: &ServiceSpec) -> Option<&'static str> {
-    let board = &member.record.board;
-    let labelled = |wanted| member.record.labels.iter().any(|label| label == wanted);
-    if !spec.classes.is_empty() && !spec.classes.contains(&board.class) {
-        return Some("of another class");
+/// The needs of a service.
+#[derive(Clone, Copy)]
+struct Needs<'a> {
+    spec: &'a ServiceSpec,
+    /// Whether its memory is kept.
+    memory: bool,
+    /// The board of the active, if a standby is chosen.
+    beside: Option<&'a Board>,
+}
+
+impl<'a> Needs<'a> {
+    fn of(spec: &'a ServiceSpec, beside: Option<&'a Board>) -> Self {
+        Self { spec, memory: spec.containers().is_some_and(|all| all.memory), beside }
     }
-    if !spec.labels.iter().all(labelled) {
-        return Some("without the labels");
+
+    /// Why a board cannot run the service. `None` if it can.
+    fn unfit(self, member: &Member) -> Option<&'static str> {
+        let (spec, board) = (self.spec, &member.record.board);
+        let labelled = |wanted| member.record.labels.iter().any(|label| label == wanted);
+        if !spec.classes.is_empty() && !spec.classes.contains(&board.class) {
+            return Some("of another class");
+        }
+        if !spec.labels.iter().all(labelled) {
+            return Some("without the labels");
+        }
+        if spec.state.is_some() && !board.durable {
+            return Some("with a data folder that a reboot empties (tmpfs)");
+        }
+        if self.memory && board.runtimes.iter().all(|(_, keeps)| *keeps != Fidelity::Memory) {
+            return Some(
+                "unable to keep memory (install CRIU 4.1 or newer, and restart the agent as root)",
+            );
+        }
+        let differs =
+            |active: &Board| active.arch != board.arch || active.page_bytes != board.page_bytes;
+        if self.memory && self.beside.is_some_and(differs) {
+            return Some("with another kind of processor or page size than the active");
+        }
+        None
     }
-    if spec.state.is_some() && !board.durable {
-        return Some("with a data folder that a reboot empties (tmpfs)");
-    }
-    None
 }
 
 /// Why a board of this class has no room.
@@ -151,4 +187,45 @@ fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
     let mut tie = [0; 8];
     tie.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
     tie
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::bounded::{List, Text};
+    use crate::proto::call_context::samples::Surroundings;
+    use crate::proto::containers::{Container, Containers};
+    use crate::proto::order::samples::spec;
+    use crate::proto::table::samples::row;
+
+    #[test]
+    fn memory_goes_only_to_boards_that_can_restore_it() {
+        let mut around = Surroundings::new();
+        let mut board = |number, arch: &str, page_bytes, keeps| {
+            around.member(number, |config| {
+                (config.board.arch, config.board.page_bytes) = (Text::capped(arch), page_bytes);
+                config.board.runtimes = List::capped([(Text::capped("oci"), keeps)]);
+            })
+        };
+        let pair = [1, 2].map(|number| board(number, "aarch64", 4096, Fidelity::Memory));
+        board(3, "aarch64", 4096, Fidelity::DiskOnly);
+        board(4, "aarch64", 16_384, Fidelity::Memory);
+        board(5, "x86_64", 4096, Fidelity::Memory);
+        let containers = vec![Container { name: "cache".to_owned(), ..Container::default() }];
+        let containers = Containers { containers, memory: true, ..Containers::default() };
+        let mut spec = spec();
+        spec.later.containers = Text::capped(&containers.to_json().unwrap());
+        let (members, table, master) = (&around.members, Table::default(), around.me.id());
+        let none = BTreeSet::new();
+
+        for name in ["a", "b", "c", "d", "e", "f"] {
+            let row = row(name, pair[0], None);
+            let active = choose_active(&row.instance(), &spec, members, &table, &master, &none);
+            assert!(pair.contains(&active.unwrap()), "only these two have a partner");
+            assert_eq!(choose_standby(&row, &spec, members, &table, &master, &none), Ok(pair[1]));
+            let others = choose_standby(&row, &spec, members, &table, &master, &pair.into());
+            let reasons = others.unwrap_err().reasons;
+            assert!(reasons.contains("1 unable to keep") && reasons.contains("2 with another"));
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -56,7 +56,11 @@ fn dump_and_restore(images: &Path) -> Result<(), String> {
     command.args(["-s", "KILL", SECONDS_MAX]);
     command.args(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SCRIPT, "sh"]);
     command.arg(images).env_remove("LD_PRELOAD");
-    let output = fs::create_dir_all(images).and_then(|()| command.output());
+    let output = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(images)
+        .and_then(|()| command.output());
     let output = output.map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
