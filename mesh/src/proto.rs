@@ -37,6 +37,7 @@ pub mod reason;
 pub mod record;
 pub mod recording;
 pub(crate) mod report;
+pub mod secrets;
 pub mod signed;
 pub mod spec;
 pub mod specs;

@@ -15,6 +15,7 @@ mod file;
 mod images;
 pub(crate) mod logs;
 pub(crate) mod operator;
+mod secrets;
 pub(crate) mod see;
 
 use std::fs;
@@ -28,6 +29,7 @@ use hedgerow::proto::wire::WIRE_VERSION_MIN;
 pub(crate) use hedgerow_compose::Options;
 use tokio::time::sleep;
 
+use self::secrets::Secrets;
 use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::encoding::decode;
@@ -65,6 +67,7 @@ pub(crate) async fn run(
     (options, memory): (&Options, bool),
     image: &ImageArgs,
 ) -> Outcome {
+    let mut secrets = Secrets::default();
     let spec = match path {
         None => containers::from_image(context, image, memory).await?,
         Some(path) if containers::is_compose(path) => {
@@ -73,9 +76,11 @@ pub(crate) async fn run(
         Some(path) => {
             let (shown, text) = read(path)?;
             let spec = file::parse(&shown, &text)?;
+            secrets = Secrets::of(&text);
             containers::with_images(context, spec, path).await?
         }
     };
+    let spec = secrets.encrypt(context, spec, path).await?;
     let health = &spec.later.health;
     // Its ports are told once it has passed its first health check.
     let is_checked = health.is_given() && !spec.ports.is_empty();

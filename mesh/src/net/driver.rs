@@ -198,11 +198,13 @@ impl Driver {
                     self.state.backlog.extend(told);
                 }
                 Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
-                    let start = Start { instance, epoch, until, kill_bound, spec, begin };
+                    let (digest, spec) = (spec.digest(), self.node.decrypt(&instance, &spec));
+                    let start = Start { instance, epoch, until, kill_bound, digest, spec, begin };
                     self.workloads.start(start, &self.swarm);
                 }
                 Effect::Check { instance, order, spec } => {
-                    self.workloads.check(instance, order, &spec, &self.swarm);
+                    let spec = self.node.decrypt(&instance, &spec);
+                    self.workloads.check(instance, order, spec, &self.swarm);
                 }
                 Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
                 Effect::KeepAside { instance, epoch } => {

@@ -37,7 +37,7 @@ use self::checks::Checks;
 pub(crate) use self::containers::Images;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
-use self::runtime::{Job, Run, Runtimes};
+use self::runtime::{Job, Run, Runtime, Runtimes};
 use self::shims::{Shims, ports_of};
 use self::state::State;
 use self::workers::Order;
@@ -58,6 +58,7 @@ use crate::workload::instance::{self, DataFolder};
 use crate::workload::process::{self, ProcessRuntime, Runtime as _, RuntimeError};
 use crate::workload::run_folder;
 
+const NO_KEY: &str = "no board that is up has the key for its secrets: start the board on which it was ordered, or `hedgerow run` its file again";
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// The name of the link in [`RUN`] to the folder on tmpfs.
 pub(crate) const LIVE: &str = "live";
@@ -84,7 +85,10 @@ pub(crate) struct Start {
     pub(crate) epoch: Epoch,
     pub(crate) until: Time,
     pub(crate) kill_bound: Duration,
-    pub(crate) spec: Box<ServiceSpec>,
+    /// The digest of the specification in the order.
+    pub(crate) digest: Digest16,
+    /// The specification with its secrets. None: this board lacks their key.
+    pub(crate) spec: Option<ServiceSpec>,
     pub(crate) begin: Begin,
 }
 
@@ -173,12 +177,13 @@ impl Workloads {
 
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
-        let Start { instance, epoch, until, kill_bound, spec, begin } = start;
-        let run = Run { epoch, until, kill_bound, digest: spec.digest() };
+        let Start { instance, epoch, until, kill_bound, digest, spec, begin } = start;
         let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin };
-        let (runtime, job) = (self.runtimes.of(&spec), self.job(&instance, spec, swarm));
-        self.workers
-            .spawn((instance, epoch), false, move |thread| runtime?.run(thread, &job, &run, state));
+        let job = self.job(&instance, spec, swarm);
+        self.workers.spawn((instance, epoch), false, move |thread| {
+            let (runtime, job) = job?;
+            runtime.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state)
+        });
     }
 
     /// Checks whether an instance could be started here, and reports the result. There is no report if this
@@ -187,26 +192,31 @@ impl Workloads {
         &self,
         instance: Instance,
         order: SpecHash,
-        spec: &ServiceSpec,
+        spec: Option<ServiceSpec>,
         swarm: &Swarm,
     ) {
-        let (runtime, job) =
-            (self.runtimes.of(spec), self.job(&instance, spec.clone().into(), swarm));
-        let workers = self.workers.clone();
-        self.checks.spawn(instance, move || {
-            if let Some(result) = runtime.map_or_else(|why| Some(Err(why)), |it| it.check(&job)) {
-                workers.report(&job.instance, Report::Checked { order, result });
-            }
+        let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
+        self.checks.spawn(instance.clone(), move || {
+            let result = match &job {
+                Ok((runtime, job)) => runtime.check(job),
+                Err(why) => Some(Err(why.clone())),
+            };
+            let Some(result) = result else { return };
+            workers.report(&instance, Report::Checked { order, result });
         });
     }
 
-    fn job(&self, instance: &Instance, spec: Box<ServiceSpec>, swarm: &Swarm) -> Job {
-        Job {
-            instance: instance.clone(),
-            spec,
-            folder: self.folder(instance),
-            swarm: swarm.clone(),
-        }
+    fn job(
+        &self,
+        instance: &Instance,
+        spec: Option<ServiceSpec>,
+        swarm: &Swarm,
+    ) -> Result<(Arc<dyn Runtime>, Job), String> {
+        let (spec, folder) = (Box::new(spec.ok_or(NO_KEY)?), self.folder(instance));
+        Ok((
+            self.runtimes.of(&spec)?,
+            Job { instance: instance.clone(), spec, folder, swarm: swarm.clone() },
+        ))
     }
 
     /// Removes images that none of these containers needs, now and then.

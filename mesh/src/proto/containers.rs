@@ -295,6 +295,19 @@ impl Containers {
         }
     }
 
+    /// The containers without the places where people write passwords: environments, commands and files. The master needs no
+    /// more than this.
+    #[must_use]
+    pub fn outline(mut self) -> Self {
+        self.files.clear();
+        for container in &mut self.containers {
+            container.env.clear();
+            (container.entrypoint, container.command) = (None, None);
+            container.health.iter_mut().for_each(|health| health.command.clear());
+        }
+        self
+    }
+
     /// The containers in the order in which they start.
     pub fn in_order(&self) -> Vec<&Container> {
         let mut order: Vec<&Container> = Vec::new();

@@ -18,6 +18,7 @@
 //! - [`claims`]: what an active or a standby tells the master about its row.
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
 //! - `ability`: whether this board could start the instances that it stands by for.
+//! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
 //!
 //! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
@@ -32,6 +33,7 @@ mod claim_decisions;
 pub mod claims;
 pub mod grantor;
 pub mod handover;
+mod keys;
 mod order_decisions;
 pub mod orders;
 pub mod renewal;
@@ -97,6 +99,7 @@ pub struct Failover {
     passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
     /// As master: what the boards that are being filled have said.
     fills: BTreeMap<Instance, FillingBoard>,
+    keys: keys::Keys,
     order_queue: OrderQueue,
     carried_out: CarriedOut,
     notices: Vec<Notice>,
@@ -226,6 +229,7 @@ impl Failover {
             appoint_at: now,
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
+            keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
             carried_out: CarriedOut::default(),
             notices: Vec::new(),
@@ -258,6 +262,7 @@ impl Failover {
             );
         }
         self.follow_abilities(ctx);
+        self.keys.follow_table(ctx);
         self.forget_what_is_gone(ctx);
         self.appoint_at = ctx.now;
         self.order_queue_follows_table(ctx);

@@ -24,6 +24,7 @@ use super::holdings::{Held, PINNED_MAX};
 use super::id::{Epoch, Incarnation, MeshId, NodeId, PublicKey, Term};
 use super::order::{Instance, SignedOrder};
 use super::record::Admission;
+use super::secrets::SecretsKey;
 use super::signed::Signed;
 use super::specs::{ORDERS_OPEN_MAX, SpecHash};
 use super::table::{CheckpointId, Row, Table, Version};
@@ -133,6 +134,8 @@ pub enum Record {
     },
     /// The voters that this board knows, and the proofs for others (rule `signed-tables`).
     Voters(Box<KnownVoters>),
+    /// The key for the secrets of an instance. None: forget it.
+    Key(Instance, Option<SecretsKey>),
 }
 
 /// Everything that a node remembers across restarts.
@@ -170,6 +173,8 @@ pub struct Durable {
     pub grants_ms: u32,
     /// The voters that this board knows.
     pub voters: KnownVoters,
+    /// The keys for the secrets of instances.
+    pub keys: BTreeMap<Instance, SecretsKey>,
 }
 
 /// The promises that a voter remembers across restarts.
@@ -325,6 +330,8 @@ impl Durable {
             }
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(lease_ms),
             Record::Voters(known) => self.voters = *known,
+            Record::Key(instance, Some(key)) => drop(self.keys.insert(instance, key)),
+            Record::Key(instance, None) => drop(self.keys.remove(&instance)),
         }
     }
 
@@ -381,6 +388,8 @@ impl Durable {
             instance: instance.clone(),
             states: List::capped(states.iter().copied()),
         }));
+        records
+            .extend(self.keys.iter().map(|(of, key)| Record::Key(of.clone(), Some(key.clone()))));
         if self.last_table_acted_on != Version::default() {
             records.push(Record::LastTableActedOn(self.last_table_acted_on));
         }

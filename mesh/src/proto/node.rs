@@ -376,6 +376,8 @@ impl Node {
             }
             Message::Pass(passed) => failover.on_pass(&mut ctx, &snapshot, from, &passed),
             Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
+            Message::WantKey(want) => failover.on_want_key(&mut ctx, from, want),
+            Message::Key(key) => failover.on_key(&mut ctx, key),
             Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
             Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
             Message::Claim(claim) => failover.on_claim(&mut ctx, &snapshot, from, claim),

@@ -12,6 +12,7 @@ use super::exit::Exit;
 use super::health::{Health, HealthError};
 use super::id::Digest16;
 use super::record::{Class, LABELS_MAX, Name};
+use super::secrets::Secrets;
 use super::wire::codec;
 
 /// The most words of a command line.
@@ -86,6 +87,8 @@ pub struct Later {
     pub containers: Text<CONTAINERS_BYTES_MAX>,
     /// How the board of the service finds out whether it works.
     pub health: Health,
+    /// The part that only the boards of the service can read.
+    pub secrets: Option<Secrets>,
 }
 
 impl Later {

@@ -20,7 +20,7 @@ pub mod hello;
 use authority::{App, AppOk, Depart, Departure, PreVote, PreVoteOk, Signs, Vote, VoteOk};
 use codec::CodecError;
 use copies::{AskStates, Offer, States, Stored, Unstorable};
-use failover::{Claim, Grant, Pass, Renew, Spec, Submit, Submitted, WantSpec};
+use failover::{Claim, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec};
 use gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use hello::{Hello, Refused, Welcome};
 
@@ -150,6 +150,10 @@ messages! {
     67 Spec,
     /// The master asks a board to carry out an operator's order.
     68 Pass,
+    /// Asks for the key for the secrets of an instance.
+    69 WantKey,
+    /// That key.
+    70 Key,
     /// The active asks for a new lease of an instance.
     80 Renew,
     /// The new lease.

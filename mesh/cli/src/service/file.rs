@@ -23,6 +23,7 @@ use toml::Spanned;
 use self::health::HealthTable;
 use self::image::Keep;
 use super::amount::{Bytes, Millis};
+use super::secrets::Secrets;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::settings::{explain, position};
 use crate::typo::nearest;
@@ -50,6 +51,7 @@ struct File {
     #[serde(default)]
     limits: LimitsTable,
     env: Option<Spanned<BTreeMap<Name, Word>>>,
+    secrets: Option<Spanned<Secrets>>,
     #[serde(default)]
     about: Text<ABOUT_BYTES_MAX>,
     keep_states: Option<Spanned<KeepStatesTable>>,
@@ -341,6 +343,7 @@ fn specification(file: File) -> Result<ServiceSpec, String> {
             addresses: file.address.map(|it| it.into_inner().0).unwrap_or_default(),
             containers: Text::default(),
             health: file.health.map(|it| it.into_inner().0).unwrap_or_default(),
+            secrets: None,
         },
     })
 }
@@ -381,10 +384,16 @@ fn wrong_port(file: &File) -> Option<(Range<usize>, String)> {
 fn wrong_env(file: &File) -> Option<(Range<usize>, String)> {
     let reserved = |name: &str| name.starts_with("HEDGEROW_") || name.starts_with("PORT_");
     let wrong = |name: &&Name| name.is_empty() || name.contains('=') || reserved(name);
-    let env = file.env.as_ref()?;
-    let name = env.get_ref().keys().find(wrong)?;
-    let told = format!("`{name}` cannot be set in `env`: HEDGEROW_… and PORT_… are Hedgerow's own");
-    Some((env.span(), told))
+    let env =
+        file.env.as_ref().and_then(|it| Some(("env", it.span(), it.get_ref().keys().find(wrong)?)));
+    let secrets = file.secrets.as_ref();
+    let secret =
+        secrets.and_then(|it| Some(("secrets", it.span(), it.get_ref().names().find(wrong)?)));
+    let (key, span, name) = env.or(secret)?;
+    Some((
+        span,
+        format!("`{name}` cannot be set in `{key}`: HEDGEROW_… and PORT_… are Hedgerow's own"),
+    ))
 }
 
 /// A `${PORT_…}` in the command for which the file has no port.

@@ -85,6 +85,7 @@ impl Failover {
                 let again = if ability.able.is_some() { CHECK_INTERVAL } else { CHECK_AGAIN };
                 ability.check_at = ctx.now + again;
                 match ctx.specs.get(&row.spec).cloned().map(Box::new) {
+                    Some(_) if self.keys.wait(ctx, &row) => {}
                     Some(spec) => ctx.out.push(Effect::Check {
                         instance: instance.clone(),
                         order: row.spec,

@@ -271,6 +271,9 @@ impl Failover {
         if !goes_on && (bound || (silent && !assignment.row.released)) {
             return;
         }
+        if self.keys.wait(ctx, &assignment.row) {
+            return;
+        }
         let hash = assignment.row.spec;
         let Some(spec) = ctx.specs.get(&hash) else {
             let row = assignment.row.clone();

@@ -125,7 +125,7 @@ impl Node {
             last_refusal: None,
             directory: Directory::new(floor, voters, authority.table().voters.clone()),
             authority,
-            failover: Failover::new(preset, durable.grants_ms, now),
+            failover: Failover::new(preset, durable.grants_ms, now).with_keys(durable.keys),
             copies: Copies::default(),
             specs,
             holdings: Holdings::new(held, &durable.pinned),

@@ -364,6 +364,11 @@ impl Node {
         })
     }
 
+    /// The specification of a `Start` or `Check` with its secrets, which no effect carries. None: this node lacks their key.
+    pub fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
+        self.failover.decrypt(instance, spec)
+    }
+
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.
     pub fn containers(&self) -> Option<Vec<String>> {
         let me = self.me.id();

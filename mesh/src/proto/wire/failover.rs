@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::proto::bounded::Text;
-use crate::proto::id::{Epoch, Incarnation, NodeId};
+use crate::proto::id::{Digest16, Epoch, Incarnation, NodeId};
 use crate::proto::order::{Instance, SignedOrder};
+use crate::proto::secrets::SecretsKey;
 use crate::proto::specs::SpecHash;
 use crate::proto::table::CheckpointId;
 
@@ -42,6 +43,26 @@ pub struct WantSpec {
 pub struct Spec {
     /// The order. The receiver computes its hash itself.
     pub order: SignedOrder,
+}
+
+/// Asks for the key for the secrets of an instance. Only the boards of its row get an answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WantKey {
+    /// The instance.
+    pub instance: Instance,
+    /// The board on which the order was given.
+    pub origin: NodeId,
+    /// The id of the key.
+    pub id: Digest16,
+}
+
+/// The answer to [`WantKey`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Key {
+    /// The instance.
+    pub instance: Instance,
+    /// The key. The receiver tries it before it keeps it.
+    pub key: SecretsKey,
 }
 
 /// The master sends an operator's order to the board that must carry it out.
