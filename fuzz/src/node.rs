@@ -447,7 +447,7 @@ fn fact(from: usize, steps: &mut Bytes<'_>) -> Fact {
                 spec: [7; 32],
                 why: Text::capped("it ended with exit code 1"),
                 endpoints: List::capped([endpoint]),
-                reach: Default::default(),
+                later: Default::default(),
             };
             let signed = Signed::seal(&serving, &SCENE.peers[from]).expect("a small value");
             Fact::Serving(Box::new(signed))

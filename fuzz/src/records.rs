@@ -131,7 +131,7 @@ fn serving() -> Signed<Serving> {
         spec: [7; 32],
         why: Default::default(),
         endpoints: Default::default(),
-        reach: Default::default(),
+        later: Default::default(),
     };
     sealed(&word, &SCENE.peers[0])
 }

@@ -12,6 +12,7 @@ pub mod config;
 pub mod containers;
 pub mod copies;
 pub mod directory;
+pub mod drill;
 pub mod effective_time;
 pub mod exit;
 pub mod failover;

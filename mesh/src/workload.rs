@@ -58,6 +58,8 @@ mod frames;
 pub(crate) mod init;
 mod logs;
 pub(crate) mod netlink;
+#[cfg(feature = "net")]
+pub(crate) mod overlay;
 #[cfg_attr(not(feature = "net"), allow(dead_code, reason = "only the agent looks users up"))]
 pub(crate) mod owner;
 mod peers;

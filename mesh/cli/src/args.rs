@@ -113,9 +113,8 @@ pub(crate) enum Command {
         /// A path outside of the compose file's folder that each board has for itself.
         #[arg(long, value_name = "PATH")]
         local: Vec<PathBuf>,
-        /// Keep the memory of the containers, too: another board continues in the middle of their work. Needs CRIU.
-        #[arg(long)]
-        memory: bool,
+        #[command(flatten)]
+        choices: crate::service::Choices,
         #[command(flatten)]
         image: ImageArgs,
     },

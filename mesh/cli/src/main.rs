@@ -90,9 +90,9 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Why { object } => client(see::why(context, &object)),
         Command::Events { follow } => client(see::events(context, follow)),
-        Command::Run { file, state, local, memory, image } => {
+        Command::Run { file, state, local, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, file.as_deref(), (&options, memory), &image))
+            client(service::run(context, file.as_deref(), (&options, &choices), &image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),

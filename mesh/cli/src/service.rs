@@ -10,6 +10,7 @@
 //! ```
 
 mod amount;
+mod choices;
 mod containers;
 mod file;
 mod images;
@@ -29,6 +30,7 @@ use hedgerow::proto::wire::WIRE_VERSION_MIN;
 pub(crate) use hedgerow_compose::Options;
 use tokio::time::sleep;
 
+pub(crate) use self::choices::Choices;
 use self::secrets::Secrets;
 use crate::args::ImageArgs;
 use crate::context::Context;
@@ -64,9 +66,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 pub(crate) async fn run(
     context: &Context,
     path: Option<&Path>,
-    (options, memory): (&Options, bool),
+    (options, choices): (&Options, &Choices),
     image: &ImageArgs,
 ) -> Outcome {
+    let memory = choices.keep_memory();
     let mut secrets = Secrets::default();
     let spec = match path {
         None => containers::from_image(context, image, memory).await?,
@@ -80,7 +83,7 @@ pub(crate) async fn run(
             containers::with_images(context, spec, path).await?
         }
     };
-    let spec = secrets.encrypt(context, spec, path).await?;
+    let spec = secrets.encrypt(context, choices.apply(spec)?, path).await?;
     let health = &spec.later.health;
     // Its ports are told once it has passed its first health check.
     let is_checked = health.is_given() && !spec.ports.is_empty();

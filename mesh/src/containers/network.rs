@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -21,7 +21,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
-use crate::workload::netlink::{PUT, ask};
+use crate::workload::netlink::{PUT, ask, link_up};
 
 /// The addresses of containers, see [`crate::proto::containers::is_inside`].
 const FIRST: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 0);
@@ -188,11 +188,7 @@ fn put_address(link: &str, ip: Ipv4Addr) -> io::Result<()> {
 }
 
 fn up(link: &str) -> io::Result<()> {
-    let mut message = LinkMessage::default();
-    message.header.index = index(link)?;
-    message.header.flags = LinkFlags::Up;
-    message.header.change_mask = LinkFlags::Up;
-    ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
+    link_up(index(link)?)
 }
 
 fn index(link: &str) -> io::Result<u32> {

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::fs::OFlags;
-use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
+use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::plan::Planned;
 use super::user::open_in;
 use crate::net::write_durably;
 use crate::proto::containers::{Mount, Source, VOLUMES};
+use crate::workload::overlay;
 
 /// The folder of what containers write beside their volumes, in the state.
 const LAYERS: &str = ".hedgerow-layers";
@@ -53,19 +54,7 @@ pub(super) fn mount_root(
     // The folder above decides who may enter the root: as the image says.
     let mode = fs::metadata(&planned.root).map(|meta| meta.permissions());
     let _ = mode.and_then(|mode| fs::set_permissions(&upper, mode));
-    // The option string cannot hold every path, so the folders are named by numbers of this process.
-    let open =
-        |path: &Path| fs::File::open(path).map_err(|error| format!("{}: {error}", path.display()));
-    let (lower, upper, work) = (open(&planned.root)?, open(&upper)?, open(&work)?);
-    let [lower, upper, work] =
-        [&lower, &upper, &work].map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
-    let options = format!(
-        "lowerdir={lower},upperdir={upper},workdir={work},index=off,metacopy=off,redirect_dir=off"
-    );
-    let options = std::ffi::CString::new(options).map_err(|error| error.to_string())?;
-    mount("overlay", &root, "overlay", MountFlags::empty(), &*options).map_err(|error| {
-        format!("cannot lay a folder over the image ({error}): the data folder must be on a disk with ext4, xfs or btrfs")
-    })?;
+    overlay::mount(&planned.root, &upper, &work, &root).map_err(|error| error.to_string())?;
     Ok(root)
 }
 

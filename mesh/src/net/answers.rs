@@ -71,6 +71,16 @@ fn reach(view: &InstanceView) -> Vec<String> {
     ports.chain(addresses.map(|address| format!("its address is {address}"))).collect()
 }
 
+/// Why the standby could not start its copy when it tried that last.
+fn failed_drill(view: &InstanceView) -> Option<String> {
+    let fault = &view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?.fault;
+    let (name, standby) = (&view.instance, view.standby.as_ref()?);
+    Some(format!(
+        "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}.0 in the data folder there",
+        crate::words::plain::clean(fault)
+    ))
+}
+
 impl Client {
     /// Gives a command and waits for the answer. An error reply becomes [`AskError::Refused`].
     ///
@@ -170,7 +180,7 @@ impl Client {
         let locked_out = locked_out.get(&view.instance).cloned();
         let known =
             known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
-        let known = known.chain(self.workers.remark(&view.instance));
+        let known = known.chain(self.workers.remark(&view.instance)).chain(failed_drill(view));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
     }
 

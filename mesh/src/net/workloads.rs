@@ -7,6 +7,7 @@
 mod checks;
 #[cfg(feature = "containers")]
 mod containers;
+mod drills;
 mod freezer;
 mod handover;
 mod health;
@@ -35,6 +36,7 @@ use tokio::sync::mpsc;
 use self::checks::Checks;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::Images;
+use self::drills::Drills;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
 use self::runtime::{Job, Run, Runtime, Runtimes};
@@ -77,6 +79,7 @@ pub(crate) struct Workloads {
     store_workers: StoreWorkers,
     workers: Workers,
     checks: Checks,
+    drills: Arc<Drills>,
 }
 
 /// The parameters of a start.
@@ -124,8 +127,9 @@ impl Workloads {
             hosts,
             images: Images::at(home, node),
         };
+        let drills = Drills::new(home, &runtimes, workers.clone());
         let workloads =
-            Self { runtimes, services, store_workers, workers, checks: Checks::default() };
+            Self { runtimes, services, store_workers, workers, checks: Checks::default(), drills };
         for found in workloads.runtimes.shims.launcher.adopt()? {
             workloads.go_on(found);
         }
@@ -177,6 +181,7 @@ impl Workloads {
 
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
+        self.drills.cancel();
         let Start { instance, epoch, until, kill_bound, digest, spec, begin } = start;
         let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin };
         let job = self.job(&instance, spec, swarm);
@@ -196,12 +201,16 @@ impl Workloads {
         swarm: &Swarm,
     ) {
         let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
+        let drills = self.drills.clone();
         self.checks.spawn(instance.clone(), move || {
             let result = match &job {
                 Ok((runtime, job)) => runtime.check(job),
                 Err(why) => Some(Err(why.clone())),
             };
             let Some(result) = result else { return };
+            if let (Ok(()), Ok((_, job))) = (&result, &job) {
+                drills.stands_by(job, order);
+            }
             workers.report(&instance, Report::Checked { order, result });
         });
     }
@@ -253,6 +262,12 @@ impl Workloads {
     /// Answers a service's commit.
     pub(crate) fn commit(&self, instance: &Instance, ticket: u64, outcome: CommitOutcome) {
         self.workers.tell(instance, Order::Commit { ticket, outcome });
+    }
+}
+
+impl Drop for Workloads {
+    fn drop(&mut self) {
+        self.drills.cancel();
     }
 }
 

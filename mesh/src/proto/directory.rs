@@ -254,7 +254,7 @@ impl Directory {
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
                 if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
-                    self.reach.insert(instance.clone(), statement.said.reach.clone());
+                    self.reach.insert(instance.clone(), statement.said.later.reach.clone());
                 }
                 if !statements.knows(&statement.said, row) {
                     statements.put(statement, row);
@@ -317,7 +317,7 @@ impl Directory {
         self.moves += 1;
         let statements = self.serving.entry(serving.instance.clone()).or_default();
         if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
-            self.reach.insert(serving.instance.clone(), serving.reach.clone());
+            self.reach.insert(serving.instance.clone(), serving.later.reach.clone());
         }
         statements.put(Statement { said: serving, signed }, row);
         true
@@ -372,9 +372,15 @@ mod tests {
             spec: [5; 32],
             why: Default::default(),
             endpoints: List::new(),
-            reach: Reach {
-                published: List::capped([Publish { name: "http".try_into().unwrap(), port: 8080 }]),
-                ..Reach::default()
+            later: crate::proto::order::ServingLater {
+                drill: None,
+                reach: Reach {
+                    published: List::capped([Publish {
+                        name: "http".try_into().unwrap(),
+                        port: 8080,
+                    }]),
+                    ..Reach::default()
+                },
             },
         };
         let signed = Signed::seal(&serving, board.keypair()).unwrap();

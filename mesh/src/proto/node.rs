@@ -381,6 +381,7 @@ impl Node {
             Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
             Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
             Message::Claim(claim) => failover.on_claim(&mut ctx, &snapshot, from, claim),
+            Message::Drilled(drilled) => failover.on_drilled(&ctx, from, drilled),
             Message::Offer(offer) => copies.on_offer(&mut ctx, from, offer),
             Message::Stored(stored) => copies.on_stored(&mut ctx, from, &stored),
             Message::Unstorable(report) => copies.on_unstorable(&mut ctx, from, &report),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{FLOATING_MAX, FloatingAddress};
 use super::bounded::{List, Text};
+use super::drill::Drill;
 use super::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
 use super::record::Name;
 use super::signed::{Signable, Signed};
@@ -267,10 +268,25 @@ pub struct Serving {
     pub why: Text<SERVING_WHY_BYTES_MAX>,
     /// The endpoint of each port.
     pub endpoints: List<Endpoint, PORTS_MAX>,
-    /// How clients reach the service wherever it runs. A board of wire version 1 can read the report only if there is no such
-    /// way, because the field is then not written.
-    #[serde(default, skip_serializing_if = "Reach::is_none")]
+    /// Fields that came later. A board of wire version 1 can read the report only if none is given, because they are then not
+    /// written.
+    #[serde(default, skip_serializing_if = "ServingLater::is_empty")]
+    pub later: ServingLater,
+}
+
+/// The fields of [`Serving`] that wire version 3 added. They are written all or not at all.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ServingLater {
+    /// How clients reach the service wherever it runs.
     pub reach: Reach,
+    /// The last drill of the standby.
+    pub drill: Option<Drill>,
+}
+
+impl ServingLater {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// How clients reach a service that do not know which board runs it.
@@ -292,10 +308,6 @@ impl Reach {
             addresses: spec.later.addresses.clone(),
             fault: Text::default(),
         }
-    }
-
-    fn is_none(&self) -> bool {
-        *self == Self::default()
     }
 }
 
@@ -407,7 +419,7 @@ mod tests {
             spec: [4; 32],
             why: Text::default(),
             endpoints: List::new(),
-            reach: Reach::default(),
+            later: ServingLater::default(),
         };
         let fields = (instance, 1_u64, 2_u64, 3_u64, key.public(), true, [4_u8; 32], "", [(); 0]);
         let fields = codec::encode(&fields).unwrap();

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounded::List;
+use super::drill::Drill;
 use super::exit::{Exit, plain};
 use super::id::{Digest16, Epoch};
 use super::record::Name;
@@ -66,6 +67,8 @@ pub enum Report {
         /// Why one of them does not, for people. Empty: each one does.
         why: String,
     },
+    /// The last drill of an instance that this board stands by for.
+    Drilled(Drill),
 }
 
 /// An instance that was already running under its shim when this node started.

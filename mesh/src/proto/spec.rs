@@ -89,6 +89,8 @@ pub struct Later {
     pub health: Health,
     /// The part that only the boards of the service can read.
     pub secrets: Option<Secrets>,
+    /// The time between two [drills](super::drill), milliseconds. 0: no drills. None: see [`ServiceSpec::drill_every`].
+    pub drill_ms: Option<u32>,
 }
 
 impl Later {

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::drill::Drill;
 use super::id::{Digest16, MeshId, NodeId};
 use super::record::Class;
 
@@ -180,6 +181,9 @@ pub struct InstanceView<W = String> {
     /// Why one of these addresses does not lead to the service. Empty: each one does.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address_fault: String,
+    /// The last time that its standby tried to start its copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<Drill>,
 }
 
 /// Where a service can be reached, as far as one node knows.
@@ -356,6 +360,7 @@ impl<W> InstanceView<W> {
             published: self.published,
             addresses: self.addresses,
             address_fault: self.address_fault,
+            drill: self.drill,
         }
     }
 }

@@ -20,7 +20,9 @@ pub mod hello;
 use authority::{App, AppOk, Depart, Departure, PreVote, PreVoteOk, Signs, Vote, VoteOk};
 use codec::CodecError;
 use copies::{AskStates, Offer, States, Stored, Unstorable};
-use failover::{Claim, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec};
+use failover::{
+    Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
+};
 use gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use hello::{Hello, Refused, Welcome};
 
@@ -160,6 +162,8 @@ messages! {
     81 Grant,
     /// A board tells the master something about a row, so that the master changes the table.
     82 Claim,
+    /// The standby has tried to start its copy.
+    83 Drilled,
     /// The active has a complete state, for the receiver to fetch.
     96 Offer,
     /// The sender holds that state, verified and durable.

@@ -49,3 +49,20 @@ pub(crate) fn ask(
         }
     }
 }
+
+/// Switches on the loopback interface of this thread's network.
+#[cfg(feature = "net")]
+pub(crate) fn loopback_up() -> io::Result<()> {
+    link_up(1)
+}
+
+/// Switches on the interface with this number.
+#[cfg(feature = "net")]
+pub(crate) fn link_up(index: u32) -> io::Result<()> {
+    use netlink_packet_route::link::{LinkFlags, LinkMessage};
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.header.flags = LinkFlags::Up;
+    message.header.change_mask = LinkFlags::Up;
+    ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
+}

@@ -259,6 +259,12 @@ impl ProcessRuntime {
 
 #[cfg_attr(not(feature = "net"), allow(dead_code, reason = "only the agent looks users up"))]
 impl ProcessRuntime {
+    /// Keeps the files of shims one folder deeper, where [`Runtime::adopt`] of the original does not look.
+    #[must_use]
+    pub(crate) fn below(self, name: &str) -> Self {
+        Self { folder: self.folder.join(name), disk: self.disk.map(|disk| disk.join(name)), ..self }
+    }
+
     /// Starts services as this user from now on. `None`: as the user of the agent.
     #[must_use]
     pub(crate) fn owned_by(self, owner: Option<Owner>) -> Self {

@@ -189,7 +189,7 @@ impl World {
                 spec: row.spec,
                 why: Text::default(),
                 endpoints: List::capped([endpoint.clone()]),
-                reach: Default::default(),
+                later: Default::default(),
             };
             Some(Fact::Serving(Box::new(Signed::seal(&serving, keypair).ok()?)))
         });

@@ -1,9 +1,11 @@
 //! The parts of the schema about services.
 
+use hedgerow::proto::drill::Drill;
 use hedgerow::proto::io::InstanceView;
 use serde::{Deserialize, Serialize};
 
 use crate::text;
+use crate::ticket::now;
 
 /// `hedgerow failover`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,5 +47,13 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
     };
     let age = instance.copy_age_ms.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
-    format!("{ready}{}{}", age.unwrap_or_default(), next.unwrap_or_default())
+    let parts = [age, instance.drill.as_ref().map(drill), next];
+    ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
+}
+
+/// `, drill passed 4m ago in 0.3 s`.
+fn drill(drill: &Drill) -> String {
+    let result = if drill.fault.is_empty() { "passed" } else { "FAILED" };
+    let ago = text::ago(now().saturating_sub(drill.at).max(1).saturating_mul(1000));
+    format!(", drill {result} {ago} ago in {}", text::age(drill.took_ms.into()))
 }

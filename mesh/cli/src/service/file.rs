@@ -23,6 +23,7 @@ use toml::Spanned;
 use self::health::HealthTable;
 use self::image::Keep;
 use super::amount::{Bytes, Millis};
+use super::choices::DrillEvery;
 use super::secrets::Secrets;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::settings::{explain, position};
@@ -51,6 +52,7 @@ struct File {
     #[serde(default)]
     limits: LimitsTable,
     env: Option<Spanned<BTreeMap<Name, Word>>>,
+    drill: Option<DrillEvery>,
     secrets: Option<Spanned<Secrets>>,
     #[serde(default)]
     about: Text<ABOUT_BYTES_MAX>,
@@ -344,6 +346,7 @@ fn specification(file: File) -> Result<ServiceSpec, String> {
             containers: Text::default(),
             health: file.health.map(|it| it.into_inner().0).unwrap_or_default(),
             secrets: None,
+            drill_ms: file.drill.map(|every| every.0),
         },
     })
 }

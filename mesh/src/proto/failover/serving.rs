@@ -1,38 +1,75 @@
 //! The active tells all members where its service can be reached, and what keeps its state from being copied.
 
+use core::time::Duration;
+
 use super::active::Run;
 use super::{Failover, Notice};
 use crate::proto::bounded::{List, Text};
 use crate::proto::call_context::CallContext;
+use crate::proto::drill::Drill;
 use crate::proto::exit::Exit;
-use crate::proto::order::{Endpoint, Instance, Reach, Serving};
+use crate::proto::id::NodeId;
+use crate::proto::machine::Time;
+use crate::proto::order::{Endpoint, Instance, Reach, Serving, ServingLater};
 use crate::proto::record::Name;
 use crate::proto::signed::Signed;
 use crate::proto::spec::PORTS_MAX;
 use crate::proto::ticket::host_in;
+use crate::proto::wire::failover::Drilled;
+
+/// A standby can make the active tell all members something only so often.
+const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
 
 impl Failover {
     /// Tells all members why the state of an instance that runs here is not copied. Empty: it is again.
     pub(crate) fn on_trouble(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
-        let runs = self.assignments.get(instance).is_some_and(|it| it.run == Run::Running);
-        let told = ctx.directory.serving(instance);
-        let Some(told) = told.filter(|told| runs && told.node == ctx.me.id()) else { return };
-        let serving = Serving { stamp: ctx.now.0, why: Text::capped(why), ..told.clone() };
-        if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
-            self.notices.push(Notice::Serving(Box::new(signed)));
-        }
+        self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(why));
     }
 
     /// Tells all members why a floating address does not lead to an instance that runs here. Empty: it does again.
     pub(super) fn on_address(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: String) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let fault = Text::capped(&why);
         assignment.address_fault = why;
+        self.amend_serving(ctx, instance, |serving| serving.later.reach.fault = fault);
+    }
+
+    /// As standby: tells the active about the last drill, unless all members know it. The runtime repeats its report.
+    pub(super) fn on_own_drill(
+        &self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        drill: Drill,
+    ) {
         let told = ctx.directory.serving(instance);
-        let runs = assignment.run == Run::Running;
+        if let Some(told) = told.filter(|told| told.later.drill.as_ref() != Some(&drill)) {
+            ctx.send(told.node, Drilled { instance: instance.clone(), drill });
+        }
+    }
+
+    /// As active: tells all members about the last drill of the standby.
+    pub(crate) fn on_drilled(&mut self, ctx: &CallContext<'_>, from: NodeId, drilled: Drilled) {
+        let Drilled { instance, drill } = drilled;
+        let standby = self.assignments.get(&instance).and_then(|it| it.row.standby);
+        let told = ctx.directory.serving(&instance).filter(|told| told.later.drill.is_some());
+        let is_due = told.is_none_or(|told| ctx.now.since(Time(told.stamp)) >= DRILLS_APART_MIN);
+        if standby == Some(from) && drill.node == from && is_due {
+            self.amend_serving(ctx, &instance, |serving| serving.later.drill = Some(drill));
+        }
+    }
+
+    /// Tells all members a changed report about an instance that runs here.
+    fn amend_serving(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        amend: impl FnOnce(&mut Serving),
+    ) {
+        let runs = self.assignments.get(instance).is_some_and(|it| it.run == Run::Running);
+        let told = ctx.directory.serving(instance);
         let Some(told) = told.filter(|told| runs && told.node == ctx.me.id()) else { return };
-        let fault = Text::capped(&assignment.address_fault);
-        let reach = Reach { fault, ..told.reach.clone() };
-        let serving = Serving { stamp: ctx.now.0, reach, ..told.clone() };
+        let mut serving = Serving { stamp: ctx.now.0, ..told.clone() };
+        amend(&mut serving);
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));
         }
@@ -51,6 +88,14 @@ impl Failover {
             name: name.clone(),
             address: Text::capped(&format!("{host}:{port}")),
         });
+        // Boards keep the published ports open while another board takes over, or while this one asks for a new order.
+        let reach = Reach {
+            fault: Text::capped(&assignment.address_fault),
+            ..match ctx.specs.get(&assignment.row.spec) {
+                Some(spec) => Reach::of(spec),
+                None => ctx.directory.reach(instance),
+            }
+        };
         let serving = Serving {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
@@ -68,14 +113,7 @@ impl Failover {
                 _ => Text::default(),
             },
             endpoints: List::capped(endpoints),
-            // Boards keep the published ports open while another board takes over, or while this one asks for a new order.
-            reach: Reach {
-                fault: Text::capped(&assignment.address_fault),
-                ..match ctx.specs.get(&assignment.row.spec) {
-                    Some(spec) => Reach::of(spec),
-                    None => ctx.directory.reach(instance),
-                }
-            },
+            later: ServingLater { reach, drill: None },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));

@@ -392,7 +392,7 @@ pub(super) mod tests {
             spec: row.spec,
             why: Text::default(),
             endpoints: List::new(),
-            reach: Default::default(),
+            later: Default::default(),
         };
         let signed = Signed::seal(&serving, &peer.config().keypair).unwrap();
         let mut table = Table { rows: vec![row], ..Table::default() };

@@ -83,6 +83,7 @@ impl Node {
             published: Vec::new(),
             addresses: Vec::new(),
             address_fault: String::new(),
+            drill: None,
         }
     }
 
@@ -108,8 +109,9 @@ impl Node {
         let endpoints = there.into_iter().flat_map(|serving| &serving.endpoints);
         let here = here.filter(|_| state != UNKNOWN);
         let reach = self.directory.reach(&instance);
-        let fault =
-            there.filter(|serving| serving.runs).map(|serving| serving.reach.fault.to_string());
+        let fault = there
+            .filter(|serving| serving.runs)
+            .map(|serving| serving.later.reach.fault.to_string());
         InstanceView {
             instance: instance.to_string(),
             state,
@@ -144,6 +146,9 @@ impl Node {
                 .collect(),
             addresses: reach.addresses.iter().map(ToString::to_string).collect(),
             address_fault: fault.unwrap_or_default(),
+            drill: there
+                .and_then(|it| it.later.drill.clone())
+                .filter(|it| row.standby == Some(it.node)),
         }
     }
 

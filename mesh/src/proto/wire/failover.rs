@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::proto::bounded::Text;
+use crate::proto::drill::Drill;
 use crate::proto::id::{Digest16, Epoch, Incarnation, NodeId};
 use crate::proto::order::{Instance, SignedOrder};
 use crate::proto::secrets::SecretsKey;
@@ -112,6 +113,15 @@ pub struct Grant {
     /// True if the grantor grants as the master, false if it grants as the standby. The active ignores a
     /// grant of a former standby, even if that board is a voter (rule `former-standby-ignored`).
     pub as_master: bool,
+}
+
+/// The standby tells the active the result of its last drill.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Drilled {
+    /// The instance.
+    pub instance: Instance,
+    /// The result.
+    pub drill: Drill,
 }
 
 /// A board tells the master something about a row, so that the master changes the table. The board repeats it

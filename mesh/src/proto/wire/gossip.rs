@@ -290,7 +290,7 @@ mod tests {
             spec: [0; 32],
             why: Text::default(),
             endpoints: List::new(),
-            reach: Default::default(),
+            later: Default::default(),
         };
         let signed = Signed::seal(&serving, around.me.keypair()).unwrap();
         let news = News::from(Facts { facts: List::capped([Fact::Serving(Box::new(signed))]) });

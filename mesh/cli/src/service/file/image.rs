@@ -10,15 +10,15 @@ use hedgerow::proto::spec::{ServiceSpec, Word};
 use serde::Deserialize;
 
 /// What is kept of a container.
-#[derive(Deserialize, Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Deserialize, clap::ValueEnum, Debug, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Keep {
+pub(in crate::service) enum Keep {
     /// Its volumes.
     #[default]
     Volumes,
     /// Its volumes, and the other files that it writes.
     Disk,
-    /// All its files and its memory.
+    /// All its files and its memory: another board continues in the middle of its work. Needs CRIU.
     Memory,
 }
 

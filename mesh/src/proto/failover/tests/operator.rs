@@ -74,7 +74,7 @@ impl Bench {
             spec: row.spec,
             why: Text::default(),
             endpoints: Default::default(),
-            reach: Default::default(),
+            later: Default::default(),
         };
         let key = crate::proto::id::Keypair::from_seed(&[9; 32]);
         let signed = Signed::seal(&serving, &key).unwrap();

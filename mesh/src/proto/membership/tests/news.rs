@@ -349,7 +349,7 @@ fn only_its_own_board_can_say_where_a_service_runs() {
         spec: [5; 32],
         why: Default::default(),
         endpoints: List::new(),
-        reach: Default::default(),
+        later: Default::default(),
     };
     let sealed = |node, stamp, by: u8| {
         Fact::Serving(Box::new(

@@ -1,0 +1,113 @@
+//! One drill. The runtime starts the service as it does in a takeover. This module stands in for the node: it extends the lease
+//! and reads the reports.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::super::runtime::{Job, Run, Runtime, Runtimes};
+use super::super::state::State;
+use super::super::workers::{Order, Workers};
+use super::super::{REPORTS_MAX, Reported};
+use super::room::Room;
+use crate::proto::bounded::List;
+use crate::proto::id::Epoch;
+use crate::proto::io::{CommitOutcome, Report};
+use crate::proto::machine::Time;
+use crate::proto::spec::OnIsolation;
+use crate::workload::client::after;
+
+/// The copy outlives a dead agent by this time at most.
+const LEASE: Duration = Duration::from_secs(10);
+const KILL_BOUND: Duration = Duration::from_secs(1);
+/// The copy must work for this time. Without a health check, that is the whole test.
+const STEADY: Duration = Duration::from_secs(2);
+const DRILL_MAX: Duration = Duration::from_secs(600);
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+pub(super) enum Outcome {
+    /// The copy works since this moment.
+    Works(Instant),
+    /// This board has no copy yet.
+    NoCopy,
+}
+
+/// Holds a drill. The calling thread loses its network, so it must end afterwards. The error is for users.
+pub(super) fn drill(
+    home: &Path,
+    mut runtimes: Runtimes,
+    job: &Job,
+    cancelled: &AtomicBool,
+) -> Result<Outcome, String> {
+    let Some(_room) = Room::enter(home, job).map_err(|error| error.to_string())? else {
+        return Ok(Outcome::NoCopy);
+    };
+    // The health checks must run on this thread, in the network of the drill.
+    let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let tasks = tasks.map_err(|error| error.to_string())?;
+    runtimes.shims.tasks = tasks.handle().clone();
+    let runtime = runtimes.of(&job.spec)?;
+    let (reports, reported) = mpsc::channel(REPORTS_MAX);
+    let mut trial = Trial { job, runtime: &*runtime, workers: Workers::new(reports), reported };
+
+    let (starter, mut copy) = (runtime.clone(), job.clone());
+    (copy.spec.later.addresses, copy.spec.on_isolation) = (List::new(), OnIsolation::Fence);
+    // No real run has the epoch 0.
+    let run = Run {
+        epoch: Epoch(0),
+        until: Time(after(LEASE)),
+        kill_bound: KILL_BOUND,
+        digest: job.spec.digest(),
+    };
+    trial.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
+        starter.run(thread, &copy, &run, State::InPlace)
+    });
+    tasks.block_on(async {
+        let watched = timeout(DRILL_MAX, trial.watch(cancelled)).await;
+        let _ = timeout(LEASE, trial.kill()).await;
+        watched.map_err(|_| format!("it did not work within {DRILL_MAX:?}"))?.map(Outcome::Works)
+    })
+}
+
+struct Trial<'a> {
+    job: &'a Job,
+    runtime: &'a dyn Runtime,
+    workers: Workers,
+    reported: mpsc::Receiver<Reported>,
+}
+
+impl Trial<'_> {
+    async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, String> {
+        let instance = &self.job.instance;
+        let (mut started, mut since) = (false, None);
+        while !cancelled.load(Ordering::Acquire) {
+            self.workers.extend(instance, Time(after(LEASE)));
+            match timeout(LOOK_AGAIN, self.reported.recv()).await.ok().flatten() {
+                Some((_, Report::Started { .. })) => started = true,
+                Some((_, Report::Ended { exit, .. })) => return Err(exit.to_string()),
+                // The copy has no client that could rely on the answer.
+                Some((_, Report::Commit { ticket })) => {
+                    self.workers
+                        .tell(instance, Order::Commit { ticket, outcome: CommitOutcome::Ok(0) });
+                }
+                _ => {}
+            }
+            let works = started && self.runtime.works(&self.job.folder);
+            since = works.then(|| since.unwrap_or_else(Instant::now));
+            if let Some(since) = since.filter(|since| since.elapsed() >= STEADY) {
+                return Ok(since);
+            }
+        }
+        Err("it was cancelled".to_owned())
+    }
+
+    /// Returns when the copy is dead.
+    async fn kill(&mut self) {
+        if self.workers.tell(&self.job.instance, Order::Kill) {
+            while !matches!(self.reported.recv().await, None | Some((_, Report::Ended { .. }))) {}
+        }
+    }
+}
