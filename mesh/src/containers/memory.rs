@@ -238,7 +238,8 @@ fn first_error(log: &Path) -> Option<String> {
     let text = fs::read_to_string(log).ok()?;
     let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
     // CRIU tries features of the kernel first, and goes on without those that fail.
-    let mut errors = errors.filter(|(place, _)| !place.contains("kerndat"));
+    let mut errors =
+        errors.filter(|(place, said)| !place.contains("kerndat") && !said.starts_with("rlimit"));
     errors.next().map(|(_, said)| format!("CRIU says: {said}"))
 }
 

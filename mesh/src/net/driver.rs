@@ -230,21 +230,21 @@ impl Driver {
                         let _ = answer.send(words::reply(reply));
                     }
                 }
-                Effect::Event(event) => {
-                    if let Event::Halted { why } = &event {
-                        self.state.halted = Some(why.clone());
-                    }
-                    self.state.members_changed |= matches!(
-                        event,
-                        Event::MemberUp { .. }
-                            | Event::MemberDown { .. }
-                            | Event::MemberLeft { .. }
-                    );
-                    let text = self.told(&event);
-                    self.observer.event(event, text);
-                }
+                Effect::Event(event) => self.on_event(event),
             }
         }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        if let Event::Halted { why } = &event {
+            self.state.halted = Some(why.clone());
+        }
+        self.state.members_changed |= matches!(
+            event,
+            Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
+        );
+        let text = self.told(&event);
+        self.observer.event(event, text);
     }
 
     fn capture(

@@ -1,10 +1,13 @@
 //! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
 
 use std::fs;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::geteuid;
 
 use super::first_error;
@@ -56,6 +59,7 @@ fn dump_and_restore(images: &Path) -> Result<(), String> {
     command.args(["-s", "KILL", SECONDS_MAX]);
     command.args(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SCRIPT, "sh"]);
     command.arg(images).env_remove("LD_PRELOAD");
+    inherit_no_files(&mut command);
     let output = fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -67,4 +71,21 @@ fn dump_and_restore(images: &Path) -> Result<(), String> {
     }
     let said = || format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     Err(first_error(&images.join("criu.log")).unwrap_or_else(said))
+}
+
+/// The agent may have inherited open files from the program that started it. CRIU cannot dump those.
+#[expect(unsafe_code, reason = "safe Rust cannot name a descriptor it did not open")]
+fn inherit_no_files(command: &mut Command) {
+    let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let numbers: Vec<RawFd> = numbers.filter(|number| *number > 2).collect();
+    // SAFETY: between fork and exec, the child only calls fcntl. That fails without harm for a number that is closed.
+    unsafe {
+        command.pre_exec(move || {
+            for number in &numbers {
+                let _ = fcntl_setfd(BorrowedFd::borrow_raw(*number), FdFlags::CLOEXEC);
+            }
+            Ok(())
+        });
+    }
 }
