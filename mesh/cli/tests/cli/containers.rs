@@ -1,12 +1,15 @@
 //! Services made of containers: they run as their compose file says, and survive the death of their board.
 
+mod memory;
+mod supervisor;
+
 use std::fs;
 use std::path::Path;
 use std::process::Child;
 
 use serde_json::Value;
 
-use crate::board::{Board, Place, until};
+use crate::board::{Board, Ended, Place, finish, until};
 use crate::machine::skip;
 use crate::network::Lan;
 
@@ -77,12 +80,23 @@ struct Home {
     lan: Lan,
     boards: Vec<Board>,
     _registries: Registries,
-    _place: Place,
+    place: Place,
 }
 
 impl Home {
     /// None if that is not possible, with a message. `further` are programs that the test needs beside the usual ones.
     fn new(further: &str) -> Option<Self> {
+        Self::through(further, &[])
+    }
+
+    /// The same with boards that see only cgroup v2, as most boards do, whatever this computer has.
+    fn with_cgroup_2(further: &str) -> Option<Self> {
+        let mount =
+            r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
+        Self::through(further, &["unshare", "--mount", "sh", "-c", mount, "sh"])
+    }
+
+    fn through(further: &str, through: &[&str]) -> Option<Self> {
         let lan = Lan::new(4)?;
         let tools = format!(
             "runc nft docker-registry umoci skopeo busybox mosquitto mosquitto_pub curl {further}"
@@ -100,8 +114,55 @@ impl Home {
         let folder = place.0.join("image");
         let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 mosquitto", folder.display());
         lan.shell(0, &format!("PATH=$PATH:/usr/sbin {make}"));
-        let boards = lan.mesh(&["--listen", "/ip4/0.0.0.0/tcp/0"]);
-        Some(Self { lan, boards, _registries: registries, _place: place })
+        let boards = lan.mesh_through(through, &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+        Some(Self { lan, boards, _registries: registries, place })
+    }
+
+    /// Saves a file under this name and runs it. `options` follow on the command line.
+    fn try_run(&self, name: &str, text: &str, options: &[&str]) -> Ended {
+        let file = self.place.0.join(name);
+        fs::write(&file, text).unwrap();
+        // The command must reach the registry, too.
+        let mut run = self.lan.enter(0);
+        run.arg(&self.boards[0].program).arg("--home").arg(&self.boards[0].home);
+        run.args(["-o", "json", "run"]).arg(file).args(options);
+        finish(run, "")
+    }
+
+    /// The same, and waits until the service is protected.
+    fn run(&self, name: &str, text: &str, options: &[&str]) {
+        self.try_run(name, text, options).json();
+        self.until(0, "it is protected", |it| it["ready"] == true);
+    }
+
+    /// Waits until a board sees the service like this.
+    fn until(&self, board: usize, what: &str, is_so: impl Fn(&Value) -> bool) {
+        let mut last = Value::Null;
+        until(what, || {
+            let service = self.service(board);
+            if std::mem::replace(&mut last, service["why"].clone()) != last {
+                println!("{what}? {last}");
+            }
+            is_so(&service)
+        });
+    }
+
+    fn until_why(&self, board: usize, words: &str) {
+        self.until(board, words, |it| it["why"].as_str().unwrap().contains(words));
+    }
+
+    /// A page of the service, through this board. Empty if there is none.
+    fn page(&self, board: usize, path: &str) -> String {
+        let url = format!("http://192.0.2.{}:8080/{path}", board + 1);
+        String::from_utf8(self.lan.output(PHONE, &format!("curl -sf -m 12 {url}")).stdout).unwrap()
+    }
+
+    /// Pulls the plug of the service's board. Returns the standby.
+    fn kill_active(&self) -> usize {
+        let (active, standby) = (self.active(), self.board_of(0, "standby"));
+        self.lan.kill_all(active);
+        assert!(self.lan.plug(active, false));
+        standby
     }
 
     /// The only service, as a board sees it.
@@ -110,12 +171,12 @@ impl Home {
     }
 
     fn active(&self) -> usize {
-        self.active_at(0)
+        self.board_of(0, "active")
     }
 
-    fn active_at(&self, board: usize) -> usize {
-        let active = self.service(board)["active"].as_str().unwrap().to_owned();
-        active.strip_prefix("pi-").unwrap().parse().unwrap()
+    /// The board with this role, as a board sees it.
+    fn board_of(&self, board: usize, role: &str) -> usize {
+        self.service(board)[role].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
     }
 }
 
@@ -123,19 +184,8 @@ impl Home {
 fn a_compose_file_runs_and_survives_the_death_of_its_board() {
     let Some(home) = Home::new("") else { return };
     let Home { lan, boards, .. } = &home;
-    let file = boards[0].home.join("yard/compose.yaml");
-    fs::create_dir_all(file.parent().unwrap()).unwrap();
-    fs::write(&file, COMPOSE).unwrap();
-    fs::write(file.with_file_name("mosquitto.conf"), BROKER).unwrap();
-    // The command must reach the registry, too.
-    let run = format!(
-        "{} --home {} -o json run {}",
-        env!("CARGO_BIN_EXE_hedgerow"),
-        boards[0].home.display(),
-        file.display()
-    );
-    lan.shell(0, &run);
-    until("it is protected", || home.service(0)["ready"] == true);
+    fs::write(home.place.0.join("mosquitto.conf"), BROKER).unwrap();
+    home.run("compose.yaml", COMPOSE, &["--drill", "1s"]);
 
     let publish = |board: usize, value: &str| {
         let to = format!("-h 192.0.2.{board} -t yard/heat -r -m {value}");
@@ -145,12 +195,8 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
         let from = format!("-h 192.0.2.{board} -t yard/heat -C 1 -W 12");
         String::from_utf8(lan.output(PHONE, &format!("mosquitto_sub {from}")).stdout).unwrap()
     };
-    let page = |board: usize, path: &str| {
-        let url = format!("http://192.0.2.{board}:8080/{path}");
-        String::from_utf8(lan.output(PHONE, &format!("curl -s -m 12 {url}")).stdout).unwrap()
-    };
     until("the broker answers", || publish(1, "21"));
-    assert_eq!(page(2, ""), "from the image\n", "a new volume begins with the image's files");
+    assert_eq!(home.page(1, ""), "from the image\n", "a new volume begins with the image's files");
     let died = home.active();
     let volumes = boards[died].home.join("services/yard/volumes");
     fs::write(volumes.join("pages/new.html"), "written later\n").unwrap();
@@ -159,66 +205,13 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
             .is_ok_and(|saved| saved.windows(9).any(|part| part == b"yard/heat"))
     });
     boards[0].keeps_all("yard");
+    home.until(0, "the copy has passed a drill", |it| it["drill"]["fault"] == "");
+    for board in boards {
+        let journal = fs::read(board.home.join("journal")).unwrap();
+        assert!(!journal.windows(6).any(|part| part == b"Vienna"), "the environment is encrypted");
+    }
 
-    lan.kill_all(died);
-    assert!(lan.plug(died, false));
-    let other = (died + 1) % 3 + 1;
-    assert_eq!(newest(other), "21\n");
-    assert_eq!(page(other, "new.html"), "written later\n");
-}
-
-/// Counts in its memory, and shows the count as a page.
-const COUNTER: &str = r#"
-name = "counter"
-image = "127.0.0.1:5000/mosquitto:2"
-command = ["sh", "-c", """
-httpd -p 80 -h /www
-i=0
-while true; do
-  i=$((i+1)); echo $i > /www/new; mv /www/new /www/index.html; sleep 0.05
-done
-"""]
-port = [{ name = "http", port = 80, publish = 8080 }]
-keep = "memory"
-"#;
-
-#[test]
-fn a_container_whose_memory_is_kept_continues_in_the_middle_of_its_work() {
-    let Some(home) = Home::new("criu") else { return };
-    let Home { lan, boards, .. } = &home;
-    let file = boards[0].home.join("counter.toml");
-    fs::write(&file, COUNTER).unwrap();
-    let run = format!(
-        "{} --home {} run {}",
-        env!("CARGO_BIN_EXE_hedgerow"),
-        boards[0].home.display(),
-        file.display()
-    );
-    lan.shell(0, &run);
-    let count = |board: usize| -> u32 {
-        let page = lan.output(PHONE, &format!("curl -s -m 12 http://192.0.2.{board}:8080/"));
-        String::from_utf8(page.stdout).unwrap().trim().parse().unwrap_or(0)
-    };
-    until("it is protected", || home.service(0)["ready"] == true);
-    until("it has counted for a while", || count(1) > 100);
-    let moved = |by: &dyn Fn(usize)| {
-        let first = home.active();
-        boards[0].keeps_all("counter");
-        let before = count(first + 1);
-        by(first);
-        let other = (first + 1) % 3 + 1;
-        let mut after = 0;
-        until("another board answers", || {
-            after = count(other);
-            after > 0
-        });
-        assert!(after + 60 > before, "it began anew: {before}, then {after}");
-        until("another board has it", || home.active_at(other - 1) != first);
-    };
-    moved(&|_| drop(boards[0].json(&["failover", "counter"])));
-    until("it is protected again", || home.service(0)["ready"] == true);
-    moved(&|first| {
-        lan.kill_all(first);
-        assert!(lan.plug(first, false));
-    });
+    let standby = home.kill_active();
+    assert_eq!(newest(standby + 1), "21\n");
+    assert_eq!(home.page(standby, "new.html"), "written later\n");
 }

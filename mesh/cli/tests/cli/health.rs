@@ -33,13 +33,13 @@ health = { tcp = "${PORT_HTTP}", every = "100ms", fail_after = 2, grace = "1s" }
 restart = { max = 1 }
 "#;
 
-fn file(board: &Board, text: &str) -> String {
+pub(crate) fn file(board: &Board, text: &str) -> String {
     let path = board.home.join("service.toml");
     fs::write(&path, text).unwrap();
     path.display().to_string()
 }
 
-fn service(board: &Board) -> Value {
+pub(crate) fn service(board: &Board) -> Value {
     board.json(&["ps"])[0].clone()
 }
 
@@ -96,4 +96,33 @@ fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
         })
     });
     assert!(endpoint(&guest).is_none(), "no client is led to it: {before} {after}");
+}
+
+/// Its check hangs while there is a file `hang`, and notes what it sees of the data folder.
+const COMMANDED: &str = r#"
+name = "commanded"
+command = ["sleep", "1000"]
+port = [{ name = "http" }]
+[health]
+command = ["sh", "-c", "[ -e hang ] && sleep 1000; ls ../.. > ${HEDGEROW_SERVICE}.new; mv *.new seen"]
+every = "100ms"
+timeout = "2s"
+fail_after = 1
+"#;
+
+#[test]
+fn a_health_command_runs_as_a_part_of_its_service() {
+    let founder = Board::founder();
+    until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.json(&["run", &file(&founder, COMMANDED)]);
+    let folder = founder.home.join("services/commanded");
+    let sees_key = fs::read_to_string(folder.join("seen")).unwrap().contains("identity.key");
+    assert_eq!(sees_key, founder.status().unwrap()["exposed"].is_object());
+
+    fs::write(folder.join("hang"), "").unwrap();
+    until("it is killed", || {
+        service(&founder)["why"].as_str().unwrap().contains("the command did not end within 2s")
+    });
+    fs::remove_file(folder.join("hang")).unwrap();
+    until("it works again", || endpoint(&founder).is_some());
 }

@@ -157,6 +157,11 @@ impl Lan {
 
     /// Starts a mesh of three boards, `pi-0` to `pi-2`, at the first places.
     pub(crate) fn mesh(&self, options: &[&str]) -> Vec<Board> {
+        self.mesh_through(&[], options)
+    }
+
+    /// The same, with daemons that are started by the program that `through` names.
+    pub(crate) fn mesh_through(&self, through: &[&str], options: &[&str]) -> Vec<Board> {
         let mut boards: Vec<Board> = Vec::new();
         for place in 0..3 {
             let mut board = Board::new();
@@ -165,7 +170,7 @@ impl Lan {
                 Some(founder) => board.joins(&founder.ticket()).json(),
             };
             let options = [&["--preset", "lan"], options].concat();
-            self.up_with(&mut board, place, &format!("pi-{place}"), &options);
+            self.up_through(&mut board, place, &format!("pi-{place}"), through, &options);
             boards.push(board);
         }
         boards

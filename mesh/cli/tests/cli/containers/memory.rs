@@ -1,0 +1,107 @@
+//! `keep = "memory"`: a container continues in the middle of its work.
+
+use std::fs;
+
+use super::Home;
+use crate::board::until;
+
+/// A shell that shows its variable `word` as a page, and runs the lines that a test puts into a folder of the board.
+const SHELL: &str = r#"
+name = "shell"
+image = "127.0.0.1:5000/mosquitto:2"
+command = ["sh", "-c", """
+word=cold; echo $word > /www/index.html
+httpd -p 80 -h /www
+while true; do
+  if [ -e /board/line ]; then eval "$(cat /board/line)"; busybox rm /board/line; fi
+  echo $word > /www/new; mv /www/new /www/index.html; sleep 0.05
+done
+"""]
+volumes = ["BOARD:/board"]
+port = [{ name = "http", port = 80, publish = 8080 }]
+keep = "memory"
+"#;
+
+const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
+
+impl Home {
+    fn run_shell(&self, keys: &str) {
+        let folder = self.place.0.join("board");
+        fs::create_dir(&folder).unwrap();
+        self.run("shell.toml", &(SHELL.replace("BOARD", folder.to_str().unwrap()) + keys), &[]);
+    }
+
+    /// Lets the shell run a line.
+    fn types(&self, line: &str) {
+        let [new, file] = ["board/new", "board/line"].map(|name| self.place.0.join(name));
+        fs::write(&new, line).unwrap();
+        fs::rename(new, &file).unwrap();
+        until("the shell has run the line", || !file.exists());
+    }
+
+    /// Lets the shell run a line and remember a word. Returns when the standby has a state with both.
+    fn copies(&self, word: &str, line: &str) {
+        self.types(&format!("{line}; word={word}; touch /has-$word"));
+        self.boards[0].json(&["checkpoint", "shell"]);
+        until("the standby has the word", || {
+            let standby = &self.boards[self.board_of(0, "standby")];
+            let archive = standby.command(&["export", "shell", "-"]).output().unwrap().stdout;
+            String::from_utf8_lossy(&archive).contains(&format!("upper/has-{word}"))
+        });
+    }
+
+    /// Waits until the running shell has this word in its memory. A copy of the page would not do.
+    fn remembers(&self, board: usize, word: &str) {
+        self.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
+        self.types("word=$word!");
+        until("it shows the word", || self.page(board, "").ends_with("!\n"));
+        assert_eq!(self.page(board, ""), format!("{word}!\n"), "{}", self.service(board));
+    }
+
+    /// Makes a state whose memory cannot be restored, since it has a file open that is gone. Returns the next active.
+    fn dies_with_a_bad_state(&self) -> usize {
+        self.copies("newest", "echo newest > /www/file; exec 5>/board/gone");
+        fs::remove_file(self.place.0.join("board/gone")).unwrap();
+        self.kill_active()
+    }
+}
+
+#[test]
+fn memory_survives_a_planned_move_and_the_death_of_its_board() {
+    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    home.run_shell("");
+    home.types("word=moved");
+    home.boards[0].json(&["failover", "shell"]);
+    home.remembers(home.active(), "moved");
+
+    home.until(0, "it is protected again", |it| it["ready"] == true && it["fill"].is_null());
+    home.copies("copied", "true");
+    home.remembers(home.kill_active(), "copied");
+}
+
+#[test]
+fn a_failed_restore_takes_the_state_before() {
+    let Some(home) = Home::new("criu") else { return };
+    home.run_shell(BY_HAND);
+    home.copies("before", "true");
+
+    let standby = home.dies_with_a_bad_state();
+    home.until_why(standby, "so it continues from the state before");
+    home.remembers(standby, "before");
+    assert_eq!(home.page(standby, "file"), "", "memory and files are of one moment");
+}
+
+#[test]
+fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
+    let Some(home) = Home::new("criu") else { return };
+    home.run_shell(r#"replicate = { every = "1h", commit = "standby" }"#);
+    // CRIU refuses a removed file of this size.
+    home.types("exec 5>/big; busybox rm /big; busybox fallocate -l 70000000 /proc/self/fd/5");
+    home.boards[0].ask(&["checkpoint", "shell"]);
+    home.until_why(0, "CRIU says");
+    // The shell runs the next line, so the failed checkpoint has thawed it.
+    let standby = home.dies_with_a_bad_state();
+    home.until_why(standby, "with its newest files and without its memory");
+    home.remembers(standby, "cold");
+    assert_eq!(home.page(standby, "file"), "newest\n");
+}

@@ -1,0 +1,48 @@
+//! Drills: a standby tries its copy, and nobody outside notices that second copy.
+
+use std::fs;
+
+use crate::board::{Board, Place, until};
+use crate::health::{file, service};
+
+/// Starts only with a good state. Each start notes its network outside, and writes into its own folders.
+const PICKY: &str = r#"
+name = "picky"
+command = ["sh", "-c", """
+[ -e state/bad ] && exit 7
+readlink /proc/self/ns/net > OUTSIDE/network-$HEDGEROW_EPOCH
+touch ran state/ran
+exec python3 -m http.server -b 127.0.0.1 $PORT_HTTP
+"""]
+state = "state"
+port = [{ name = "http" }]
+health = { http = "http://127.0.0.1:${PORT_HTTP}/state/ran" }
+drill = "1s"
+"#;
+
+#[test]
+fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("SKIPPED: only root may hold drills; nothing was tested");
+    }
+    let (founder, outside) = (Board::founder(), Place::new());
+    let guest = Board::guest(&founder, "guest");
+    until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
+    let text = PICKY.replace("OUTSIDE", outside.0.to_str().unwrap());
+    let ran = founder.json(&["run", &file(&founder, &text)]);
+    let (active, standby) =
+        if ran["active"] == "guest" { (&guest, &founder) } else { (&founder, &guest) };
+    until("there was a drill", || service(active)["drill"].is_object());
+    assert_eq!(service(active)["drill"]["fault"], "");
+    assert!(active.text(&["status"]).prose().contains("drill passed"));
+    let network = |epoch| fs::read_to_string(outside.0.join(format!("network-{epoch}"))).unwrap();
+    assert_ne!(network(0), network(ran["epoch"].as_u64().unwrap()));
+    assert_eq!(fs::read_dir(standby.home.join("services/picky")).unwrap().count(), 0);
+    until("the copy is thrown away", || !standby.home.join("run/drill-state").exists());
+
+    fs::write(active.home.join("services/picky/state/bad"), "").unwrap();
+    until("a drill fails", || {
+        service(active)["why"].as_str().unwrap().contains("in a drill: it ended with exit code 7")
+    });
+    assert_eq!(service(active)["starts"], 1, "the service itself runs on");
+}

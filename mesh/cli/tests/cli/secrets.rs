@@ -1,0 +1,65 @@
+//! Secrets reach the service on each of its boards, and are written and shown nowhere.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::board::{Board, Place, until};
+use crate::health::service;
+
+const PASSWORD: &str = "tulip-and-aster";
+/// Shows its password in capitals, so that a search for the password finds only leaks.
+const VAULT: &str = r#"
+name = "vault"
+command = ["sh", "-c", "printf %s \"$PASSWORD\" | tr a-z A-Z > got; exec sleep 1000"]
+secrets = { PASSWORD = { file = "password.txt" } }
+"#;
+
+fn joined(founder: &Board, name: &str, role: &str) -> Board {
+    let mut board = Board::new();
+    board.joins(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
+    board.up(name);
+    board
+}
+
+fn has_password(board: &Board) -> bool {
+    fs::read_to_string(board.home.join("services/vault/got"))
+        .is_ok_and(|got| got == PASSWORD.to_uppercase())
+}
+
+#[test]
+fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
+    let (mut founder, place) = (Board::founder(), Place::new());
+    let mut laptop = joined(&founder, "laptop", "operator");
+    until("a master reigns", || laptop.status().unwrap()["master"].is_object());
+    laptop.json(&["drain", "laptop"]);
+    let file = place.0.join("vault.toml");
+    fs::write(&file, VAULT).unwrap();
+    let run = ["run", file.to_str().unwrap()];
+    assert!(laptop.ask(&run).err.contains("the secret PASSWORD"));
+    // As an editor on Windows saves it.
+    fs::write(place.0.join("password.txt"), format!("\u{feff}{PASSWORD}\r\n")).unwrap();
+    laptop.json(&run);
+    until("the service has its password", || has_password(&founder));
+    laptop.json(&run);
+    assert_eq!(service(&founder)["starts"], 1, "the same file changes nothing");
+
+    laptop.json(&["leave"]);
+    laptop.ends();
+    founder.signal(Signal::KILL);
+    founder.ends();
+    founder.up("founder");
+    let late = joined(&founder, "late", "member");
+    until("it has moved", || founder.ask(&["failover", "vault"]).code == Some(0));
+    until("the service has its password there", || has_password(&late));
+
+    for board in [&founder, &late] {
+        let found =
+            Command::new("grep").args(["-rlF", PASSWORD]).arg(&board.home).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&found.stdout), "");
+        let asked = [&["status"][..], &["why", "vault"], &["events"], &["logs", "vault"]];
+        let shown = asked.map(|words| board.ask(words).out).concat() + &board.log();
+        assert!(!shown.contains(PASSWORD), "{shown}");
+    }
+}
