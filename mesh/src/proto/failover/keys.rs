@@ -1,5 +1,5 @@
 //! The keys for [secrets](crate::proto::secrets) go to the boards that the table names for a service, and to no others (rule
-//! `keys-for-their-boards`).
+//! `orders-for-their-boards`).
 //!
 //! A board asks the other boards of its row, and the board on which the order was given. So that board may be off once one
 //! board of the service has the key, and a board that joins later can still become the standby.
