@@ -18,6 +18,7 @@ pub(crate) mod logs;
 pub(crate) mod operator;
 mod secrets;
 pub(crate) mod see;
+mod trial;
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -94,7 +95,7 @@ pub(crate) async fn run(
     let name = spec.name.to_string();
     let digest = spec.digest();
     daemon_can_read(context, &spec).await?;
-    operator::order(context, Action::Run(Box::new(spec))).await?;
+    trial::order(context, spec).await?;
     let (begun, mut looks) = (Instant::now(), 0);
     let instance = wait(context, &name, longest, |it| {
         let runs = it.state == "running" && it.current && it.spec.is_none_or(|it| it == digest);

@@ -13,7 +13,8 @@ use crate::proto::bounded::Text;
 use crate::proto::io::{
     Command, InstanceView, PublishedView, Reply, ReplyError, StatusView, UNKNOWN, WhyView,
 };
-use crate::words::plain::date;
+use crate::proto::order::Update;
+use crate::words::plain::{clean, date};
 
 /// `GET /v1/status`, `hedgerow status`: the mesh as seen from one board, and what runs in it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -77,8 +78,15 @@ fn failed_drill(view: &InstanceView) -> Option<String> {
     let (name, standby) = (&view.instance, view.standby.as_ref()?);
     Some(format!(
         "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}.0 in the data folder there",
-        crate::words::plain::clean(fault)
+        clean(fault)
     ))
+}
+
+fn update(update: &Update) -> String {
+    match update {
+        Update::OnTrial => "its new version is on trial".to_owned(),
+        Update::Reverted(why) => format!("its last update was taken back: {}", clean(why)),
+    }
 }
 
 impl Client {
@@ -181,6 +189,7 @@ impl Client {
         let known =
             known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
         let known = known.chain(self.workers.remark(&view.instance)).chain(failed_drill(view));
+        let known = known.chain(view.update.as_ref().map(update));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
     }
 

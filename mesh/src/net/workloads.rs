@@ -9,6 +9,7 @@ mod checks;
 mod containers;
 mod drills;
 mod freezer;
+mod gate;
 mod handover;
 mod health;
 mod in_process;
@@ -37,6 +38,7 @@ use self::checks::Checks;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::Images;
 use self::drills::Drills;
+use self::gate::Gate;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
 use self::runtime::{Job, Run, Runtime, Runtimes};
@@ -93,6 +95,8 @@ pub(crate) struct Start {
     /// The specification with its secrets. None: this board lacks their key.
     pub(crate) spec: Option<ServiceSpec>,
     pub(crate) begin: Begin,
+    /// Whether this is a new version that must show that it works.
+    pub(crate) on_trial: bool,
 }
 
 impl Workloads {
@@ -182,11 +186,13 @@ impl Workloads {
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
         self.drills.cancel();
-        let Start { instance, epoch, until, kill_bound, digest, spec, begin } = start;
+        let Start { instance, epoch, until, kill_bound, digest, spec, begin, on_trial } = start;
         let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin };
-        let job = self.job(&instance, spec, swarm);
+        let (job, tasks) = (self.job(&instance, spec, swarm), self.runtimes.shims.tasks.clone());
         self.workers.spawn((instance, epoch), false, move |thread| {
             let (runtime, job) = job?;
+            let _gate = (on_trial && !job.spec.later.health.is_given())
+                .then(|| Gate::close(thread, runtime.clone(), job.folder.clone(), &tasks));
             runtime.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state)
         });
     }

@@ -374,6 +374,7 @@ mod tests {
             endpoints: List::new(),
             later: crate::proto::order::ServingLater {
                 drill: None,
+                update: None,
                 reach: Reach {
                     published: List::capped([Publish {
                         name: "http".try_into().unwrap(),

@@ -18,6 +18,7 @@
 //! - [`claims`]: what an active or a standby tells the master about its row.
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
 //! - `ability`: whether this board could start the instances that it stands by for.
+//! - `trial`: a new specification is tried on the standby, and taken back if it fails.
 //! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
 //!
@@ -41,6 +42,7 @@ mod search;
 mod serving;
 pub mod standby;
 mod standby_choice;
+mod trial;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -24,7 +24,7 @@ use super::holdings::{Held, PINNED_MAX};
 use super::id::{Epoch, Incarnation, MeshId, NodeId, PublicKey, Term};
 use super::order::{Instance, SignedOrder};
 use super::record::Admission;
-use super::secrets::SecretsKey;
+use super::secrets::KeptKeys;
 use super::signed::Signed;
 use super::specs::{ORDERS_OPEN_MAX, SpecHash};
 use super::table::{CheckpointId, Row, Table, Version};
@@ -134,8 +134,8 @@ pub enum Record {
     },
     /// The voters that this board knows, and the proofs for others (rule `signed-tables`).
     Voters(Box<KnownVoters>),
-    /// The key for the secrets of an instance. None: forget it.
-    Key(Instance, Option<SecretsKey>),
+    /// The keys for the secrets of an instance. An empty list forgets them.
+    Key(Instance, KeptKeys),
 }
 
 /// Everything that a node remembers across restarts.
@@ -174,7 +174,7 @@ pub struct Durable {
     /// The voters that this board knows.
     pub voters: KnownVoters,
     /// The keys for the secrets of instances.
-    pub keys: BTreeMap<Instance, SecretsKey>,
+    pub keys: BTreeMap<Instance, KeptKeys>,
 }
 
 /// The promises that a voter remembers across restarts.
@@ -330,8 +330,8 @@ impl Durable {
             }
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(lease_ms),
             Record::Voters(known) => self.voters = *known,
-            Record::Key(instance, Some(key)) => drop(self.keys.insert(instance, key)),
-            Record::Key(instance, None) => drop(self.keys.remove(&instance)),
+            Record::Key(instance, keys) if keys.is_empty() => drop(self.keys.remove(&instance)),
+            Record::Key(instance, keys) => drop(self.keys.insert(instance, keys)),
         }
     }
 
@@ -388,8 +388,7 @@ impl Durable {
             instance: instance.clone(),
             states: List::capped(states.iter().copied()),
         }));
-        records
-            .extend(self.keys.iter().map(|(of, key)| Record::Key(of.clone(), Some(key.clone()))));
+        records.extend(self.keys.iter().map(|(of, key)| Record::Key(of.clone(), key.clone())));
         if self.last_table_acted_on != Version::default() {
             records.push(Record::LastTableActedOn(self.last_table_acted_on));
         }

@@ -281,6 +281,18 @@ pub struct ServingLater {
     pub reach: Reach,
     /// The last drill of the standby.
     pub drill: Option<Drill>,
+    /// The state of an update by a planned move. None: there is none, or it is done.
+    pub update: Option<Update>,
+}
+
+/// An update by a planned move that has not succeeded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Update {
+    /// The new version has not passed its health check yet.
+    OnTrial,
+    /// The old version runs again. The text says how the new one ended, for people.
+    Reverted(Text<SERVING_WHY_BYTES_MAX>),
 }
 
 impl ServingLater {

@@ -42,6 +42,9 @@ pub struct SecretsKey {
     bytes: [u8; 32],
 }
 
+/// The keys of one service on one board, newest first. An update that is taken back needs the second one.
+pub type KeptKeys = List<SecretsKey, 2>;
+
 /// The secrets do not fit into an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the environment and the files of a service have {SECRETS_BYTES_MAX} bytes at most")]

@@ -91,6 +91,8 @@ pub struct Later {
     pub secrets: Option<Secrets>,
     /// The time between two [drills](super::drill), milliseconds. 0: no drills. None: see [`ServiceSpec::drill_every`].
     pub drill_ms: Option<u32>,
+    /// Whether the standby tries this specification, so that the one before can go on if this one fails.
+    pub update_by_move: bool,
 }
 
 impl Later {

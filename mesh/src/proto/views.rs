@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::drill::Drill;
 use super::id::{Digest16, MeshId, NodeId};
+use super::order::Update;
 use super::record::Class;
 
 /// One of a fixed list of short texts. It is an alias, because serde would borrow a plain `&str`.
@@ -184,6 +185,9 @@ pub struct InstanceView<W = String> {
     /// The last time that its standby tried to start its copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
+    /// The state of an update by a planned move. None: there is none, or it is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
 }
 
 /// Where a service can be reached, as far as one node knows.
@@ -361,6 +365,7 @@ impl<W> InstanceView<W> {
             addresses: self.addresses,
             address_fault: self.address_fault,
             drill: self.drill,
+            update: self.update,
         }
     }
 }

@@ -21,6 +21,18 @@ pub(crate) struct Choices {
     /// How often the standby tries to start its copy, such as 6h, or `off`.
     #[arg(long, value_name = "TIME")]
     drill: Option<DrillEvery>,
+    /// How a running service gets the changed file.
+    #[arg(long, value_enum)]
+    update: Option<UpdateBy>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum UpdateBy {
+    /// Its board starts it again.
+    Restart,
+    /// Its standby tries the new version. If that fails, the old version goes on from the same state.
+    Move,
 }
 
 /// The time between two drills, milliseconds. 0: no drills.
@@ -39,6 +51,9 @@ impl Choices {
     /// An option does not fit the service.
     pub(super) fn apply(&self, mut spec: ServiceSpec) -> Outcome<ServiceSpec> {
         spec.later.drill_ms = self.drill.map(|every| every.0).or(spec.later.drill_ms);
+        if let Some(by) = self.update {
+            spec.later.update_by_move = by == UpdateBy::Move;
+        }
         if self.memory || self.keep.is_some() {
             let wrong = |why: String| Failure::new(Exit::Usage, "usage", why);
             let none = || wrong("`--keep` and `--memory` belong to containers".to_owned());

@@ -23,7 +23,7 @@ use toml::Spanned;
 use self::health::HealthTable;
 use self::image::Keep;
 use super::amount::{Bytes, Millis};
-use super::choices::DrillEvery;
+use super::choices::{DrillEvery, UpdateBy};
 use super::secrets::Secrets;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::settings::{explain, position};
@@ -53,6 +53,7 @@ struct File {
     limits: LimitsTable,
     env: Option<Spanned<BTreeMap<Name, Word>>>,
     drill: Option<DrillEvery>,
+    update: Option<UpdateBy>,
     secrets: Option<Spanned<Secrets>>,
     #[serde(default)]
     about: Text<ABOUT_BYTES_MAX>,
@@ -346,6 +347,7 @@ fn specification(file: File) -> Result<ServiceSpec, String> {
             containers: Text::default(),
             health: file.health.map(|it| it.into_inner().0).unwrap_or_default(),
             secrets: None,
+            update_by_move: file.update == Some(UpdateBy::Move),
             drill_ms: file.drill.map(|every| every.0),
         },
     })

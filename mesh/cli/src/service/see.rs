@@ -129,6 +129,7 @@ mod tests {
             addresses: vec!["192.0.2.50/24".to_owned()],
             address_fault: String::new(),
             drill: None,
+            update: None,
         }]);
         assert!(text.lines().all(|line| line.chars().count() <= crate::text::WIDTH), "{text}");
         assert!(text.contains("http=255.255.255.255:65535"), "{text}");

@@ -34,6 +34,7 @@ mod reach;
 mod releases;
 mod secrets;
 mod services;
+mod trials;
 mod unattended;
 mod update;
 mod upkeep;

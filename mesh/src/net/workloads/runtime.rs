@@ -25,6 +25,8 @@ use crate::workload::instance;
 use crate::workload::view::RUNS_CONTAINERS;
 
 const NO_SHIM: &str = "the program on this board runs no processes: it was started without a shim";
+/// In a drill or a trial, a service must [work](Runtime::works) for this time. Without a health check, that is the whole test.
+pub(super) const STEADY: Duration = Duration::from_secs(2);
 
 /// One way to run services. Each call has a thread of its own, and may block.
 pub(super) trait Runtime: Debug + Send + Sync {

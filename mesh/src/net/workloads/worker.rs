@@ -4,6 +4,7 @@
 //! answers as they come. So it passes on an extension of the lease while the service is being frozen or
 //! captured, or waits for its commits.
 
+use std::cell::Cell;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,7 @@ use std::sync::mpsc as sync;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::Reported;
 use super::health::{Checks, Target, Verdict};
@@ -37,6 +38,8 @@ pub(super) struct Thread {
     pub(super) run_id: u32,
     pub(super) orders: sync::Receiver<Order>,
     pub(super) shared: Arc<Shared>,
+    /// Takes the report `Started` in place of the driver, see [`super::gate`].
+    pub(super) gate: Cell<Option<oneshot::Sender<Report>>>,
     pub(super) wake: Arc<OwnedFd>,
     pub(super) reports: mpsc::Sender<Reported>,
 }
@@ -71,7 +74,12 @@ pub(super) struct Watched {
 
 impl Thread {
     /// Reports to the driver, and waits until there is room in the queue.
-    pub(super) fn report(&self, report: Report) {
+    pub(super) fn report(&self, mut report: Report) {
+        if let Report::Started { epoch, .. } = report
+            && let Some(gate) = self.gate.take()
+        {
+            let _ = gate.send(std::mem::replace(&mut report, Report::Prepares { epoch }));
+        }
         // An error means that the driver is gone; the shim goes on without it.
         let _ = self.reports.blocking_send((self.instance.clone(), report));
     }

@@ -125,6 +125,7 @@ impl Workers {
             epoch,
             run_id,
             orders: queue,
+            gate: None.into(),
             shared,
             wake,
             reports: self.reports.clone(),

@@ -28,7 +28,7 @@ const TELL_AGAIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct Ability {
     /// The specification that this is about.
-    spec: SpecHash,
+    pub(super) spec: SpecHash,
     /// The reason if this board could not start it; `None` if that is not known yet.
     able: Option<Result<(), Text<SERVING_WHY_BYTES_MAX>>>,
     check_at: Time,

@@ -9,6 +9,7 @@
 use core::time::Duration;
 
 pub use super::assignment::{Assignment, Run};
+use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::proto::bounded::List;
 use crate::proto::call_context::CallContext;
@@ -136,20 +137,18 @@ impl Failover {
         let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
         let restarts = moved || changed;
+        if restarts {
+            let stood_by = self.abilities.get(&instance).map(|ability| ability.spec);
+            assignment.trial = core::mem::take(&mut assignment.trial).next(&row, stood_by);
+        }
         if changed {
-            // Failures of the old specification say nothing about the new one.
-            assignment.last_exit = None;
-            assignment.ended.clear();
-            assignment.failures = 0;
-            if matches!(assignment.run, Run::Waiting(_)) {
-                assignment.run = Run::Idle;
-            }
+            assignment.forget_failures();
         }
         if moved {
             let before = core::mem::replace(assignment, Assignment::new(row.clone(), now));
             (assignment.run, assignment.run_epoch) = (before.run, before.run_epoch);
             (assignment.began, assignment.began_kept) = (before.began, before.began_kept);
-            assignment.started_by = before.started_by;
+            (assignment.started_by, assignment.trial) = (before.started_by, before.trial);
             // A power cut may have removed the records "assigned" and "began" of this epoch.
             assignment.recall_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
@@ -202,6 +201,7 @@ impl Failover {
     fn adopt(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
         let Some(assignment) = self.assignments.get_mut(&instance) else { return };
         assignment.run_epoch = found.epoch;
+        assignment.end_trial();
         if assignment.row.epoch != found.epoch || !assignment.should_run() {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance, kill: true });
@@ -271,7 +271,7 @@ impl Failover {
         if !goes_on && (bound || (silent && !assignment.row.released)) {
             return;
         }
-        if self.keys.wait(ctx, &assignment.row) {
+        if matches!(assignment.trial, Trial::Failed(..)) || self.keys.wait(ctx, &assignment.row) {
             return;
         }
         let hash = assignment.row.spec;
@@ -282,6 +282,9 @@ impl Failover {
         // The name is checked so that a signed order for another service is not run in place of this one.
         if spec.name != instance.service {
             return;
+        }
+        if !spec.later.update_by_move {
+            assignment.end_trial();
         }
         let spec = Box::new(spec.clone());
         // A service that commits relies on copies, not on its own syncs.
@@ -425,6 +428,9 @@ impl Failover {
         ports: Option<&List<(Name, u16), PORTS_MAX>>,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if ports.is_some() && assignment.has_shim() {
+            assignment.end_trial();
+        }
         let is_ready_now = assignment.run == Run::Running && !assignment.serves && ports.is_some();
         if is_ready_now {
             assignment.serves = true;
@@ -460,6 +466,9 @@ impl Failover {
         assignment.address_fault.clear();
         assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
+        if !stopping && exit != Exit::Fenced {
+            assignment.fail_trial(&exit);
+        }
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
         assignment.run = match stopping || exit == Exit::Fenced {
             true => Run::Idle,

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::handover::Handover;
 use super::renewal::Lease;
+use super::trial::Trial;
 use crate::proto::call_context::CallContext;
 use crate::proto::holdings::Holdings;
 use crate::proto::id::{Epoch, NodeId};
@@ -60,6 +61,7 @@ pub struct Assignment {
     /// Since when the disk with the state is missing.
     pub(super) missing_since: Option<Time>,
     pub(super) handover: Option<Handover>,
+    pub(super) trial: Trial,
     /// The state from which an operator wants the instance started again. The operator's request fails at
     /// this time.
     pub(super) restoring: Option<(CheckpointId, Time)>,
@@ -137,6 +139,7 @@ impl Assignment {
             lost: false,
             missing_since: None,
             handover: None,
+            trial: Trial::None,
             restoring: None,
             hand_over_after: now,
             former_until: now,
@@ -289,6 +292,16 @@ impl Assignment {
             return now + BACKOFF_MAX;
         }
         now + BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(recent as u32))
+    }
+
+    /// Failures of an old specification say nothing about a new one.
+    pub(super) fn forget_failures(&mut self) {
+        self.last_exit = None;
+        self.ended.clear();
+        self.failures = 0;
+        if matches!(self.run, Run::Waiting(_)) {
+            self.run = Run::Idle;
+        }
     }
 
     /// Whether the instance has failed so often that another board should try.

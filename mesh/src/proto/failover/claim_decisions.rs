@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 
-use super::{AuthoritySnapshot, Failover, FillingBoard, Notice, PassOverReason};
+use super::{AuthoritySnapshot, Failover, FillingBoard, Notice, PassOverReason, trial};
 use crate::proto::call_context::CallContext;
 use crate::proto::change::{Change, ChangeOf};
 use crate::proto::id::{Epoch, NodeId};
@@ -64,6 +64,7 @@ impl Failover {
                 return ctx.misbehaved(from, "a claim for an instance that it does not run");
             }
             Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, (to, last))),
+            Claimed::Revert(old) => trial::revert(ctx, &row, next, old),
             Claimed::Restore(base) => {
                 Some(Row { previous: Epoch(0), base, ready: false, lost: false, ..next })
             }
@@ -203,6 +204,7 @@ impl Failover {
             // binds: that board may rely on it.
             let instance = row.instance();
             self.granted.retain(|of, granted| *of != instance || granted.to != row.active);
+            let next = Row { spec: self.order_queue.update_of(row).unwrap_or(row.spec), ..next };
             let (standby, ready) = (Some(row.active), row.ready);
             return Row { active: to, standby, ready, released: true, ..next };
         }

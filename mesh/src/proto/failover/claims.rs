@@ -6,6 +6,7 @@
 use core::time::Duration;
 
 use super::active::{Assignment, Run};
+use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover};
 use crate::proto::call_context::CallContext;
 use crate::proto::id::NodeId;
@@ -77,6 +78,9 @@ impl Failover {
             // This waits until it is durable: a master may act on the message long after it was sent (rule
             // `durable-before-sent`).
             return assignment.handover.is_none().then_some(Claimed::Release { to, last });
+        }
+        if let Trial::Failed(old, _) = assignment.trial {
+            return Some(Claimed::Revert(old));
         }
         if let Some((at, _)) = assignment.restoring.filter(|(_, until)| ctx.now < *until) {
             return Some(Claimed::Restore(at));

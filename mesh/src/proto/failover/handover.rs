@@ -8,6 +8,7 @@
 use core::time::Duration;
 
 use super::active::{Assignment, Run};
+use super::trial::Trial;
 use super::{Failover, Notice};
 use crate::proto::call_context::CallContext;
 use crate::proto::id::NodeId;
@@ -65,6 +66,10 @@ impl Failover {
         };
         if assignment.handover.is_some() || !assignment.should_run() {
             return Err("it is being moved already");
+        }
+        if matches!(assignment.trial, Trial::Open(_) | Trial::Failed(..)) {
+            // The next board would not know the order to go back to.
+            return Err("its new version is on trial");
         }
         if assignment.run == Run::Starting {
             // Its folder may still hold the state of another epoch.

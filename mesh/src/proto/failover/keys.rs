@@ -14,7 +14,7 @@ use crate::proto::journal::Record;
 use crate::proto::machine::Time;
 use crate::proto::ops::Purpose;
 use crate::proto::order::Instance;
-use crate::proto::secrets::{Secrets, SecretsKey};
+use crate::proto::secrets::{KeptKeys, Secrets, SecretsKey};
 use crate::proto::spec::ServiceSpec;
 use crate::proto::table::Row;
 use crate::proto::wire::failover::{Key, WantKey};
@@ -24,10 +24,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The link to the ordering board outlasts the longest pause between two tries.
 const LINKED_FOR: Duration = Duration::from_secs(30);
 
-/// The keys of this board: one at most for each row of the table.
+/// The keys of this board, for rows of the table only.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    known: BTreeMap<Instance, SecretsKey>,
+    known: BTreeMap<Instance, KeptKeys>,
     /// The keys that this board has asked for, and since when.
     wanted: BTreeMap<Instance, (Digest16, Time)>,
 }
@@ -39,7 +39,7 @@ impl Keys {
         let Some(&Secrets { origin, id, .. }) = secrets else { return false };
         let want = WantKey { instance: row.instance(), origin, id };
         if let Some(key) = self.find(ctx, &want) {
-            self.known.insert(want.instance, key);
+            self.keep(ctx, &want.instance, key);
             return false;
         }
         ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
@@ -59,14 +59,22 @@ impl Keys {
         let gone = self.known.keys().filter(|instance| newest.table.row(instance).is_none());
         for instance in gone.cloned().collect::<Vec<_>>() {
             self.known.remove(&instance);
-            ctx.persist(Record::Key(instance, None), Purpose::Memory);
+            ctx.persist(Record::Key(instance, KeptKeys::new()), Purpose::Memory);
+        }
+    }
+
+    fn keep(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, key: SecretsKey) {
+        let kept = self.known.entry(instance.clone()).or_default();
+        if kept.first() != Some(&key) {
+            *kept = KeptKeys::capped([key].into_iter().chain(kept.first().cloned()));
+            ctx.persist(Record::Key(instance.clone(), kept.clone()), Purpose::Memory);
         }
     }
 
     fn find(&self, ctx: &CallContext<'_>, want: &WantKey) -> Option<SecretsKey> {
         match want.origin == ctx.me.id() {
             true => Some(SecretsKey::derive(ctx.me.keypair(), &want.instance.service, want.id)),
-            false => self.known.get(&want.instance).filter(|key| key.id == want.id).cloned(),
+            false => self.known.get(&want.instance)?.iter().find(|key| key.id == want.id).cloned(),
         }
     }
 }
@@ -74,7 +82,7 @@ impl Keys {
 impl Failover {
     /// Takes the keys from the journal.
     #[must_use]
-    pub(crate) fn with_keys(mut self, known: BTreeMap<Instance, SecretsKey>) -> Self {
+    pub(crate) fn with_keys(mut self, known: BTreeMap<Instance, KeptKeys>) -> Self {
         self.keys.known = known;
         self
     }
@@ -83,7 +91,7 @@ impl Failover {
     pub(crate) fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
         match spec.later.secrets {
             None => Some(spec.clone()),
-            Some(_) => spec.decrypt(self.keys.known.get(instance)?),
+            Some(_) => self.keys.known.get(instance)?.iter().find_map(|key| spec.decrypt(key)),
         }
     }
 
@@ -104,8 +112,7 @@ impl Failover {
             return;
         }
         self.keys.wanted.remove(&instance);
-        self.keys.known.insert(instance.clone(), key.clone());
-        ctx.persist(Record::Key(instance.clone(), Some(key)), Purpose::Memory);
+        self.keys.keep(ctx, &instance, key);
         if let Some(ability) = self.abilities.get_mut(&instance) {
             ability.check_soon(ctx.now);
         }
@@ -149,7 +156,7 @@ mod tests {
 
         assert_eq!(bench.act(1, |f, ctx, _| f.on_key(ctx, key("other"))), []);
         let kept = bench.act(1, |f, ctx, _| f.on_key(ctx, key("kv")));
-        assert!(matches!(kept[..], [Effect::Persist { record: Record::Key(_, Some(_)), .. }]));
+        assert!(matches!(kept[..], [Effect::Persist { record: Record::Key(..), .. }]));
 
         let asks =
             |bench: &mut Bench| bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()));

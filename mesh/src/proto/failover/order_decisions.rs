@@ -179,12 +179,13 @@ pub(super) fn who_carries_out(
     if matches!(action, Action::Checkpoint(_)) && !runs {
         return Err(CommandError::NotRunningNow(service.to_string()));
     }
+    let moves = matches!(action, Action::Move(_) | Action::Run(_));
     let ready = row.standby.is_some() && row.ready && row.fill.is_none();
-    if matches!(action, Action::Move(_)) && !ready {
+    if moves && !ready {
         return Err(CommandError::NotReady(service.to_string()));
     }
     if let Some(standby) = row.standby.filter(|_| row.able == Some(false))
-        && matches!(action, Action::Move(_))
+        && moves
     {
         let standby = ctx.name_of(&standby);
         return Err(CommandError::StandbyUnable(standby, service.to_string()));

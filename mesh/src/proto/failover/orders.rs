@@ -10,6 +10,7 @@ use super::order_decisions::{
     decide_drain, decide_row, decide_run, is_passed, service_of, who_carries_out,
 };
 use super::search::Search;
+use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover, Notice, want_spec};
 use crate::proto::bounded::Text;
 use crate::proto::call_context::CallContext;
@@ -169,6 +170,17 @@ impl OrderQueue {
                 Some(noted(order))
             }
             _ => None,
+        })
+    }
+
+    /// The order that is to replace that of the row when its active hands over.
+    pub(super) fn update_of(&self, row: &Row) -> Option<SpecHash> {
+        self.open.values().find_map(|open| {
+            let Stage::WithBoard(OnItsWay { passed, order, signed }) = &open.stage else {
+                return None;
+            };
+            let is_meant = passed.instance == row.instance() && passed.epoch == row.epoch;
+            (is_meant && matches!(order.action, Action::Run(_))).then(|| signed.hash())
         })
     }
 
@@ -502,6 +514,9 @@ impl Failover {
             Action::Move(service) => {
                 let _ = self.begin_handover(ctx, &instance(service));
             }
+            Action::Run(spec) if spec.later.update_by_move => {
+                let _ = self.begin_handover(ctx, &instance(&spec.name));
+            }
             Action::Checkpoint(service) => {
                 self.notices.push(Notice::Checkpoint(instance(service)));
             }
@@ -641,6 +656,12 @@ impl Failover {
                 self.fills.remove(&instance);
                 let Some(open) = self.order_queue.open.get_mut(&id) else { return };
                 match decide_run(ctx, snapshot, spec, hash, &mut open.search) {
+                    Ok(Some(what)) if needs_move(ctx, order, &what) => {
+                        let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
+                        let Some(signed) = signed else { return };
+                        self.order_queue.open.remove(&id);
+                        return self.pass(ctx, snapshot, asker, order, &signed);
+                    }
                     Ok(Some(what)) => Ok(what),
                     Ok(None) => {
                         open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);

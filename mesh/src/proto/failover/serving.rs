@@ -113,7 +113,7 @@ impl Failover {
                 _ => Text::default(),
             },
             endpoints: List::capped(endpoints),
-            later: ServingLater { reach, drill: None },
+            later: ServingLater { reach, drill: None, update: assignment.trial.told() },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));

@@ -84,6 +84,7 @@ impl Node {
             addresses: Vec::new(),
             address_fault: String::new(),
             drill: None,
+            update: None,
         }
     }
 
@@ -146,6 +147,7 @@ impl Node {
                 .collect(),
             addresses: reach.addresses.iter().map(ToString::to_string).collect(),
             address_fault: fault.unwrap_or_default(),
+            update: there.and_then(|it| it.later.update.clone()),
             drill: there
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
@@ -372,6 +374,11 @@ impl Node {
     /// The specification of a `Start` or `Check` with its secrets, which no effect carries. None: this node lacks their key.
     pub fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
         self.failover.decrypt(instance, spec)
+    }
+
+    /// Whether a `Start` of this instance is the trial of an update. The trial ends when the runtime reports `Started`.
+    pub fn is_on_trial(&self, instance: &Instance) -> bool {
+        self.failover.is_on_trial(instance)
     }
 
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.

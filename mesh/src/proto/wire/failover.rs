@@ -179,4 +179,6 @@ pub enum Claimed {
     Begins(CheckpointId),
     /// The active cannot start the instance, and the board that it came from, now its standby, cannot either.
     NeedAnother,
+    /// The new specification has failed its trial. This order is to go on from the base.
+    Revert(SpecHash),
 }

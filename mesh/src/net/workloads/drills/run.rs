@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::super::runtime::{Job, Run, Runtime, Runtimes};
+use super::super::runtime::{Job, Run, Runtime, Runtimes, STEADY};
 use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
@@ -23,8 +23,6 @@ use crate::workload::client::after;
 /// The copy outlives a dead agent by this time at most.
 const LEASE: Duration = Duration::from_secs(10);
 const KILL_BOUND: Duration = Duration::from_secs(1);
-/// The copy must work for this time. Without a health check, that is the whole test.
-const STEADY: Duration = Duration::from_secs(2);
 const DRILL_MAX: Duration = Duration::from_secs(600);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -51,7 +49,7 @@ pub(super) fn drill(
     runtimes.shims.tasks = tasks.handle().clone();
     let runtime = runtimes.of(&job.spec)?;
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
-    let mut trial = Trial { job, runtime: &*runtime, workers: Workers::new(reports), reported };
+    let mut drill = Drill { job, runtime: &*runtime, workers: Workers::new(reports), reported };
 
     let (starter, mut copy) = (runtime.clone(), job.clone());
     (copy.spec.later.addresses, copy.spec.on_isolation) = (List::new(), OnIsolation::Fence);
@@ -62,24 +60,24 @@ pub(super) fn drill(
         kill_bound: KILL_BOUND,
         digest: job.spec.digest(),
     };
-    trial.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
+    drill.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
         starter.run(thread, &copy, &run, State::InPlace)
     });
     tasks.block_on(async {
-        let watched = timeout(DRILL_MAX, trial.watch(cancelled)).await;
-        let _ = timeout(LEASE, trial.kill()).await;
+        let watched = timeout(DRILL_MAX, drill.watch(cancelled)).await;
+        let _ = timeout(LEASE, drill.kill()).await;
         watched.map_err(|_| format!("it did not work within {DRILL_MAX:?}"))?.map(Outcome::Works)
     })
 }
 
-struct Trial<'a> {
+struct Drill<'a> {
     job: &'a Job,
     runtime: &'a dyn Runtime,
     workers: Workers,
     reported: mpsc::Receiver<Reported>,
 }
 
-impl Trial<'_> {
+impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, String> {
         let instance = &self.job.instance;
         let (mut started, mut since) = (false, None);

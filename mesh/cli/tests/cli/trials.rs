@@ -1,0 +1,49 @@
+//! `update = "move"`: a new version that fails is taken back together with its writes. One that has served is not.
+
+use std::fs;
+
+use crate::board::{Board, until};
+use crate::health::{file, service};
+
+/// Adds its version to the state at each start, and then runs `line`.
+fn version(name: &str, line: &str, keys: &str) -> String {
+    format!(
+        r#"name = "diary"
+command = ["sh", "-c", "printf $VERSION >> state/versions; {line}"]
+state = "state"
+secrets = {{ VERSION = "{name}" }}
+replicate = {{ every = "100ms" }}
+update = "move"
+{keys}"#
+    )
+}
+
+#[test]
+fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
+    let founder = Board::founder();
+    let guest = Board::guest(&founder, "guest");
+    until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
+    let run = |name, line, keys| founder.ask(&["run", &file(&founder, &version(name, line, keys))]);
+    let state = || {
+        let active = if service(&founder)["active"] == "guest" { &guest } else { &founder };
+        active.home.join("services/diary/state")
+    };
+    let has = |versions: &str| {
+        until(versions, || {
+            fs::read_to_string(state().join("versions")).is_ok_and(|it| it == versions)
+        })
+    };
+    run("a", "exec sleep 1000", "").json();
+
+    let ill = r#"health = { command = ["false"], every = "100ms", grace = "1s" }"#;
+    assert!(run("b", "exec sleep 1000", ill).failure(1, "reverted").contains("health check"));
+    has("aa");
+    assert!(run("c", "exit 3", "").failure(1, "reverted").contains("exit code 3"));
+    has("aaa");
+
+    let before = service(&founder)["active"].clone();
+    let after = run("d", "until rm state/crash; do sleep 0.1; done; exit 1", "").json();
+    assert!(after["active"] != before && after["update"].is_null(), "{after}");
+    fs::write(state().join("crash"), "").unwrap();
+    has("aaadd");
+}
