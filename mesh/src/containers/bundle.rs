@@ -90,6 +90,8 @@ const MASKED: [&str; 9] = [
     "/proc/scsi",
     "/sys/firmware",
 ];
+/// Each container has these for itself.
+const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
 const READ_ONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
@@ -114,7 +116,11 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
     if let Some(path) = &given.network {
         namespaces.push(json!({"type": "network", "path": path}));
     }
-    let (devices, mut allowed) = devices(&container.devices)?;
+    let mut wanted = container.devices.clone();
+    if container.privileged {
+        add_devices_below(Path::new("/dev"), &mut wanted);
+    }
+    let (devices, mut allowed) = devices(&wanted)?;
     if container.privileged {
         allowed = vec![json!({"allow": true, "access": "rwm"})];
     }
@@ -239,6 +245,22 @@ fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
         });
     }
     all
+}
+
+/// As with docker, a privileged container has the devices that the board has at its start, such as a radio stick.
+fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let path = entry.path().to_string_lossy().into_owned();
+        let is_there =
+            OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
+        match entry.file_type().ok().filter(|_| !is_there) {
+            Some(kind) if kind.is_dir() => add_devices_below(&entry.path(), wanted),
+            Some(kind) if kind.is_char_device() || kind.is_block_device() => {
+                wanted.push(Device { board: path.clone(), container: path, rights: String::new() });
+            }
+            _ => {}
+        }
+    }
 }
 
 /// The devices of the board that a container gets, and the rules that allow their use.
