@@ -156,8 +156,11 @@ impl Node {
 
     /// Whether the standby could take over: it is up, and it has a state and the program.
     fn is_ready(&self, row: &Row) -> bool {
+        let has_images =
+            self.specs.get(&row.spec).is_some_and(|it| !it.later.containers.is_empty());
+        // A standby says that it is able when it has fetched the images, which may take minutes.
         row.ready
-            && row.able != Some(false)
+            && row.able.unwrap_or(!has_images)
             && row.standby.is_some_and(|standby| self.members.is_up(&standby))
     }
 
