@@ -18,6 +18,7 @@ pub(crate) mod home;
 pub(crate) mod hosted;
 mod names;
 mod observe;
+mod planner;
 pub(crate) mod publish;
 mod recorder;
 mod swarm;
@@ -31,7 +32,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
-pub use answers::{AskError, Status};
+pub use answers::{AskError, Network, PathView, Pings, Status};
 pub use board::outlives_power_cut;
 pub use client::Client;
 pub(crate) use client::TryTellError;
@@ -40,6 +41,7 @@ pub(crate) use driver::unix_now;
 pub use home::{Home, HomeError, HomeLock, KeyFile, random_seed, write_durably};
 pub use observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, TOPIC_LAG_MAX};
 pub use recorder::RECORDING_BYTES_MAX;
+pub use swarm::NatSettings;
 pub(crate) use swarm::fresh_memory_address;
 
 use crate::clock;
@@ -63,6 +65,7 @@ use hosted::{Hosts, Overrun};
 use names::Names;
 use observe::Observer;
 pub(crate) use observe::Published;
+use planner::Planner;
 use publish::Publisher;
 use recorder::Recorder;
 use swarm::{SwarmConfig, SwarmError};
@@ -129,12 +132,21 @@ impl Node {
     /// The data folder, the journal, the ticket or a listening address cannot be used; each has its
     /// own sentence.
     pub async fn start(settings: Settings) -> Result<Self, StartError> {
-        Self::start_hosting(settings, Hosts::new(Overrun::Abort), None).await
+        Self::start_with(settings, NatSettings::default()).await
+    }
+
+    /// As [`Node::start`], with settings for a board behind a NAT.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub async fn start_with(settings: Settings, nat: NatSettings) -> Result<Self, StartError> {
+        Self::start_hosting(settings, nat, Hosts::new(Overrun::Abort), None).await
     }
 
     /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer.
     pub(crate) async fn start_hosting(
         settings: Settings,
+        nat: NatSettings,
         hosts: Hosts,
         class: Option<Class>,
     ) -> Result<Self, StartError> {
@@ -153,15 +165,8 @@ impl Node {
             preset: settings.preset,
         };
         let (store_workers, held, dates) = open_shelves(home.path()).await?;
-        let now = Time(clock::now_ns());
-        let head = Head {
-            version: recording::VERSION.to_owned(),
-            config,
-            seed: *random_seed(),
-            durable,
-            held,
-            now,
-        };
+        let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
+        let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let begin = |path: PathBuf| {
             Recorder::begin(&path, &head).map_err(|source| StartError::Recording { path, source })
@@ -183,10 +188,14 @@ impl Node {
         let (watcher, workers) = (observer.watcher(), workloads.workers());
         let published = publish::Faults::default();
         let names = settings.mdns.then(|| names::start(fronts.clone(), observer.places()));
-        let publisher = publish::start(fronts, observer.places(), published.clone());
+        let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
+        let tunnels = planner.tunnels.clone();
+        let publisher =
+            publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
         let (stops, home) = (stop.clone(), home.path().into());
         let images = workloads.images().as_ref().map(Arc::downgrade);
-        let client = Client { requests, watcher, workers, stop: stops, home, images, published };
+        let client =
+            Client { requests, watcher, workers, stop: stops, home, images, published, tunnels };
         let driver = Driver {
             node,
             swarm,
@@ -201,7 +210,7 @@ impl Node {
             stop,
             observer,
             recorder,
-            announce: settings.announce,
+            planner,
             state: driver::State::beginning_with(dates),
         };
         let task = tokio::spawn(driver.run());

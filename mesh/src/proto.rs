@@ -32,6 +32,7 @@ pub mod node;
 pub(crate) mod noted;
 pub(crate) mod ops;
 pub mod order;
+pub mod paths;
 pub mod placement;
 pub mod promises;
 pub mod reason;

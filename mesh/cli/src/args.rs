@@ -96,6 +96,17 @@ pub(crate) enum Command {
         /// The name of a service or a board, or the beginning of a board's id.
         object: String,
     },
+    /// Show the path to a board, and measure its round trip.
+    Ping {
+        /// The name of the board, or the beginning of its id.
+        node: String,
+        /// The number of pings.
+        #[arg(short, long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+        count: u32,
+        /// The time from one ping to the next.
+        #[arg(short, long, default_value = "200ms", value_name = "TIME")]
+        interval: crate::service::amount::Millis,
+    },
     /// Show the events so far. Messages on topics only with --verbose.
     Events {
         /// Also show new events as they happen.

@@ -89,6 +89,9 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Nodes => client(see::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Why { object } => client(see::why(context, &object)),
+        Command::Ping { node, count, interval } => {
+            client(see::ping(context, &node, count, interval.0))
+        }
         Command::Events { follow } => client(see::events(context, follow)),
         Command::Run { file, state, local, choices, image } => {
             let options = service::Options { state, local };

@@ -2,6 +2,7 @@
 //!
 //! They ask only the local daemon, so they also work on an isolated board.
 
+mod ping;
 mod tables;
 
 use std::path::Path;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use hedgerow::words::shell::quote;
 use tokio::time::timeout;
 
+pub(crate) use self::ping::ping;
 use crate::client::segment;
 use crate::context::{Context, print};
 use crate::exit::{Exit, Failure, Outcome};

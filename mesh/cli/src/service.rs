@@ -9,7 +9,7 @@
 //! see, logs   ◀──────────────────────────── /v1/instances, /v1/resolve, the log file
 //! ```
 
-mod amount;
+pub(crate) mod amount;
 mod choices;
 mod containers;
 mod file;

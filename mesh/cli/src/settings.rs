@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::Path;
 
-use hedgerow::net::{Home, Settings, write_durably};
+use hedgerow::net::{Home, NatSettings, Settings, write_durably};
 use hedgerow::proto::bounded::List;
 use hedgerow::proto::config::MembershipTiming;
 use hedgerow::proto::record::LABELS_MAX;
@@ -20,6 +21,7 @@ use crate::encoding::decode;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::names::{PresetName, ShortName};
+use crate::service::amount::Bytes;
 use crate::typo::suggested;
 
 /// The file's name in the data folder.
@@ -50,6 +52,15 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # Find other boards on the LAN.
 #mdns = true
 
+# Ask the router for a forwarded port, if boards in other networks cannot connect.
+#upnp = true
+
+# Each byte of this board costs money: the mesh prefers other boards for all work.
+#metered = false
+
+# The most states and images that go through relays in a second. "0 B": no limit.
+#relay_limit = "0 B"
+
 # How long leases last: "lan" for fast wired networks, "sd" for boards on SD
 # cards, "wan" for everything else.
 #preset = "wan"
@@ -67,6 +78,9 @@ struct File {
     listen: Option<Vec<String>>,
     announce: Option<Vec<String>>,
     mdns: Option<bool>,
+    upnp: Option<bool>,
+    metered: Option<bool>,
+    relay_limit: Option<Bytes>,
     labels: Option<BTreeMap<ShortName, ShortName>>,
     preset: Option<PresetName>,
 }
@@ -98,6 +112,18 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
         shim: std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()),
         preset: flags.preset.or(file.preset).unwrap_or_default().preset(),
     })
+}
+
+/// The settings for a board behind a NAT. Only the file has them.
+///
+/// # Errors
+/// As [`resolve`].
+pub(crate) fn nat(home: &Home) -> Outcome<NatSettings> {
+    let (file, mut nat) = (read(&home.path().join(FILE))?, NatSettings::default());
+    nat.upnp = file.upnp.unwrap_or(true);
+    nat.metered = file.metered.unwrap_or(false);
+    nat.relay_limit = file.relay_limit.and_then(|bytes| NonZeroU64::new(bytes.0));
+    Ok(nat)
 }
 
 /// Writes the file with all settings as comments, unless it exists.

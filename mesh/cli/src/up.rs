@@ -74,7 +74,7 @@ async fn serve(
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
     let settings = settings::resolve(&home, flags, ticket)?;
-    let mut node = Node::start(settings).await?;
+    let mut node = Node::start_with(settings, settings::nat(&home)?).await?;
     let control = Control::start(&home, node.client()).map_err(|error| {
         let fault = || folder::fault("make the socket", &home.socket(), &error);
         folder::refuse_if_unfit(&home).err().unwrap_or_else(fault)

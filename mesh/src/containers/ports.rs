@@ -42,7 +42,7 @@ impl Ports {
         let closed = places.iter().map(|place| PublishedView { target: None, ..place.clone() });
         let (sender, told) = watch::channel(Places::from(closed.collect::<Vec<_>>()));
         let everywhere = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-        let publisher = publish::start(vec![everywhere], told, Faults::default());
+        let publisher = publish::start(vec![everywhere], told, Faults::default(), None);
         Self { _publisher: publisher, sender, places }
     }
 

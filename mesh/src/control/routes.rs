@@ -5,6 +5,7 @@
 //! | GET | `/v1/status` | the mesh as this board sees it |
 //! | GET | `/v1/nodes` | every member |
 //! | GET | `/v1/why/{object}` | everything known about one member or service |
+//! | GET | `/v1/ping/{node}` | the path to one member, and one round trip |
 //! | GET | `/v1/events`, `?follow=true` | the events so far, one JSON value on each line; with `follow`, also
 //! new ones |
 //! | GET | `/v1/version` | the version of the running board |
@@ -94,6 +95,7 @@ pub(super) fn router(
         .route("/v1/status", get(status))
         .route("/v1/nodes", get(nodes))
         .route("/v1/why/{object}", get(why))
+        .route("/v1/ping/{node}", get(ping))
         .route("/v1/events", get(events))
         .route("/v1/version", get(version))
         .route("/v1/revocations", get(revocations))
@@ -180,6 +182,10 @@ async fn why(State(board): State<Board>, Path(object): Path<String>) -> Result<R
         Problem::bad_request("object-too-long", format!("the object's name: {over}"))
     })?;
     answer(&board.node.why(object).await?)
+}
+
+async fn ping(State(board): State<Board>, Path(node): Path<String>) -> Result<Response, Problem> {
+    answer(&board.node.ping(&node).await?)
 }
 
 async fn revocations(State(board): State<Board>) -> Result<Response, Problem> {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::founding::{OperatorKey, found};
 use super::{Mesh, MeshError};
 use crate::net::hosted::{Hosts, Overrun};
-use crate::net::{Home, Node, Settings, write_durably};
+use crate::net::{Home, NatSettings, Node, Settings, write_durably};
 use crate::proto::bounded::List;
 use crate::proto::config::MembershipTiming;
 use crate::proto::promises::Preset;
@@ -38,6 +38,7 @@ pub struct Builder {
     listen: Vec<String>,
     announce: Vec<String>,
     mdns: bool,
+    nat: NatSettings,
     labels: Vec<(String, String)>,
     preset: Option<Preset>,
     class: Option<Class>,
@@ -113,6 +114,24 @@ impl Builder {
     /// port. The default is `false`.
     pub fn mdns(mut self, on: bool) -> Self {
         self.mdns = on;
+        self
+    }
+
+    /// Asks the router for a forwarded port by UPnP, if members in other networks cannot connect. The default is `false`.
+    pub fn upnp(mut self, on: bool) -> Self {
+        self.nat.upnp = on;
+        self
+    }
+
+    /// Says that each byte of this board costs money. The mesh then prefers other boards for all work.
+    pub fn metered(mut self, on: bool) -> Self {
+        self.nat.metered = on;
+        self
+    }
+
+    /// Limits the states and images that this board sends and receives through relays. The default, 0, is no limit.
+    pub fn relay_limit(mut self, bytes_per_second: u64) -> Self {
+        self.nat.relay_limit = std::num::NonZeroU64::new(bytes_per_second);
         self
     }
 
@@ -214,7 +233,7 @@ impl Builder {
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
             let hosts = Hosts::new(overrun);
-            match Node::start_hosting(settings.clone(), hosts.clone(), self.class).await {
+            match Node::start_hosting(settings.clone(), self.nat, hosts.clone(), self.class).await {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.
                     keep_port(&settings.home, port);

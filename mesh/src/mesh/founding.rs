@@ -93,7 +93,9 @@ impl Mesh {
             .iter()
             .filter(|member| member.standing == Standing::Up && !member.addresses.is_empty())
             .collect();
-        usable.sort_by_key(|member| !member.me);
+        // A board in another network can connect to the reachable members only.
+        let reachable = self.client.reachable();
+        usable.sort_by_key(|member| (!member.me, !reachable.contains(&member.id)));
         if usable.is_empty() {
             return Err(MeshError::NoAddress);
         }

@@ -14,6 +14,7 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage};
 
 use crate::proto::bounded::{List, Text};
 use crate::proto::containers::is_inside;
+use crate::proto::paths::ip_in;
 use crate::proto::ticket::{ADDRESSES_MAX, Address};
 use crate::workload::address::{ip_of, is_floating};
 
@@ -36,7 +37,11 @@ enum Usefulness {
 
 /// The addresses of this board's interfaces.
 #[derive(Default, Debug)]
-pub(super) struct Interfaces(BTreeMap<IpAddr, Usefulness>);
+pub(super) struct Interfaces {
+    known: BTreeMap<IpAddr, Usefulness>,
+    /// Every address, with the length of its prefix.
+    pub(super) networks: Vec<(IpAddr, u8)>,
+}
 
 impl Interfaces {
     /// Asks the system, which answers at once. Knows nothing if it refuses.
@@ -69,14 +74,9 @@ impl Interfaces {
     }
 
     fn usefulness(&self, address: &str) -> Usefulness {
-        let known = ip_in(address).and_then(|ip| self.0.get(&ip));
+        let known = ip_in(address).and_then(|ip| self.known.get(&ip));
         known.copied().unwrap_or(Usefulness::Virtual)
     }
-}
-
-/// The IP address at the beginning of a multiaddr.
-fn ip_in(address: &str) -> Option<IpAddr> {
-    address.split('/').nth(2)?.parse().ok()
 }
 
 async fn ask(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error> {
@@ -101,7 +101,8 @@ async fn ask(handle: &rtnetlink::Handle) -> Result<Interfaces, rtnetlink::Error>
         let is_passing = ip.is_ipv6() && address.header.flags.intersects(passing);
         Some((ip, if is_passing { interface.max(Usefulness::Temporary) } else { interface }))
     });
-    Ok(Interfaces(known.collect()))
+    let networks = addresses.iter().filter_map(|it| Some((ip_of(it)?, it.header.prefix_len)));
+    Ok(Interfaces { known: known.collect(), networks: networks.collect() })
 }
 
 fn kind_of(link: &LinkMessage) -> Usefulness {

@@ -1,5 +1,7 @@
 //! The answers of a board about itself: those of its node, with what only the programs around the node see.
 
+mod paths;
+
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::UNIX_EPOCH;
@@ -7,6 +9,7 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
+pub use self::paths::{Network, PathView, Pings};
 use super::{Client, Home, faults};
 use crate::error::Gone;
 use crate::proto::bounded::Text;
@@ -34,6 +37,9 @@ pub struct Status {
     /// What is wrong with the board that answers, for instance a full disk. One sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// How this board reaches the others.
+    #[serde(flatten)]
+    pub network: Network,
 }
 
 impl Deref for Status {
@@ -97,6 +103,10 @@ impl Client {
     pub async fn answer(&self, command: Command) -> Result<Reply, AskError> {
         match self.ask(command).await? {
             Reply::Error(error) => Err(AskError::Refused(error)),
+            Reply::Resolved(mut view) => {
+                self.tunnels.make_reachable(&mut view).await;
+                Ok(Reply::Resolved(view))
+            }
             reply => Ok(reply),
         }
     }
@@ -111,6 +121,7 @@ impl Client {
         };
         let exposed = self.exposed().into_iter().map(|(name, why)| (name, why.to_owned()));
         Ok(Status {
+            network: self.network(&seen.nodes),
             seen,
             workloads: self.instances().await?,
             exposed: exposed.collect(),
@@ -155,10 +166,14 @@ impl Client {
                 }
                 view.findings.extend(Home::at(&self.home).engine_of_state(name));
             }
-        } else if let Reply::Status(me) = self.answer(Command::Status).await?
-            && view.object.ends_with(&format!("({})", me.node))
+        } else if let Reply::Nodes(nodes) = self.answer(Command::Nodes).await?
+            && let Some(member) =
+                nodes.iter().find(|it| view.object.ends_with(&format!("({})", it.node)))
         {
-            view.findings.extend(faults::lasting(&self.home));
+            view.findings.extend(self.path_findings(member, &nodes).await);
+            if member.me {
+                view.findings.extend(faults::lasting(&self.home));
+            }
         }
         Ok(view)
     }

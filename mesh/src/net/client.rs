@@ -30,6 +30,7 @@ pub struct Client {
     pub(super) images: Option<Weak<Images>>,
     /// The published ports on which this board does not answer.
     pub(super) published: publish::Faults,
+    pub(super) tunnels: Arc<publish::Tunnels>,
 }
 
 /// How long a master may take to find another standby.

@@ -13,16 +13,16 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Level;
 
-use super::addresses::Interfaces;
 use super::copies::Copies;
 use super::disk::Worker;
 use super::observe::{Kind, Observer};
+use super::planner::Planner;
 use super::recorder::Recorder;
 use super::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
 use super::workloads::{Reported, Start, Workloads};
 use crate::clock;
 use crate::error::RunError;
-use crate::proto::bounded::{List, Text};
+use crate::proto::bounded::Text;
 use crate::proto::id::{NodeId, OpId};
 use crate::proto::io::{Command, Effect, Event, Input, Reply};
 use crate::proto::machine::{Effects, Time};
@@ -56,8 +56,7 @@ pub(crate) struct Driver {
     pub(crate) observer: Observer,
     /// Records every call of the node, if that is wanted.
     pub(crate) recorder: Option<Recorder>,
-    /// If not empty, other boards are told these addresses instead of the listening ones.
-    pub(crate) announce: Vec<String>,
+    pub(crate) planner: Planner,
     pub(crate) state: State,
 }
 
@@ -149,7 +148,9 @@ impl Driver {
                     | self.observer.moved(self.node.moves())
                 {
                     self.observer.published_ports(self.node.published());
+                    self.planner.on_moved(&self.node);
                 }
+                self.planner.plan(&self.node);
                 return;
             }
             self.record(now, None);
@@ -323,7 +324,10 @@ impl Driver {
                     format!("the link to {name} is too slow: {frames} messages were dropped");
                 self.observer.log_rarely(Level::WARN, Kind::Slow(peer), peer, &text);
             }
-            SwarmEvent::Observed { address } => tracing::debug!(%address, "observed"),
+            SwarmEvent::Paths(news) => self.input(Input::Paths(news)),
+            SwarmEvent::Reachability => self.tell_addresses().await,
+            SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
+            SwarmEvent::Asked { .. } => {}
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
             SwarmEvent::Parts { peer, stream } => {
                 if let Some(images) = self.workloads.images() {
@@ -377,11 +381,9 @@ impl Driver {
     }
 
     async fn tell_addresses(&mut self) {
-        let addresses = match self.announce.is_empty() {
-            true => Interfaces::read().await.reachable(self.swarm.listen_addresses()),
-            false => List::capped(self.announce.iter().map(|address| Text::capped(address))),
-        };
-        self.input(Input::Addresses(addresses));
+        for input in self.planner.survey(&self.swarm).await {
+            self.input(input);
+        }
     }
 }
 

@@ -6,9 +6,11 @@
 //! ```
 //!
 //! A board answers on the addresses on which it listens for other boards. It forwards only to
-//! the board that runs the service, at the port that this board has announced.
+//! the board that runs the service, at the port that this board has announced. If that board is in another
+//! network, the clients go through a [`tunnel`].
 
 mod tcp;
+mod tunnel;
 mod udp;
 
 use std::collections::BTreeMap;
@@ -26,6 +28,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+pub(crate) use self::tunnel::Tunnels;
 use crate::proto::io::{PublishedView, Target};
 
 /// The pause after the first failed attempt to open a port. Each further pause is twice as long.
@@ -87,6 +90,7 @@ pub(crate) fn start(
     hosts: Vec<IpAddr>,
     mut places: watch::Receiver<Places>,
     faults: Faults,
+    tunnels: Option<Arc<Tunnels>>,
 ) -> Publisher {
     Publisher(tokio::spawn(async move {
         let mut fronts: BTreeMap<(u16, IpAddr), Front> = BTreeMap::new();
@@ -97,8 +101,8 @@ pub(crate) fn start(
             fronts.retain(|at, front| wanted.get(at) == Some(&front.service));
             for (at, service) in wanted {
                 fronts.entry(at).or_insert_with(|| {
-                    let way = Way { service, places: places.clone() };
-                    Front::open(at, way, faults.clone(), room.clone())
+                    let way = Way { service, places: places.clone(), tunnels: tunnels.clone() };
+                    Front::open(at, None, way, faults.clone(), room.clone())
                 });
             }
             if places.changed().await.is_err() {
@@ -152,6 +156,7 @@ struct Front {
 impl Front {
     fn open(
         (port, host): (u16, IpAddr),
+        listener: Option<TcpListener>,
         way: Way,
         faults: Faults,
         [connections, sessions]: [Arc<Semaphore>; 2],
@@ -160,7 +165,10 @@ impl Front {
         let service = way.service.clone();
         let (told, over) = (faults.clone(), way.clone());
         let tcp = tokio::spawn(async move {
-            let listener = bind(sockets[0], &over, &told, async |address| listen(address)).await;
+            let listener = match listener {
+                Some(listener) => listener,
+                None => bind(sockets[0], &over, &told, async |address| listen(address)).await,
+            };
             tcp::serve(listener, over, connections).await;
         });
         let told = faults.clone();
@@ -251,9 +259,15 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 struct Way {
     service: Service,
     places: watch::Receiver<Places>,
+    tunnels: Option<Arc<Tunnels>>,
 }
 
 impl Way {
+    /// The tunnels, if this place needs one.
+    fn tunnels_to(&self, target: &Target) -> Option<Arc<Tunnels>> {
+        self.tunnels.clone().filter(|tunnels| tunnels.is_needed(&target.node))
+    }
+
     /// Where the service runs now.
     fn target(&self) -> Option<Target> {
         let places = self.places.borrow();

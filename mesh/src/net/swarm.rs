@@ -1,8 +1,8 @@
 //! The swarm: connections to other nodes, and what may pass over them.
 //!
-//! libp2p provides transport, security, multiplexing and discovery on the LAN. The four protocols are our
-//! own: `/hedgerow/hello/1`, `/hedgerow/control/1`, `/hedgerow/bulk/1` and `/hedgerow/parts/1`. Hello and control
-//! carry frames: a u32 LE length and the bytes, which `proto::wire` understands. Bulk and parts are plain streams.
+//! libp2p provides transport, security, multiplexing, relays and discovery on the LAN. The protocols in
+//! [`protocol`] are our own. Hello and control carry frames: a u32 LE length and the bytes, which `proto::wire`
+//! understands. The others are plain streams. [`paths`] crosses NATs.
 //! No libp2p type leaves this module.
 //!
 //! A stranger gets nothing. Until the driver calls [`Swarm::admit`], a connection carries only hello frames,
@@ -22,20 +22,22 @@
 //!
 //! A caller may rely on this: control frames to one peer arrive in order and at most once while one
 //! connection is open. When a connection or a substream breaks, frames that were written to it may be lost,
-//! and frames on the next one may overtake frames that are still in the old one. Nothing here repeats a dial,
-//! remembers addresses, limits the rate of bulk streams or crosses a NAT.
+//! and frames on the next one may overtake frames that are still in the old one. The core decides which
+//! peers are dialled, and when a failed dial is repeated.
 
 mod bulk;
 mod frame;
 mod gate;
 mod handler;
 mod key;
+mod paths;
 mod peers;
 mod protocol;
 mod sender;
 mod task;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod transport;
 
 use std::io;
@@ -43,14 +45,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
 
 pub(crate) use self::bulk::{BulkError, BulkStream};
+pub use self::paths::NatSettings;
+pub(crate) use self::paths::{Carrier, Contact, Nat, Path, Plan, Route, Seen};
 use self::peers::{Hub, Lane};
 use self::protocol::Goods;
 use self::task::{Command, Task};
 pub(crate) use self::transport::memory::fresh_address as fresh_memory_address;
 use crate::proto::id::{Keypair, NodeId};
+use crate::proto::paths::PathNews;
 
 /// Longest frame, in bytes after the length.
 pub(crate) const FRAME_BYTES_MAX: usize = 256 * 1024;
@@ -75,16 +79,23 @@ const BULK_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const BULK_INBOUND_MAX: usize = 2;
 /// Inbound substreams for parts of images open at once, per peer.
 const PARTS_INBOUND_MAX: usize = 4;
+/// Questions about paths that are answered at once, per peer.
+const QUESTIONS_INBOUND_MAX: usize = 8;
+/// Inbound tunnels open at once, per peer: one, and more while clients finish on former connections.
+const TUNNELS_INBOUND_MAX: usize = 4;
 /// `open_bulk` and `open_parts` calls that wait for their connection, per peer.
-const BULK_REQUESTS_MAX: usize = 4;
+const BULK_REQUESTS_MAX: usize = 8;
 /// Connections that are not admitted yet.
 const UNADMITTED_MAX: usize = 32;
-/// Connections in their handshake, per direction.
+/// Outgoing connections in their handshake. A peer behind a NAT takes three: a direct dial, a relay and a punch.
+const DIALS_MAX: usize = 128;
+/// Incoming connections in their handshake.
 const HANDSHAKES_MAX: usize = 32;
 /// Established connections altogether.
 const ESTABLISHED_MAX: usize = 512;
-/// Established connections to one peer: one dialled by each side, and twice that while they are replaced.
-const ESTABLISHED_PER_PEER_MAX: usize = 4;
+/// Established connections to one peer: each side may dial one through a relay, and each of these may lead to two
+/// punched ones, while two dead ones are still open.
+const ESTABLISHED_PER_PEER_MAX: usize = 8;
 /// Events that wait for the driver. Frames are among them, so this also limits their memory.
 const EVENTS_MAX: usize = 64;
 /// Commands that wait for the swarm task. It takes them at once, whatever else it waits for.
@@ -154,8 +165,14 @@ pub(crate) enum SwarmEvent {
     Dropped { peer: NodeId, frames: u64 },
     /// mDNS saw this peer. Unproven: anyone on the LAN can say so.
     Discovered { peer: NodeId, address: String },
-    /// A peer, admitted or not, says under which address it sees us. Repeated for each connection.
-    Observed { address: String },
+    /// An admitted peer opened a stream for clients of services.
+    Tunnel { stream: BulkStream },
+    /// An admitted peer has a question about paths. The swarm task answers, and does not pass this on.
+    Asked { peer: NodeId, stream: BulkStream },
+    /// News for the core.
+    Paths(PathNews),
+    /// The reachability or the outside addresses in [`Swarm::seen`] have changed.
+    Reachability,
     /// The swarm panicked and is gone with all its connections; start a new one. Always the last.
     Failed { reason: String },
 }
@@ -164,6 +181,7 @@ pub(crate) enum SwarmEvent {
 /// dropped: peers see the connection close, and nothing is flushed.
 #[derive(Clone)]
 pub(crate) struct Swarm {
+    me: NodeId,
     hub: Arc<Hub>,
     commands: mpsc::Sender<Command>,
 }
@@ -186,7 +204,7 @@ async fn start_with(
     let mut task = Task::new(&config, hello_timeout, hub.clone(), command_inbox, events)?;
     task.listen(&config.listen).await?;
     tokio::spawn(task.supervise());
-    Ok((Swarm { hub, commands }, event_outbox))
+    Ok((Swarm { me: config.identity.public(), hub, commands }, event_outbox))
 }
 
 impl Swarm {
@@ -239,6 +257,7 @@ impl Swarm {
     /// protocol refuses at once.
     #[cfg(feature = "containers")]
     pub(crate) async fn open_parts(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.let_cheaper_sources_answer(&peer).await;
         self.open(peer, Goods::Parts).await
     }
 
@@ -250,13 +269,7 @@ impl Swarm {
     }
 
     async fn open(&self, peer: NodeId, goods: Goods) -> Result<BulkStream, BulkError> {
-        let (request, answer) = oneshot::channel();
-        self.hub.peer(&peer).ok_or(BulkError::NotConnected)?.request_bulk(goods, request)?;
-        match timeout(BULK_OPEN_TIMEOUT, answer).await {
-            Ok(Ok(opened)) => opened.map(|stream| BulkStream::new(stream, None)),
-            Ok(Err(_request_dropped)) => Err(BulkError::Closed),
-            Err(_elapsed) => Err(BulkError::Timeout),
-        }
+        self.hub.open(peer, goods).await
     }
 
     /// The addresses we listen on now, with their real ports.

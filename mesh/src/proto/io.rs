@@ -154,6 +154,8 @@ pub enum Input {
     },
     /// The disk with this board's store is nearly full. Given again while that is so.
     DiskNearlyFull,
+    /// The driver has found out something about paths across NATs.
+    Paths(super::paths::PathNews),
 }
 
 /// Something that the driver must do.

@@ -127,6 +127,21 @@ impl Links {
         }
     }
 
+    /// Keeps an open link to `peer` open for a while longer. This is no reason to dial.
+    pub fn keep_open(&mut self, peer: &NodeId, now: Time) {
+        if let Some(link) = self.peers.get_mut(peer).filter(|link| link.phase == Phase::Admitted) {
+            link.linger_until = now + LINGER;
+        }
+    }
+
+    /// Ends the pauses after failed dials. The longer pause after a refusal stays.
+    pub fn retry_now(&mut self, now: Time) {
+        let has_failed = |link: &Link| link.failures > 0 && link.retry_at < now + RETRY_MAX * 2;
+        for link in self.peers.values_mut().filter(|link| has_failed(link)) {
+            (link.retry_at, link.failures) = (link.retry_at.min(now), 0);
+        }
+    }
+
     /// For tests: until when a part other than the rings wants a link to `peer`.
     #[cfg(test)]
     pub(crate) fn errand(&self, peer: &NodeId) -> Time {

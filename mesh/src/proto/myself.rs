@@ -124,6 +124,16 @@ impl Myself {
         true
     }
 
+    /// Sets how others reach this node. Returns whether that has changed, as [`Myself::set_addresses`] does.
+    pub fn set_reach(&mut self, reachability: Reachability, link_cost: u16) -> bool {
+        if (self.record.reachability, self.record.link_cost) == (reachability, link_cost) {
+            return false;
+        }
+        (self.record.reachability, self.record.link_cost) = (reachability, link_cost);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
     /// The first message on a connection. `answer`: the peer has connected again and said hello again.
     pub fn hello(&self, answer: bool) -> Hello {
         Hello {

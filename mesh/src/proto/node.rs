@@ -6,6 +6,7 @@
 mod commands;
 mod departure;
 mod door;
+mod paths;
 mod recover;
 mod services;
 mod stalls;
@@ -132,6 +133,7 @@ impl Node {
                     self.rise(now, Incarnation(0), out);
                 }
             }
+            Input::Paths(news) => self.on_paths(now, news, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
             Input::Disconnected { peer, why } => self.on_disconnected(now, peer, why, out),

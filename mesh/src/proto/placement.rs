@@ -6,13 +6,14 @@
 //! Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
 //! services spread evenly and every board would choose alike. The master's board comes last among equal ones.
 //! As a standby it comes after all others: if one board is both and dies, nobody can renew the active's
-//! lease.
+//! lease. A metered board is chosen only if no other one fits.
 
 use std::collections::BTreeSet;
 
 use super::id::NodeId;
 use super::members::{Member, Members};
 use super::order::Instance;
+use super::paths::is_metered;
 use super::record::{Board, Class, Fidelity};
 use super::spec::ServiceSpec;
 use super::table::{Row, Table};
@@ -44,8 +45,15 @@ pub fn choose_active(
         let beside = Needs { beside: members.get(node).map(|it| &it.record.board), ..needs };
         needs.memory && members.up().all(|(other, it)| other == node || beside.unfit(it).is_some())
     };
-    let rank =
-        |node: &NodeId| (is_alone(node), used(node, table), node == master, tie(instance, node));
+    let rank = |node: &NodeId| {
+        (
+            is_alone(node),
+            is_metered(members, node),
+            used(node, table),
+            node == master,
+            tie(instance, node),
+        )
+    };
     choose(needs, (members, silent), table, full, |_| false, rank)
 }
 
@@ -76,7 +84,12 @@ pub fn choose_standby(
     };
     let rank = |node: &NodeId| {
         let standing_by = table.rows.iter().filter(|other| holds(other, node)).count();
-        (node == master, used(node, table) + standing_by, tie(&instance, node))
+        (
+            is_metered(members, node),
+            node == master,
+            used(node, table) + standing_by,
+            tie(&instance, node),
+        )
     };
     let taken = |node: &NodeId| *node == row.active || holds(row, node);
     let needs = Needs::of(spec, members.get(&row.active).map(|active| &active.record.board));

@@ -57,6 +57,10 @@ impl fmt::Display for Finding {
             }
             Self::NeverHeard => f.write_str("this node watches it but has never had an answer"),
             Self::Unwatched => f.write_str("this node does not watch it; other members do"),
+            Self::Connected(at) if at.contains("/p2p") || at.is_empty() => f.write_str("connected"),
+            Self::Silent(at) if at.contains("/p2p") || at.is_empty() => {
+                f.write_str("the connection is still open, but silent")
+            }
             Self::Connected(at) => write!(f, "connected at {at}"),
             Self::Silent(at) => write!(f, "the connection at {at} is still open, but silent"),
             Self::NotConnected(error) => {

@@ -4,6 +4,8 @@ mod crowd;
 mod heartbeats;
 mod join;
 mod pairs;
+mod plain;
+mod relay;
 mod roam;
 mod service;
 mod takeover;
@@ -54,6 +56,8 @@ enum Experiment {
     Roam(roam::Roam),
     /// Cuts the power of the active board behind one NAT. The standby is behind another NAT.
     Takeover(takeover::Takeover),
+    /// Cuts the power of the relay between an active and its standby.
+    Relay,
     /// Round trips while a large state travels over the same slow link.
     Heartbeats(heartbeats::Heartbeats),
     /// Many boards behind many NATs: connections, idle traffic and memory.
@@ -81,6 +85,7 @@ impl Arguments {
         let is_met = match experiment {
             Experiment::Pairs(it) => it.run(&setup),
             Experiment::Join(it) => it.run(&setup),
+            Experiment::Relay => relay::run(&setup),
             Experiment::Roam(it) => it.run(&setup),
             Experiment::Takeover(it) => it.run(&setup),
             Experiment::Heartbeats(it) => it.run(&setup),

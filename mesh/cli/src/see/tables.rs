@@ -41,7 +41,7 @@ pub(super) fn status(status: &Status) -> String {
         ("NODE", NAME_WIDTH),
         ("STATE", 8),
         ("CLASS", 6),
-        ("PATH", 8),
+        ("PATH", 20),
         ("RTT", 8),
         ("SEEN", 5),
         ("WHY", 0),
@@ -53,7 +53,7 @@ pub(super) fn status(status: &Status) -> String {
             told_apart(node, &status.nodes, NAME_WIDTH - marks.len()) + &marks,
             node.state.to_owned(),
             format!("{:?}", node.class),
-            node.path.to_owned(),
+            status.network.paths.get(&node.node).map_or(node.path, |it| &it.path).to_owned(),
             node.rtt_us.map_or("-".to_owned(), round_trip),
             match (node.me, node.seen_ms) {
                 (true, _) => "now".to_owned(),
@@ -151,7 +151,7 @@ fn sorted(nodes: &[Node]) -> Vec<&Node> {
     nodes
 }
 
-fn round_trip(us: u64) -> String {
+pub(super) fn round_trip(us: u64) -> String {
     match us {
         0..=99_999 => format!("{}.{}ms", us / 1000, us % 1000 / 100),
         _ => format!("{}ms", us / 1000),

@@ -7,12 +7,12 @@ use serde::Deserialize;
 /// A time in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Millis(pub(super) u32);
+pub(crate) struct Millis(pub(crate) u32);
 
 /// A size in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Bytes(pub(super) u64);
+pub(crate) struct Bytes(pub(crate) u64);
 
 impl FromStr for Millis {
     type Err = String;

@@ -32,7 +32,7 @@ pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -
         },
         issued,
         expires: lifetime.end(issued),
-        bootstrap: first_contacts(&status.nodes)?,
+        bootstrap: first_contacts(&status)?,
     };
     let ticket = Ticket::issue(&root, request, random_seed())
         .map_err(|error| Failure::failed(format!("cannot make the ticket: {error}")))?;
@@ -57,11 +57,12 @@ fn refuse_to_expire_at_birth(now: u64, lifetime: Lifetime) -> Outcome {
     Err(Failure::new(Exit::Failed, "clock", message))
 }
 
-/// This board, then others that are up. Only boards with an address.
-fn first_contacts(nodes: &[Node]) -> Outcome<List<Bootstrap, BOOTSTRAP_NODES_MAX>> {
+/// This board, then those that accept connections from other networks, then others that are up. Only boards with an address.
+fn first_contacts(status: &Status) -> Outcome<List<Bootstrap, BOOTSTRAP_NODES_MAX>> {
     let usable = |node: &&Node| node.state == "up" && !node.addresses.is_empty();
-    let mut nodes: Vec<&Node> = nodes.iter().filter(usable).collect();
-    nodes.sort_by_key(|node| (!node.me, node.path != "linked"));
+    let mut nodes: Vec<&Node> = status.nodes.iter().filter(usable).collect();
+    let reachable = &status.network.reachable;
+    nodes.sort_by_key(|node| (!node.me, !reachable.contains(&node.node), node.path != "linked"));
     if nodes.is_empty() {
         let message = "this board has no address yet at which others could reach it; wait until \
                        it listens, or check --listen and --announce of `hedgerow up`";

@@ -26,6 +26,7 @@ mod lan;
 mod life;
 mod machine;
 mod messages;
+mod nat;
 mod network;
 mod operators;
 mod owner;

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::tunnel::{pieces, session};
 use super::{Way, addresses};
 use crate::proto::io::Target;
 
@@ -26,6 +27,12 @@ const TRY_LATE: Duration = Duration::from_millis(250);
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The buffer of each direction, bytes.
 const BUFFER: usize = 32 * 1024;
+
+/// The connection to a service.
+enum Server {
+    Direct(TcpStream),
+    Tunnel(session::Stream),
+}
 
 /// Forwards connections. Those for which there is no `room` wait in the kernel.
 pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>) {
@@ -49,16 +56,17 @@ pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>)
 
 async fn forward(mut client: TcpStream, mut way: Way) {
     let Ok(Some((mut server, target))) = timeout(HOLD, reach(&mut way)).await else { return };
-    for stream in [&client, &server] {
-        // An error means that the connection is over.
-        let _ = stream.set_nodelay(true);
-        let _ = sockopt::set_tcp_keepidle(stream, SILENT_MAX);
-        let _ = sockopt::set_socket_keepalive(stream, true);
-    }
-    let is_whole = tokio::select! {
-        copied = copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER) => {
-            copied.is_ok()
+    tune(&client);
+    let copy = async {
+        match &mut server {
+            Server::Direct(server) => {
+                copy_bidirectional_with_sizes(&mut client, server, BUFFER, BUFFER).await.is_ok()
+            }
+            Server::Tunnel(tunnel) => pieces::carry(&mut client, &mut tunnel.bytes).await.is_ok(),
         }
+    };
+    let is_whole = tokio::select! {
+        is_whole = copy => is_whole,
         // A board that lost power closes nothing.
         () = way.lost(&target) => false,
     };
@@ -69,13 +77,13 @@ async fn forward(mut client: TcpStream, mut way: Way) {
 }
 
 /// Connects to the service, wherever it runs by then. None: this board ends.
-async fn reach(way: &mut Way) -> Option<(TcpStream, Target)> {
+async fn reach(way: &mut Way) -> Option<(Server, Target)> {
     let mut pause = TRY_SOON;
     loop {
         let target = way.found().await?;
         let mut there = way.clone();
         tokio::select! {
-            connected = connect(&target) => match connected {
+            connected = open(way, &target) => match connected {
                 Ok(server) => return Some((server, target)),
                 Err(_) => {
                     sleep(pause).await;
@@ -87,11 +95,29 @@ async fn reach(way: &mut Way) -> Option<(TcpStream, Target)> {
     }
 }
 
-async fn connect(target: &Target) -> io::Result<TcpStream> {
+async fn open(way: &Way, target: &Target) -> io::Result<Server> {
+    match way.tunnels_to(target) {
+        Some(tunnels) => tunnels.open(target.node, &way.service, false).await.map(Server::Tunnel),
+        None => connect(addresses(target)).await.map(Server::Direct),
+    }
+}
+
+fn tune(stream: &TcpStream) {
+    // An error means that the connection is over.
+    let _ = stream.set_nodelay(true);
+    let _ = sockopt::set_tcp_keepidle(stream, SILENT_MAX);
+    let _ = sockopt::set_socket_keepalive(stream, true);
+}
+
+/// Connects to the first address that answers.
+pub(super) async fn connect(addresses: Vec<String>) -> io::Result<TcpStream> {
     let mut last = io::ErrorKind::NotFound.into();
-    for address in addresses(target) {
+    for address in addresses {
         match timeout(CONNECT_MAX, TcpStream::connect(address)).await {
-            Ok(Ok(server)) => return Ok(server),
+            Ok(Ok(server)) => {
+                tune(&server);
+                return Ok(server);
+            }
             Ok(Err(error)) => last = error,
             Err(late) => last = late.into(),
         }

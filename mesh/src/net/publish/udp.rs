@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, consume_budget, yield_now};
 use tokio::time::sleep;
 
+use super::tunnel::pieces;
 use super::{Way, addresses, allow_absent};
 use crate::proto::io::Target;
 
@@ -143,14 +144,26 @@ impl Session {
         mut way: Way,
         room: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
-        // Nobody can know whether a service listens for datagrams, so only the best address is used.
-        let address = addresses(&target).swap_remove(0);
-        let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
-        let any = match address {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
+        // A socket on loopback stands in for a service behind a tunnel. It holds the datagrams while the tunnel opens.
+        let tunnel = match way.tunnels_to(&target) {
+            Some(tunnels) => Some((tunnels, UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?)),
+            None => None,
         };
-        let server = Arc::new(UdpSocket::bind(any).await?);
+        // Nobody can know whether a service listens for datagrams, so only the best address is used.
+        let address = match &tunnel {
+            Some((_, entrance)) => entrance.local_addr()?.to_string(),
+            None => addresses(&target).swap_remove(0),
+        };
+        let (server, address) = socket_for(&address).await?;
+        if let Some((_, entrance)) = &tunnel {
+            entrance.connect((Ipv4Addr::LOCALHOST, server.local_addr()?.port())).await?;
+        }
+        let (server, node, name) = (Arc::new(server), target.node, way.service.clone());
+        let carry = async move {
+            let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
+            let mut stream = tunnels.open(node, &name, true).await?;
+            pieces::carry_datagrams(&entrance, &mut stream.bytes).await
+        };
         let (near, far) = (front.connected(pair)?, server.clone());
         let hosts =
             target.hosts.iter().filter_map(|host| host.trim_matches(['[', ']']).parse().ok());
@@ -159,11 +172,22 @@ impl Session {
             let service = Service { address, hosts };
             tokio::select! {
                 () = exchange((&near, pair.0), &far, &service) => {}
+                _ = carry => {}
                 () = way.lost(&target) => {}
             }
         });
         Ok(Self { server, address, begun: Instant::now(), task, room: Some(room) })
     }
+}
+
+/// A new socket that can send to `host:port`, and that address.
+pub(super) async fn socket_for(address: &str) -> io::Result<(UdpSocket, SocketAddr)> {
+    let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+    let any = match address {
+        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    Ok((UdpSocket::bind(any).await?, address))
 }
 
 /// Passes datagrams on until none comes for a long time. What does not fit into a queue is lost, as elsewhere on its way.

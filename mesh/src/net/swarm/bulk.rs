@@ -1,22 +1,24 @@
-//! A stream of bytes to or from one peer, for chunks and parts of images.
+//! A stream of bytes to or from one peer, for chunks, parts of images and tunnels.
 //!
-//! It is not paced and knows nothing about chunks: that is the bulk plane's work. Dropping it resets
+//! It keeps the operator's limit for relayed paths. Pacing and chunks are the bulk plane's work. Dropping it resets
 //! the substream; close it first so that the other side sees an end and not an error.
 
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::Stream;
+use libp2p::swarm::ConnectionId;
 
-use super::peers::BulkSlot;
+use super::peers::{BulkSlot, Share};
 
-/// A substream of `/hedgerow/bulk/1` or `/hedgerow/parts/1`, open in both directions. Buffers inside the muxer only, up to
+/// A substream without frames, open in both directions. Buffers inside the muxer only, up to
 /// one stream window each way.
 pub(crate) struct BulkStream {
     stream: Stream,
+    share: Share,
     /// Held by inbound streams only: counts against the peer's share.
     _slot: Option<BulkSlot>,
 }
@@ -46,8 +48,13 @@ pub(crate) enum BulkError {
 }
 
 impl BulkStream {
-    pub(super) fn new(stream: Stream, slot: Option<BulkSlot>) -> Self {
-        Self { stream, _slot: slot }
+    pub(super) fn new(stream: Stream, share: Share, slot: Option<BulkSlot>) -> Self {
+        Self { stream, share, _slot: slot }
+    }
+
+    /// The connection that the stream runs on.
+    pub(super) fn connection(&self) -> ConnectionId {
+        self.share.connection
     }
 }
 
@@ -57,7 +64,13 @@ impl AsyncRead for BulkStream {
         cx: &mut Context<'_>,
         bytes: &mut [u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_read(cx, bytes)
+        let Self { stream, share, .. } = &mut *self;
+        let Some([throttle, _]) = &mut share.throttles else {
+            return Pin::new(stream).poll_read(cx, bytes);
+        };
+        let room = ready!(throttle.poll_room(bytes.len(), cx));
+        let read = ready!(Pin::new(stream).poll_read(cx, &mut bytes[..room]));
+        Poll::Ready(read.inspect(|count| throttle.pay(*count)))
     }
 }
 
@@ -67,7 +80,13 @@ impl AsyncWrite for BulkStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let Self { stream, share, .. } = &mut *self;
+        let Some([_, throttle]) = &mut share.throttles else {
+            return Pin::new(stream).poll_write(cx, bytes);
+        };
+        let room = ready!(throttle.poll_room(bytes.len(), cx));
+        let written = ready!(Pin::new(stream).poll_write(cx, &bytes[..room]));
+        Poll::Ready(written.inspect(|count| throttle.pay(*count)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -8,8 +8,8 @@
 //! every peer id that ever connected, so strangers with new keys could fill the memory. It also cannot count
 //! the connections that are not admitted.
 //!
-//! Duplicate connections (both sides dialled) are kept. To close one, both sides would have to agree which
-//! one, and an idle connection costs little. There is one exception. If an unadmitted peer loses the
+//! Duplicate connections (both sides dialled) are kept here; in a mesh with relays, `paths` closes
+//! the spare ones. There is one exception. If an unadmitted peer loses the
 //! connection that carried our hello, its other connections are closed too, since we do not know whether the
 //! hello arrived. `Disconnected` then leads to a new attempt.
 
@@ -22,7 +22,6 @@ use std::time::Duration;
 use libp2p::core::transport::PortUse;
 use libp2p::core::{ConnectedPoint, Endpoint};
 use libp2p::swarm::behaviour::ConnectionEstablished;
-use libp2p::swarm::dial_opts::PeerCondition;
 use libp2p::swarm::{
     CloseConnection, ConnectionClosed, ConnectionDenied, ConnectionId, DialError, DialFailure,
     FromSwarm, ListenFailure, NetworkBehaviour, ToSwarm,
@@ -33,7 +32,8 @@ use super::handler::{Handler, Report};
 use super::peers::{Hub, Peer};
 use super::protocol::Goods;
 use super::{
-    ESTABLISHED_MAX, ESTABLISHED_PER_PEER_MAX, HANDSHAKES_MAX, SwarmEvent, UNADMITTED_MAX, key,
+    DIALS_MAX, ESTABLISHED_MAX, ESTABLISHED_PER_PEER_MAX, HANDSHAKES_MAX, SwarmEvent,
+    UNADMITTED_MAX, key,
 };
 
 /// The gate; see the module.
@@ -44,7 +44,7 @@ pub(super) struct Gate {
     connections: BTreeMap<ConnectionId, Connection>,
     /// Incoming connections in their handshake, at most [`HANDSHAKES_MAX`].
     incoming: BTreeSet<ConnectionId>,
-    /// Outgoing connections in their handshake, at most [`HANDSHAKES_MAX`].
+    /// Outgoing connections in their handshake, at most [`DIALS_MAX`].
     outgoing: BTreeSet<ConnectionId>,
     /// At most a few per connection: libp2p drains it before it polls the connections again.
     queue: VecDeque<ToSwarm<SwarmEvent, Infallible>>,
@@ -63,6 +63,8 @@ struct Connection {
 enum Denied {
     #[error("at most {HANDSHAKES_MAX} connections are established at the same time")]
     Handshakes,
+    #[error("at most {DIALS_MAX} dials are under way at the same time")]
+    Dials,
     #[error("at most {ESTABLISHED_MAX} connections are open at the same time")]
     Established,
     #[error("at most {ESTABLISHED_PER_PEER_MAX} connections per peer are open at the same time")]
@@ -184,24 +186,11 @@ impl Gate {
 
     fn on_dial_failure(&mut self, failure: &DialFailure<'_>) {
         self.outgoing.remove(&failure.connection_id);
-        let Some(peer) = failure.peer_id.and_then(|peer| key::node_id(&peer)) else { return };
-        match failure.error {
-            // The peer is connected already, or another dial to it is under way: this is no failure.
-            DialError::DialPeerConditionFalse(
-                PeerCondition::DisconnectedAndNotDialing
-                | PeerCondition::Disconnected
-                | PeerCondition::NotDialing,
-            ) => {}
-            error => {
-                self.emit(SwarmEvent::DialFailed { peer, reason: why_not_dialled(error) });
-                // A board with a new SD card has a new key and its old address. Perhaps it is a member by
-                // now.
-                if let DialError::WrongPeerId { obtained, address } = error
-                    && let Some(peer) = key::node_id(obtained)
-                {
-                    self.emit(SwarmEvent::Discovered { peer, address: without_peer(address) });
-                }
-            }
+        // A board with a new SD card has a new key and its old address. Perhaps it is a member by now.
+        if let DialError::WrongPeerId { obtained, address } = failure.error
+            && let Some(peer) = key::node_id(obtained)
+        {
+            self.emit(SwarmEvent::Discovered { peer, address: without_peer(address) });
         }
     }
 }
@@ -230,8 +219,8 @@ impl NetworkBehaviour for Gate {
         _: &[Multiaddr],
         _: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
-        if self.outgoing.len() >= HANDSHAKES_MAX {
-            return Err(ConnectionDenied::new(Denied::Handshakes));
+        if self.outgoing.len() >= DIALS_MAX {
+            return Err(ConnectionDenied::new(Denied::Dials));
         }
         self.outgoing.insert(connection);
         Ok(Vec::new())
@@ -296,6 +285,8 @@ impl NetworkBehaviour for Gate {
             Report::Control(frame) => self.emit(SwarmEvent::Control { peer, frame }),
             Report::Bulk(Goods::States, stream) => self.emit(SwarmEvent::Bulk { peer, stream }),
             Report::Bulk(Goods::Parts, stream) => self.emit(SwarmEvent::Parts { peer, stream }),
+            Report::Bulk(Goods::Paths, stream) => self.emit(SwarmEvent::Asked { peer, stream }),
+            Report::Bulk(Goods::Tunnel, stream) => self.emit(SwarmEvent::Tunnel { stream }),
         }
     }
 
@@ -320,7 +311,7 @@ pub(super) fn without_peer(address: &Multiaddr) -> String {
 }
 
 /// Why a dial failed, for users: each address that was tried, with the innermost error.
-fn why_not_dialled(error: &DialError) -> String {
+pub(super) fn why_not_dialled(error: &DialError) -> String {
     match error {
         DialError::Transport(attempts) => {
             let each = attempts

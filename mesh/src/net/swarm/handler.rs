@@ -56,7 +56,7 @@ pub(super) enum Purpose {
     /// To write this lane's frames.
     Lane(Lane),
     /// For the `open_bulk` that waits for this answer.
-    Bulk(BulkRequest),
+    Bulk(Goods, BulkRequest),
 }
 
 /// The handler of one connection; see the module.
@@ -148,8 +148,9 @@ impl Handler {
         let Some((goods, request)) = self.peer.next_bulk(self.connection) else {
             return Poll::Pending;
         };
-        let protocol = SubstreamProtocol::new(Ask(Protocol::Bulk(goods)), Purpose::Bulk(request))
-            .with_timeout(BULK_OPEN_TIMEOUT);
+        let protocol =
+            SubstreamProtocol::new(Ask(Protocol::Bulk(goods)), Purpose::Bulk(goods, request))
+                .with_timeout(BULK_OPEN_TIMEOUT);
         Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol })
     }
 
@@ -186,7 +187,10 @@ impl Handler {
             && let Poll::Ready(arrival) = control.poll(cx)
         {
             match arrival {
-                Arrival::Frame(frame) => return Poll::Ready(Report::Control(frame)),
+                Arrival::Frame(frame) => {
+                    self.peer.on_read(self.connection);
+                    return Poll::Ready(Report::Control(frame));
+                }
                 Arrival::Oversize(oversize) => {
                     let what = format!("control frame: {oversize}");
                     return Poll::Ready(self.misbehave(what));
@@ -213,7 +217,8 @@ impl Handler {
                 if self.peer.standing().admitted
                     && let Some(slot) = self.peer.enter_bulk(goods)
                 {
-                    self.bulk_in.push_back((goods, BulkStream::new(stream, Some(slot))));
+                    let share = self.peer.share(self.connection, goods);
+                    self.bulk_in.push_back((goods, BulkStream::new(stream, share, Some(slot))));
                 }
             }
         }
@@ -279,12 +284,15 @@ impl ConnectionHandler for Handler {
                 Purpose::Lane(Lane::Hello) => self.hello_out.opened(stream),
                 Purpose::Lane(Lane::Control) => self.control_out.opened(stream),
                 // The caller does not wait any more. Dropping the stream resets it.
-                Purpose::Bulk(request) => drop(request.send(Ok(stream))),
+                Purpose::Bulk(goods, request) => {
+                    let share = self.peer.share(self.connection, goods);
+                    drop(request.send(Ok(BulkStream::new(stream, share, None))));
+                }
             },
             ConnectionEvent::DialUpgradeError(DialUpgradeError { info, error }) => match info {
                 Purpose::Lane(Lane::Hello) => self.hello_out.failed(),
                 Purpose::Lane(Lane::Control) => self.control_out.failed(),
-                Purpose::Bulk(request) => drop(request.send(Err(refusal(&error)))),
+                Purpose::Bulk(_, request) => drop(request.send(Err(refusal(&error)))),
             },
             _ => {}
         }

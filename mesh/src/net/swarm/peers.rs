@@ -6,25 +6,32 @@
 //! This also makes [`Peer::admit`] take effect before a frame that is sent after it.
 //!
 //! A peer exists here exactly as long as it has a connection. One connection, the *carrier*, writes our
-//! frames: the newest one since admission. A frame stays in its queue until the carrier's substream has
+//! frames: the newest one since admission, or the one that `paths` chooses.
+//! A frame stays in its queue until the carrier's substream has
 //! accepted all of it, so a broken substream loses no waiting frame.
 //!
 //! Locks are held for a few instructions, never across an await, and never two at once.
 
-use std::collections::{BTreeMap, VecDeque};
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use libp2p::Stream;
 use libp2p::swarm::ConnectionId;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, timeout};
 
-use super::bulk::BulkError;
+pub(super) use self::usage::Share;
+use super::bulk::{BulkError, BulkStream};
 use super::frame::PREFIX_BYTES;
+use super::paths::{Plan, Seen};
 use super::protocol::Goods;
+use super::throttle::Bucket;
 use super::{
-    BULK_INBOUND_MAX, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES, CONTROL_QUEUE_FRAMES,
-    FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
+    BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
+    CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
+    QUESTIONS_INBOUND_MAX, TUNNELS_INBOUND_MAX,
 };
 use crate::proto::id::NodeId;
 
@@ -32,7 +39,7 @@ use crate::proto::id::NodeId;
 const WRITE_BYTES: usize = 16 * 1024;
 
 /// Where the answer to one `open_bulk` goes.
-pub(super) type BulkRequest = oneshot::Sender<Result<Stream, BulkError>>;
+pub(super) type BulkRequest = oneshot::Sender<Result<BulkStream, BulkError>>;
 
 /// One of the two outbound frame streams.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +65,11 @@ pub(super) struct Hub {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     listening: Mutex<Vec<String>>,
     dropped: Arc<Notify>,
+    pub(super) plan: watch::Sender<Arc<Plan>>,
+    pub(super) seen: watch::Sender<Arc<Seen>>,
+    /// The members to which somebody needs a link, since the last tick.
+    pub(super) wanted: watch::Sender<BTreeSet<NodeId>>,
+    pub(super) bucket: Bucket,
 }
 
 /// One connected peer.
@@ -65,6 +77,7 @@ pub(super) struct Peer {
     /// The peer's identity, proven by the handshake.
     pub(super) id: NodeId,
     state: Mutex<State>,
+    bucket: Bucket,
     dropped: Arc<Notify>,
 }
 
@@ -79,14 +92,19 @@ struct State {
     control_bytes: usize,
     dropped_frames: u64,
     bulk_requests: VecDeque<(Goods, BulkRequest)>,
-    states_inbound: usize,
-    parts_inbound: usize,
+    inbound: BTreeMap<Goods, usize>,
+    sent_at: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Link {
     waker: Option<Waker>,
     hellos_sent: usize,
+    is_relayed: bool,
+    read_at: Option<Instant>,
+    /// Each bulk stream holds one of these two.
+    transfers: Arc<()>,
+    sessions: Arc<()>,
 }
 
 /// What is left of a peer after one of its connections closed.
@@ -113,7 +131,12 @@ impl Hub {
         let peer = lock(&self.peers)
             .entry(id)
             .or_insert_with(|| {
-                Arc::new(Peer { id, state: Mutex::default(), dropped: self.dropped.clone() })
+                Arc::new(Peer {
+                    id,
+                    state: Mutex::default(),
+                    bucket: self.bucket.clone(),
+                    dropped: self.dropped.clone(),
+                })
             })
             .clone();
         let mut state = peer.lock();
@@ -135,6 +158,17 @@ impl Hub {
         }
         wake(waker);
         detached
+    }
+
+    /// Opens a bulk stream to an admitted peer, within 10 s.
+    pub(super) async fn open(&self, peer: NodeId, goods: Goods) -> Result<BulkStream, BulkError> {
+        let (request, answer) = oneshot::channel();
+        self.peer(&peer).ok_or(BulkError::NotConnected)?.request_bulk(goods, request)?;
+        match timeout(BULK_OPEN_TIMEOUT, answer).await {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(_request_dropped)) => Err(BulkError::Closed),
+            Err(_elapsed) => Err(BulkError::Timeout),
+        }
     }
 
     /// Resolves after frames were dropped somewhere.
@@ -317,8 +351,8 @@ impl Peer {
         }
         if state.carrier.is_none() {
             // Callers that wait for a bulk stream are told now, even if an older one keeps `self` alive.
-            let State { admitted, states_inbound, parts_inbound, .. } = *state;
-            *state = State { admitted, states_inbound, parts_inbound, ..State::default() };
+            let inbound = std::mem::take(&mut state.inbound);
+            *state = State { admitted: state.admitted, inbound, ..State::default() };
         }
         let remaining = state.links.keys().copied().collect();
         (Detached { was_carrier, remaining }, state.carrier_waker())
@@ -363,6 +397,7 @@ impl State {
             return false;
         }
         self.control_bytes = bytes;
+        self.sent_at = Some(Instant::now());
         self.control.push_back(frame);
         true
     }
@@ -376,10 +411,13 @@ impl State {
 
     /// The inbound bulk substreams for these goods, and their maximum.
     fn inbound(&mut self, goods: Goods) -> (&mut usize, usize) {
-        match goods {
-            Goods::States => (&mut self.states_inbound, BULK_INBOUND_MAX),
-            Goods::Parts => (&mut self.parts_inbound, PARTS_INBOUND_MAX),
-        }
+        let most = match goods {
+            Goods::States => BULK_INBOUND_MAX,
+            Goods::Parts => PARTS_INBOUND_MAX,
+            Goods::Paths => QUESTIONS_INBOUND_MAX,
+            Goods::Tunnel => TUNNELS_INBOUND_MAX,
+        };
+        (self.inbound.entry(goods).or_default(), most)
     }
 
     fn carrier_waker(&self) -> Option<Waker> {

@@ -22,12 +22,16 @@ pub(super) enum Protocol {
 
 /// What a bulk substream carries. Each has a protocol of its own, so a board that does not know it refuses the substream, and
 /// nothing else happens.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Goods {
     /// States of services.
     States,
     /// Parts of container images.
     Parts,
+    /// A question about paths.
+    Paths,
+    /// Clients of services.
+    Tunnel,
 }
 
 impl AsRef<str> for Protocol {
@@ -37,6 +41,8 @@ impl AsRef<str> for Protocol {
             Self::Control => "/hedgerow/control/1",
             Self::Bulk(Goods::States) => "/hedgerow/bulk/1",
             Self::Bulk(Goods::Parts) => "/hedgerow/parts/1",
+            Self::Bulk(Goods::Paths) => "/hedgerow/paths/1",
+            Self::Bulk(Goods::Tunnel) => "/hedgerow/tunnel/1",
         }
     }
 }
@@ -57,7 +63,7 @@ impl UpgradeInfo for Offer {
     fn protocol_info(&self) -> Self::InfoIter {
         let mut offered = vec![Protocol::Hello, Protocol::Control];
         if self.admitted {
-            offered.push(Protocol::Bulk(Goods::States));
+            offered.extend([Goods::States, Goods::Paths, Goods::Tunnel].map(Protocol::Bulk));
             if cfg!(feature = "containers") {
                 offered.push(Protocol::Bulk(Goods::Parts));
             }

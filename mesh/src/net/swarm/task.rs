@@ -1,6 +1,6 @@
 //! The task that owns the libp2p swarm.
 //!
-//! It waits for three things at once: commands, room for the next event, and the swarm. It polls the swarm
+//! It waits for commands, room for the next event, the next decisions about paths, and the swarm. It polls the swarm
 //! only when every earlier event has been handed over. This is the back-pressure: libp2p then stops reading
 //! from connections, while commands still work.
 //!
@@ -20,18 +20,16 @@ use futures::{FutureExt, StreamExt};
 use libp2p::core::transport::{ListenerId, TransportError};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{NetworkBehaviour, SwarmEvent as Libp2pEvent};
-use libp2p::{Multiaddr, identify, mdns, ping};
+use libp2p::{Multiaddr, identify, mdns, ping, relay};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::gate::{Gate, chain, without_peer};
+use super::paths::punch::Punch;
+use super::paths::{Paths, relays};
 use super::peers::Hub;
-use super::{
-    COMMANDS_MAX, DIAL_ADDRESSES_MAX, FLUSH_TIMEOUT, SwarmConfig, SwarmError, SwarmEvent, key,
-    transport,
-};
+use super::{COMMANDS_MAX, FLUSH_TIMEOUT, SwarmConfig, SwarmError, SwarmEvent, key, transport};
 use crate::proto::id::NodeId;
 
 /// How long drops are added up before they are reported.
@@ -77,10 +75,13 @@ pub(super) enum Command {
 
 /// The behaviours of every connection. `gate` is last: it never sees what the others refuse.
 #[derive(NetworkBehaviour)]
-struct Behaviour {
+pub(super) struct Behaviour {
     identify: identify::Behaviour,
     ping: ping::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
+    relay: relay::Behaviour,
+    relay_client: relay::client::Behaviour,
+    pub(super) punch: Punch,
     gate: Gate,
 }
 
@@ -88,6 +89,7 @@ struct Behaviour {
 pub(super) struct Task {
     swarm: libp2p::Swarm<Behaviour>,
     hub: Arc<Hub>,
+    paths: Paths,
     commands: mpsc::Receiver<Command>,
     events: mpsc::Sender<SwarmEvent>,
     /// Events that the driver has no room for yet.
@@ -124,6 +126,8 @@ impl Task {
             true => transport::memory::build(&keys),
             false => transport::build(&keys),
         };
+        let (relayed, relay_client) = relay::client::new(me);
+        let transport = transport.and_then(|it| transport::with_relays(it, relayed, &keys));
         let transport = transport.map_err(|error| SwarmError::Transport(error.to_string()))?;
         let mdns = config
             .mdns
@@ -140,6 +144,9 @@ impl Task {
             identify: identify::Behaviour::new(identify),
             ping: ping::Behaviour::new(ping),
             mdns: mdns.into(),
+            relay: relays::server(me, &hub),
+            relay_client,
+            punch: Punch::new(me),
             gate: Gate::new(hub.clone(), hello_timeout),
         };
         let (panicked, panics) = mpsc::channel(1);
@@ -149,6 +156,7 @@ impl Task {
         let swarm = libp2p::Swarm::new(transport, behaviour, me, swarm_config);
         Ok(Self {
             swarm,
+            paths: Paths::new(config.identity.public(), hub.clone()),
             hub,
             commands,
             events,
@@ -264,6 +272,10 @@ impl Task {
                     self.drops_due = None;
                     self.report_drops();
                 },
+                () = self.paths.due(), if self.outbox.is_empty() => {
+                    self.dials_unpolled = 0;
+                    self.paths.tick(&mut self.swarm, &mut self.outbox);
+                },
                 event = self.swarm.select_next_some(), if self.outbox.is_empty() => {
                     self.dials_unpolled = 0;
                     self.on_event(event);
@@ -290,25 +302,11 @@ impl Task {
             return;
         }
         self.dials_unpolled += 1;
-        let Some(peer_id) = key::peer_id(&peer) else {
-            let reason = "the node id is not an ed25519 key".into();
-            return self.outbox.push_back(SwarmEvent::DialFailed { peer, reason });
-        };
-        let parsed: Vec<Multiaddr> = addresses
-            .iter()
-            .take(DIAL_ADDRESSES_MAX)
-            .filter_map(|address| address.parse().ok())
-            .collect();
-        if parsed.is_empty() {
-            let reason = format!("no usable address in {addresses:?}");
-            return self.outbox.push_back(SwarmEvent::DialFailed { peer, reason });
-        }
-        // The gate is told of this failure like any other, and reports it.
-        let _reported_by_gate =
-            self.swarm.dial(DialOpts::peer_id(peer_id).addresses(parsed).build());
+        self.paths.dial(&mut self.swarm, peer, &addresses);
     }
 
     fn abort(&mut self, peer: &NodeId) {
+        self.paths.abort(peer);
         if let Some(peer_id) = key::peer_id(peer) {
             // An error means that there was no connection. Only dials are to be aborted here.
             let _not_connected = self.swarm.disconnect_peer_id(peer_id);
@@ -325,11 +323,12 @@ impl Task {
     }
 
     fn on_event(&mut self, event: Libp2pEvent<BehaviourEvent>) {
+        self.paths.on_event(&mut self.swarm, &event);
         match event {
             Libp2pEvent::Behaviour(event) => self.on_behaviour_event(event),
             Libp2pEvent::NewListenAddr { address, .. }
             | Libp2pEvent::ExpiredListenAddr { address, .. }
-                if is_link_local(&address) => {}
+                if is_link_local(&address) || relays::is_circuit(&address) => {}
             Libp2pEvent::NewListenAddr { address, .. } => {
                 let address = without_peer(&address);
                 self.hub.set_listening(|all| all.push(address.clone()));
@@ -343,7 +342,7 @@ impl Task {
                     Ok(()) => "the listener ended".into(),
                     Err(error) => chain(error),
                 };
-                for address in &addresses {
+                for address in addresses.iter().filter(|it| !relays::is_circuit(it)) {
                     self.not_listening(address, &reason);
                 }
             }
@@ -359,11 +358,10 @@ impl Task {
 
     fn on_behaviour_event(&mut self, event: BehaviourEvent) {
         match event {
-            BehaviourEvent::Gate(event) => self.outbox.push_back(event),
-            BehaviourEvent::Identify(identify::Event::Received { info, .. }) => {
-                let address = without_peer(&info.observed_addr);
-                self.outbox.push_back(SwarmEvent::Observed { address });
+            BehaviourEvent::Gate(SwarmEvent::Asked { peer, stream }) => {
+                self.paths.answer(peer, stream)
             }
+            BehaviourEvent::Gate(event) => self.outbox.push_back(event),
             BehaviourEvent::Ping(ping::Event { connection, result: Err(failure), .. })
                 if !matches!(failure, ping::Failure::Unsupported) =>
             {

@@ -1,5 +1,7 @@
 //! Two or more real swarms on the loopback interface. Every wait is for an event and is bounded.
 
+mod relays;
+
 use std::time::Duration;
 
 use futures::{AsyncReadExt, AsyncWriteExt};
@@ -347,6 +349,13 @@ async fn dial_a_stranger_by_the_wrong_name(listen: &str) {
     let (mut a, b) = (Node::new(1, listen).await, Node::new(2, listen).await);
     let somebody_else = Keypair::from_seed(&[9; 32]).public();
     assert!(a.swarm.dial(somebody_else, b.swarm.listen_addresses()));
+    let (found, at) = a
+        .wait(|event| match event {
+            SwarmEvent::Discovered { peer, address } => Some((peer, address)),
+            SwarmEvent::Connected { peer, .. } => panic!("connected to {peer}"),
+            _ => None,
+        })
+        .await;
     let failed = a
         .wait(|event| match event {
             SwarmEvent::DialFailed { peer, .. } => Some(peer),
@@ -355,12 +364,6 @@ async fn dial_a_stranger_by_the_wrong_name(listen: &str) {
         })
         .await;
     assert_eq!(failed, somebody_else);
-    let (found, at) = a
-        .wait(|event| match event {
-            SwarmEvent::Discovered { peer, address } => Some((peer, address)),
-            _ => None,
-        })
-        .await;
     assert_eq!(found, b.id, "the error names the peer that answered there");
     assert!(b.swarm.listen_addresses().contains(&at), "{at}");
 }

@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 use libp2p::core::Transport;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::{
@@ -22,12 +22,15 @@ use libp2p::core::transport::{
 };
 use libp2p::core::upgrade::Version;
 use libp2p::multiaddr::Protocol;
-use libp2p::{Multiaddr, PeerId, identity, noise, quic, tcp, yamux};
+use libp2p::{Multiaddr, PeerId, identity, noise, quic, relay, tcp, yamux};
 
 use super::BULK_INBOUND_MAX;
+use crate::proto::paths::is_private;
 
 /// From the first packet to a proven key.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(8);
+/// TCP to another network waits so long. Only a QUIC connection tells the outside port that a hole punch needs.
+const QUIC_HEAD_START: Duration = Duration::from_millis(300);
 /// A QUIC connection without a sign of life for this long is dead.
 const QUIC_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// QUIC sends a sign of life this often; at least two fit into the idle timeout.
@@ -41,7 +44,10 @@ const QUIC_CONNECTION_WINDOW_BYTES: u32 =
 /// Substreams of one connection: two lanes each way, bulk, identify and ping, and some spare ones. On Yamux,
 /// both directions count together. Yamux has a window for each stream only: at first 256 KiB, and more if the
 /// peer sends and we read faster than that in two round trips.
-const STREAMS_MAX: u32 = 24;
+/// The connection to a relay also has one stream for each relayed peer.
+const STREAMS_MAX: u32 = 48;
+/// The same for QUIC, in each direction. The window of the connection limits their memory.
+const QUIC_STREAMS_MAX: u32 = 128;
 
 /// Builds both transports for this identity.
 pub(super) fn build(
@@ -51,7 +57,7 @@ pub(super) fn build(
     quic.handshake_timeout = HANDSHAKE_TIMEOUT;
     quic.max_idle_timeout = QUIC_IDLE_TIMEOUT.as_millis() as u32;
     quic.keep_alive_interval = QUIC_KEEP_ALIVE;
-    quic.max_concurrent_stream_limit = STREAMS_MAX;
+    quic.max_concurrent_stream_limit = QUIC_STREAMS_MAX;
     quic.max_stream_data = QUIC_STREAM_WINDOW_BYTES;
     quic.max_connection_data = QUIC_CONNECTION_WINDOW_BYTES;
     let quic = quic::tokio::Transport::new(quic)
@@ -70,6 +76,23 @@ pub(super) fn build(
         Either::Left(output) | Either::Right(output) => output,
     });
     Ok(either.boxed())
+}
+
+/// Adds connections through relays. They have Noise and Yamux of their own, so a relay can neither read nor forge.
+pub(super) fn with_relays(
+    direct: Boxed<(PeerId, StreamMuxerBox)>,
+    relayed: relay::client::Transport,
+    keys: &identity::Keypair,
+) -> Result<Boxed<(PeerId, StreamMuxerBox)>, noise::Error> {
+    // Lazy negotiation saves two round trips, and a lease may wait for this connection.
+    let relayed = relayed
+        .upgrade(Version::V1Lazy)
+        .authenticate(noise::Config::new(keys)?)
+        .multiplex(yamux_config())
+        .timeout(HANDSHAKE_TIMEOUT)
+        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
+    let direct = direct.map_err(SocketError);
+    Ok(relayed.or_transport(direct).map(|output, _| output.into_inner()).boxed())
 }
 
 fn yamux_config() -> yamux::Config {
@@ -126,7 +149,7 @@ impl Transport for FreshPorts {
     type Output = <tcp::tokio::Transport as Transport>::Output;
     type Error = io::Error;
     type ListenerUpgrade = <tcp::tokio::Transport as Transport>::ListenerUpgrade;
-    type Dial = <tcp::tokio::Transport as Transport>::Dial;
+    type Dial = BoxFuture<'static, io::Result<Self::Output>>;
 
     fn listen_on(
         &mut self,
@@ -150,7 +173,14 @@ impl Transport for FreshPorts {
         address: Multiaddr,
         options: DialOpts,
     ) -> Result<Self::Dial, TransportError<io::Error>> {
-        self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })
+        let is_far = tcp_socket(&address).is_some_and(|socket| !is_private(socket.ip()));
+        let dial = self.0.dial(address, DialOpts { port_use: PortUse::New, ..options })?;
+        Ok(Box::pin(async move {
+            if is_far {
+                tokio::time::sleep(QUIC_HEAD_START).await;
+            }
+            dial.await
+        }))
     }
 
     fn poll(

@@ -1,6 +1,7 @@
 //! Rank: the order in which boards ask for votes.
 //!
-//! The strongest board asks first. Rank excludes no board (rule `rank-never-excludes`), so a mesh of 1 GB
+//! A board that all others can reach without a relay asks first, and among equal ones the strongest. A metered board asks
+//! last. Rank excludes no board (rule `rank-never-excludes`), so a mesh of 1 GB
 //! boards has a master too. Uptime is not part of it, since every restart would change the order.
 
 use core::cmp::Reverse;
@@ -16,10 +17,11 @@ pub const STRONG_MEMORY_BYTES: u64 = (7 << 30) / 2;
 /// Sorts boards, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {
+    link_cost: u16,
+    reachable: Reverse<bool>,
     class: Reverse<Class>,
     strong: Reverse<bool>,
     cores: Reverse<u16>,
-    reachable: Reverse<bool>,
     node: NodeId,
 }
 
@@ -28,6 +30,7 @@ impl Rank {
     pub fn of(member: &Member) -> Self {
         let board = &member.record.board;
         Self {
+            link_cost: member.record.link_cost,
             class: Reverse(board.class),
             strong: Reverse(board.memory_bytes >= STRONG_MEMORY_BYTES),
             cores: Reverse(board.cores),
@@ -68,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn class_counts_first_then_memory_then_cores_then_reachability() {
+    fn reachability_counts_first_then_class_then_memory_then_cores() {
         let mut board = Surroundings::new();
         let node = board.peer(1);
         let member = board.members.get(&node).expect("a member").clone();
@@ -85,7 +88,10 @@ mod tests {
         let reachable = rank(|record| record.reachability = Reachability::Public);
         let plain = rank(|_| ());
         let hidden = rank(|record| record.reachability = Reachability::Private);
-        assert!(of_class < strong && strong < weak && weak < reachable && reachable < plain);
+        let metered =
+            rank(|record| (record.reachability, record.link_cost) = (Reachability::Public, 100));
+        assert!(reachable < of_class && of_class < strong && strong < weak && weak < plain);
+        assert!(plain < metered);
         assert_eq!(plain, hidden, "unknown counts as not reachable");
     }
 }

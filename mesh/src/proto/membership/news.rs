@@ -242,7 +242,9 @@ impl Membership {
         }
         let known = before.is_some();
         let was_up = before.is_some_and(|member| member.standing == Standing::Up);
-        let moved = before.is_none_or(|member| member.record.addresses != record.addresses);
+        let moved = before.is_none_or(|Member { record: old, .. }| {
+            old.addresses != record.addresses || old.reachability != record.reachability
+        });
         let (name, incarnation) = (record.name.to_string(), record.incarnation.0);
         let fact = match known {
             true => Fact::Alive(Box::new(joined.record.clone())),

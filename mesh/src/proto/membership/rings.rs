@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::proto::id::NodeId;
 use crate::proto::members::Members;
+use crate::proto::paths::{PATHS_WIRE_VERSION, is_metered};
 
 /// Up to this many members that are up, everyone observes everyone.
 pub const FULL_MESH_MAX: usize = 9;
@@ -133,15 +134,27 @@ fn order(ring: usize, up: &[NodeId], members: &Members) -> Vec<NodeId> {
     order.into_iter().map(|(_, _, node)| node).collect()
 }
 
+/// The metered members. They observe on the first ring only; on the others, the member before them does their work.
+/// Empty if they are too many for that, or if older boards would compute other rings.
+fn spared(up: &[NodeId], members: &Members) -> BTreeSet<NodeId> {
+    let metered: BTreeSet<_> = up.iter().filter(|it| is_metered(members, it)).copied().collect();
+    let is_possible =
+        metered.len() * 2 <= up.len() && members.below(PATHS_WIRE_VERSION).next().is_none();
+    if is_possible { metered } else { BTreeSet::new() }
+}
+
 fn watched_on_rings(up: &[NodeId], members: &Members) -> BTreeMap<NodeId, Vec<NodeId>> {
     let mut watched: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+    let spared = spared(up, members);
     for ring in 0..RINGS {
         let order = order(ring, up, members);
         for (at, node) in order.iter().enumerate() {
-            let mine = watched.entry(*node).or_default();
+            let mut backwards = order[..=at].iter().rev().chain(order.iter().rev());
+            let observer = backwards.find(|it| ring == 0 || !spared.contains(it)).unwrap_or(node);
+            let mine = watched.entry(*observer).or_default();
             let next = (1..order.len())
                 .map(|step| order[(at + step) % order.len()])
-                .find(|next| !mine.contains(next));
+                .find(|next| next != observer && !mine.contains(next));
             mine.extend(next);
         }
     }

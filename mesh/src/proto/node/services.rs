@@ -7,7 +7,7 @@ use super::Node;
 use crate::proto::copies::Source;
 use crate::proto::failover::active::{Assignment, Run};
 use crate::proto::id::NodeId;
-use crate::proto::io::{InstanceView, PublishedView, Reply, ResolvedView, Target};
+use crate::proto::io::{InstanceView, PublishedView, Reply, ResolvedView};
 use crate::proto::judge::is_revoked;
 use crate::proto::machine::Time;
 use crate::proto::order::{Instance, Serving};
@@ -405,13 +405,7 @@ impl Node {
             let serving = serving.filter(|it| it.runs && self.members.is_up(&it.node));
             let target = serving.and_then(|serving| {
                 let endpoint = serving.endpoints.iter().find(|endpoint| endpoint.name == *name)?;
-                Some(Target {
-                    node: serving.node,
-                    epoch: serving.epoch.0,
-                    address: self.forward_to(&serving.node, &endpoint.address)?,
-                    is_here: serving.node == self.me.id(),
-                    hosts: self.hosts_of(&serving.node).collect(),
-                })
+                self.target(serving, endpoint)
             });
             let (service, name) = (instance.to_string(), name.to_string());
             let addresses = self.directory.reach(instance).addresses;
@@ -423,7 +417,7 @@ impl Node {
 
     /// The address to which this node forwards clients of a service on another board. A false member must not lead them to
     /// other computers, to the own services of this board, or round in a circle: only the port is the member's choice.
-    fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
+    pub(super) fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
         let (host, port) = endpoint.rsplit_once(':')?;
         let port: u16 = port.parse().ok()?;
         if self.directory.published().any(|(_, publish)| publish.port == port) {
@@ -444,7 +438,7 @@ impl Node {
     }
 
     /// The hosts in the addresses that a member announces.
-    fn hosts_of(&self, node: &NodeId) -> impl Iterator<Item = String> {
+    pub(super) fn hosts_of(&self, node: &NodeId) -> impl Iterator<Item = String> {
         let member = self.members.get(node);
         let addresses = member.into_iter().flat_map(|member| &member.record.addresses);
         addresses.filter_map(|address| host_in(address))

@@ -1,11 +1,12 @@
 //! Two boards behind two NATs, and a public board. Each try has its own lab.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, ValueEnum, value_parser};
 
-use super::{Setup, percentile};
+use super::{Setup, percentile, plain};
 use crate::{Nat, Ping, until};
 
 #[derive(Args)]
@@ -18,6 +19,9 @@ pub(super) struct Pairs {
     /// The number of labs that run at the same time.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u8).range(1..))]
     jobs: u8,
+    /// Also tries each possible pair with this build of the example `plain-dcutr`.
+    #[arg(long, value_name = "PROGRAM")]
+    plain: Option<PathBuf>,
 }
 
 impl Pairs {
@@ -25,22 +29,29 @@ impl Pairs {
         let kinds = if self.kinds.is_empty() { Nat::value_variants() } else { &self.kinds };
         let pairs =
             (0..kinds.len()).flat_map(|at| kinds[at..].iter().map(move |b| (kinds[at], *b)));
-        println!("{:32}  reached  direct  possible  round trip", "pair");
+        println!("{:32}  reached  direct  plain  possible  round trip", "pair");
         let (mut all, mut reached, mut possible, mut direct) = (0, 0, 0, 0);
+        let mut plain_direct = 0;
         for batch in pairs.collect::<Vec<_>>().chunks(self.jobs.into()) {
             let results: Vec<_> = std::thread::scope(|scope| {
-                let threads: Vec<_> =
-                    batch.iter().map(|pair| scope.spawn(|| self.try_all(setup, *pair))).collect();
+                let threads: Vec<_> = batch
+                    .iter()
+                    .map(|pair| {
+                        scope.spawn(|| (self.try_all(setup, *pair), self.try_plain(setup, *pair)))
+                    })
+                    .collect();
                 threads.into_iter().map(|it| it.join().expect("a try does not panic")).collect()
             });
-            for ((a, b), pings) in batch.iter().zip(results) {
+            for ((a, b), (pings, plain)) in batch.iter().zip(results) {
                 let (pings, tries) = (pings?, usize::from(setup.tries));
+                let plain = plain?.inspect(|count| plain_direct += count);
+                let plain = plain.map_or("-".to_owned(), |count| format!("{count}/{tries}"));
                 let directs = pings.iter().filter(|ping| ping.is_direct()).count();
                 let times: Vec<_> = pings.iter().flat_map(|it| it.round_trips.clone()).collect();
                 let allowed = if a.allows_direct(*b) { "yes" } else { "no" };
                 let (count, time) = (pings.len(), percentile(&times, 50));
                 println!(
-                    "{a:16}{b:16}  {count:5}/{tries}  {directs:4}/{tries}  {allowed:8}  {time:.0?}"
+                    "{a:16}{b:16}  {count:5}/{tries}  {directs:4}/{tries}  {plain:>5}  {allowed:8}  {time:.0?}"
                 );
                 (all, reached) = (all + tries, reached + count);
                 if a.allows_direct(*b) {
@@ -49,7 +60,22 @@ impl Pairs {
             }
         }
         println!("reached {reached} of {all}; direct {direct} of {possible} possible");
+        if self.plain.is_some() {
+            println!("plain DCUtR: direct {plain_direct} of {possible} possible");
+        }
         Ok(reached == all && direct == possible)
+    }
+
+    /// The tries in which plain libp2p found a direct path.
+    fn try_plain(&self, setup: &Setup, (a, b): (Nat, Nat)) -> Result<Option<usize>> {
+        let Some(program) = self.plain.as_ref().filter(|_| a.allows_direct(b)) else {
+            return Ok(None);
+        };
+        let wait = Duration::from_secs(self.wait.into());
+        let pairs = [(a, b), (b, a)].into_iter().cycle().take(setup.tries.into());
+        let direct =
+            pairs.map(|pair| plain::is_direct(setup, program, pair, wait).map(usize::from));
+        direct.sum::<Result<_>>().map(Some)
     }
 
     /// The last ping of each try in which both boards reached the other one.

@@ -1,0 +1,149 @@
+//! Boards behind real NATs, in the lab. No packet leaves its namespaces.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream, UdpSocket};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use hedgerow_lab::{Board, Host, Lab, Link, Nat, until};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const PUBLISHED: &str = "127.0.0.1:7000";
+
+fn host(lab: &Lab, nat: Nat, name: &str) -> Host {
+    lab.site(nat, Link::WAN).unwrap().host(name).unwrap()
+}
+
+fn found(lab: &Lab) -> Board {
+    let program = Path::new(env!("CARGO_BIN_EXE_hedgerow"));
+    Board::found(program, host(lab, Nat::Public, "hub"), &[]).unwrap()
+}
+
+#[track_caller]
+fn wait(board: &Board, what: &str, condition: impl FnMut() -> bool) {
+    assert!(until(what, PATIENCE, condition).is_ok(), "{what}:\n{}", board.log());
+}
+
+#[track_caller]
+fn has_path(from: &Board, to: &str, path: &str) {
+    wait(from, &format!("{to}: {path}"), || from.ping(to, 1).is_ok_and(|it| it.path == path));
+}
+
+#[track_caller]
+fn says(board: &Board, command: &[&str], part: &str) {
+    wait(board, part, || {
+        let text = String::from_utf8(board.command(command).output().unwrap().stdout).unwrap();
+        text.split_whitespace().collect::<Vec<_>>().join(" ").contains(part)
+    });
+}
+
+fn connect(board: &Board, address: &str) -> Option<TcpStream> {
+    let stream = board.host.within(|| Ok(TcpStream::connect(address)?)).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    Some(stream)
+}
+
+/// Sends the bytes, and returns the whole answer. None if the connection breaks.
+fn exchange(board: &Board, address: &str, bytes: &[u8]) -> Option<Vec<u8>> {
+    let (stream, mut answer) = (connect(board, address)?, Vec::new());
+    std::thread::scope(|scope| {
+        scope.spawn(|| (&stream).write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write)));
+        (&stream).read_to_end(&mut answer).ok()
+    })?;
+    Some(answer)
+}
+
+#[test]
+fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
+    let Some(lab) = Lab::or_skip() else { return };
+    let mut hub = found(&lab);
+    let barn = hub.invite(host(&lab, Nat::PortChanging, "barn"), &[]).unwrap();
+    let mut car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
+    has_path(&barn, "hub", "direct");
+    has_path(&barn, "car", "relay via hub");
+    says(&barn, &["status"], "relay via hub");
+
+    let _spare = hub.invite(host(&lab, Nat::Public, "spare"), &[]).unwrap();
+    says(&barn, &["why", "car"], "the NAT of car uses another port for each peer");
+    has_path(&barn, "spare", "direct");
+    hub.power_off().unwrap();
+    has_path(&barn, "car", "relay via spare");
+
+    car.host.move_to(&lab.site(Nat::Double, Link::WAN).unwrap()).unwrap();
+    has_path(&barn, "car", "punched");
+    car.host.move_to(barn.host.site()).unwrap();
+    has_path(&barn, "car", "lan");
+    let unknown = barn.ping("bus", 1).unwrap_err().to_string();
+    assert!(unknown.contains("no board is called"), "{unknown}");
+}
+
+#[test]
+fn clients_reach_a_service_through_a_relay() {
+    let Some(lab) = Lab::or_skip() else { return };
+    let hub = found(&lab);
+    let _barn = hub.invite(host(&lab, Nat::Symmetric, "barn"), &["--label", "runs=yes"]).unwrap();
+    let car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
+    has_path(&car, "barn", "relay via hub");
+    let (file, program) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
+    std::fs::write(&program, include_str!("nat/echo.py")).unwrap();
+    let service = format!(
+        "name = 'echo'\ncommand = ['python3', {program:?}]\nplace = {{ labels = {{ runs = 'yes' }} }}
+         port = [{{ name = 'echo', publish = 7000 }}, {{ name = 'plain' }}, {{ name = 'local' }}]"
+    );
+    std::fs::write(&file, service).unwrap();
+    wait(&hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+
+    let large: Vec<u8> = (0..100_000_u32).flat_map(u32::to_le_bytes).collect();
+    wait(&car, "the published port", || exchange(&car, PUBLISHED, &large).as_ref() == Some(&large));
+    let mut broken = connect(&car, PUBLISHED).unwrap();
+    broken.write_all(b"break").unwrap();
+    assert!(broken.read_to_end(&mut Vec::new()).is_err(), "half an answer is no whole one");
+
+    let socket = car.host.within(|| Ok(UdpSocket::bind("127.0.0.1:0")?)).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    wait(&car, "a datagram comes back", || {
+        let mut answer = [0; 4000];
+        socket.send_to(&large[..3000], PUBLISHED).unwrap();
+        socket.recv(&mut answer).is_ok_and(|length| answer[..length] == large[..3000])
+    });
+
+    let echo = |port: &str| {
+        let resolved = car.json(&["resolve", "echo"]).ok()?;
+        exchange(&car, resolved["endpoints"][port].as_str()?, b"hello")
+    };
+    wait(&car, "the resolved port", || echo("plain").is_some_and(|answer| answer == b"hello"));
+    assert!(echo("local").is_none_or(|answer| answer.is_empty()), "loopback stays private");
+}
+
+#[test]
+fn a_router_with_upnp_makes_a_board_reachable() {
+    const DAEMON: &str = "/usr/sbin/miniupnpd";
+    // The daemon refuses to work with a test address. It only reports `ext_ip`, and no board asks for that.
+    const CONFIG: &str = "ext_ifname=wan\nlistening_ip=lan\next_ip=11.0.0.1\nipv6_disable=yes\n\
+        enable_upnp=yes\nsecure_mode=yes\nuuid=00000000-0000-4000-8000-000000000001\n\
+        upnp_table_name=upnp\nupnp_nat_table_name=upnp\nupnp_forward_chain=through\n\
+        upnp_nat_chain=inward\nupnp_nat_postrouting_chain=outward\n";
+    const CHAINS: &str = "add table inet upnp; add chain inet upnp through; add chain inet upnp outward; \
+        add chain inet upnp inward { type nat hook prerouting priority -101; }";
+    let Some(lab) = Lab::or_skip() else { return };
+    if !Path::new(DAEMON).exists() {
+        assert!(std::env::var_os("CI").is_none(), "{DAEMON} is missing");
+        return eprintln!("SKIPPED: miniupnpd-nftables is not installed; nothing was tested");
+    }
+    let (site, config) = (lab.site(Nat::Symmetric, Link::WAN).unwrap(), lab.folder().join("upnp"));
+    std::fs::write(&config, CONFIG).unwrap();
+    assert!(site.router_command("nft").arg(CHAINS).status().unwrap().success());
+    let mut daemon = site.router_command(DAEMON);
+    let mut daemon = daemon.arg("-d").arg("-f").arg(config).stderr(Stdio::null()).spawn().unwrap();
+
+    let hub = found(&lab);
+    let barn = hub.invite(site.host("barn").unwrap(), &[]).unwrap();
+    let car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
+    has_path(&car, "barn", "direct");
+    says(&barn, &["why", "barn"], "UPnP: the router forwards port 4711");
+    says(&car, &["why", "car"], "UPnP on this board: no router answers");
+    assert!(!barn.log().contains("panicked"), "{}", barn.log());
+    drop((barn, site));
+    daemon.wait().unwrap();
+}

@@ -1,0 +1,91 @@
+//! What the handle of the swarm offers about paths.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use libp2p::swarm::ConnectionId;
+use tokio::time::{sleep, timeout};
+
+use super::{Nat, Plan, Seen, TICK, talk};
+use crate::net::swarm::protocol::Goods;
+use crate::net::swarm::{BulkError, BulkStream, Swarm};
+use crate::proto::id::NodeId;
+
+/// How long a link may take, through a relay if necessary.
+const REACH_MAX: Duration = Duration::from_secs(6);
+
+/// Names the connection on which new streams to a peer open.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Carrier(ConnectionId);
+
+impl Swarm {
+    /// The id of this board.
+    pub(crate) fn id(&self) -> NodeId {
+        self.me
+    }
+
+    /// Tells the swarm what the mesh looks like now.
+    pub(crate) fn set_plan(&self, plan: &Plan) {
+        if *self.plan() != *plan {
+            self.hub.bucket.set(plan.settings.relay_limit);
+            self.hub.plan.send_replace(Arc::new(plan.clone()));
+        }
+    }
+
+    pub(crate) fn plan(&self) -> Arc<Plan> {
+        self.hub.plan.borrow().clone()
+    }
+
+    /// The paths of this board, as they were a moment ago.
+    pub(crate) fn seen(&self) -> Arc<Seen> {
+        self.hub.seen.borrow().clone()
+    }
+
+    pub(crate) fn carrier(&self, peer: &NodeId) -> Option<Carrier> {
+        self.hub.peer(peer)?.carrier().map(Carrier)
+    }
+
+    /// Waits for a link to a member, and asks the core for one if necessary. An open stream keeps the link open.
+    pub(crate) async fn reach(&self, peer: NodeId) -> Result<(), BulkError> {
+        let is_linked = || {
+            let standing = self.hub.peer(&peer).map(|peer| peer.standing());
+            standing.is_some_and(|it| it.admitted && !it.leaving)
+                && self.seen().routes.contains_key(&peer)
+        };
+        // This also covers the time until the core hears of the stream.
+        self.hub.wanted.send_if_modified(|wanted| wanted.insert(peer));
+        let linked = async {
+            while !is_linked() {
+                sleep(TICK / 2).await;
+            }
+        };
+        timeout(REACH_MAX, linked).await.map_err(|_| BulkError::NotConnected)
+    }
+
+    /// One round trip to an admitted peer, and what the peer knows about its NAT.
+    pub(crate) async fn ping(&self, peer: NodeId) -> io::Result<(Duration, Nat)> {
+        talk::ping(&self.hub, peer).await
+    }
+
+    /// Opens a stream for clients of services to an admitted peer, within 10 s.
+    pub(crate) async fn open_tunnel(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.open(peer, Goods::Tunnel).await
+    }
+
+    /// Waits while peers with cheaper paths are asked. The first source that answers is taken.
+    #[cfg(feature = "containers")]
+    pub(in crate::net::swarm) async fn let_cheaper_sources_answer(&self, peer: &NodeId) {
+        const HEAD_START: Duration = Duration::from_millis(500);
+        let (plan, seen) = (self.plan(), self.seen());
+        let cost = |peer: &NodeId| {
+            let path = seen.routes.get(peer).map(|route| route.path);
+            let is_metered = plan.contacts.get(peer).is_some_and(|it| it.is_metered);
+            2 * u32::from(is_metered) + u32::from(matches!(path, Some(super::Path::Relay(_))))
+        };
+        let extra = cost(peer).saturating_sub(plan.contacts.keys().map(cost).min().unwrap_or(0));
+        if extra > 0 {
+            sleep(HEAD_START * extra).await;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What the driver tells the swarm about the mesh ([`Plan`]), and what the swarm has found out ([`Seen`]).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::num::NonZeroU64;
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::id::NodeId;
+use crate::proto::paths::is_private;
+use crate::proto::record::Reachability;
+
+/// How a board behaves behind a NAT.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct NatSettings {
+    /// Ask the router for a forwarded port, if members in other networks cannot connect.
+    pub upnp: bool,
+    /// The operator pays for each byte of this board. The mesh then prefers other boards.
+    pub metered: bool,
+    /// Bytes per second of states and images that this board sends and receives through relays. None: no limit.
+    pub relay_limit: Option<NonZeroU64>,
+}
+
+/// What the swarm must know to find paths.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Plan {
+    pub(crate) settings: NatSettings,
+    /// Whether members in other networks can connect to this board.
+    pub(crate) is_public: bool,
+    /// The members that can relay, the best one first. This board may be one of them.
+    pub(crate) relays: Vec<NodeId>,
+    /// The members to which this board has a link.
+    pub(crate) contacts: BTreeMap<NodeId, Contact>,
+    /// The addresses that this board listens on, or that its operator announces. The best one comes first.
+    pub(crate) addresses: Vec<String>,
+    /// The addresses of all interfaces, with the lengths of their prefixes.
+    pub(crate) networks: Vec<(IpAddr, u8)>,
+}
+
+/// What the record of a member says about paths.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Contact {
+    pub(crate) addresses: Vec<String>,
+    pub(crate) is_public: bool,
+    pub(crate) is_metered: bool,
+    /// Its version knows neither relays nor tunnels.
+    pub(crate) is_old: bool,
+}
+
+/// The paths of this board.
+#[derive(Default, Debug)]
+pub(crate) struct Seen {
+    pub(crate) reachability: Reachability,
+    /// The addresses at which a member in another network could connect.
+    pub(crate) outside: Vec<String>,
+    /// The addresses from which members in other networks see this board come.
+    pub(crate) observed: Vec<String>,
+    pub(crate) nat: Nat,
+    /// The port that the router forwards, or why it forwards none. None: the router was not asked.
+    pub(crate) upnp: Option<Result<u16, String>>,
+    /// The relays at which this board has a reservation.
+    pub(crate) relays: Vec<NodeId>,
+    pub(crate) routes: BTreeMap<NodeId, Route>,
+}
+
+/// The connection that carries the messages to one peer.
+#[derive(Clone, Debug)]
+pub(crate) struct Route {
+    pub(crate) path: Path,
+    /// The other end. Empty on a relayed path.
+    pub(crate) address: String,
+    /// Whether the other end is an address of a NAT, and not of the peer.
+    pub(crate) ends_at_nat: bool,
+    /// Why the last dial to the addresses of the peer failed.
+    pub(crate) direct_failure: Option<String>,
+    /// How often the two boards have tried to punch a hole.
+    pub(crate) punches: u32,
+}
+
+/// The kind of a path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Path {
+    /// One network or VPN, without a NAT in between.
+    Lan,
+    /// One of the two boards accepts connections from other networks.
+    Direct,
+    /// Direct, through holes in both NATs or firewalls.
+    Punched,
+    /// Through this member.
+    Relay(NodeId),
+}
+
+/// What the observed addresses say about the NAT in front of a board (RFC 4787, section 4.1).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) enum Nat {
+    /// Too few members in other networks have seen the board.
+    #[default]
+    Unknown,
+    /// Members see the board's own address.
+    None,
+    /// All members see the same port.
+    OnePort,
+    /// Each member sees another port.
+    Symmetric,
+    /// Only TCP connections have left the network.
+    NoUdp,
+}
+
+impl Plan {
+    /// False if the mesh lies in one network.
+    pub(crate) fn has_relays(&self) -> bool {
+        !self.relays.is_empty()
+    }
+
+    /// Whether an interface of this board has the address. True if the system does not tell.
+    pub(super) fn is_own(&self, ip: IpAddr) -> bool {
+        ip.is_loopback() || self.networks.is_empty() || self.networks.iter().any(|it| it.0 == ip)
+    }
+
+    /// Whether packets to this address stay off the Internet.
+    pub(super) fn is_near(&self, ip: IpAddr) -> bool {
+        let equal_bits = |own: IpAddr| match (own, ip) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+            (IpAddr::V6(a), IpAddr::V6(b)) => Some((a.to_bits() ^ b.to_bits()).leading_zeros()),
+            _ => None,
+        };
+        let has = |(own, prefix): &(IpAddr, u8)| equal_bits(*own) >= Some(u32::from(*prefix));
+        is_private(ip) || self.networks.iter().any(has)
+    }
+}

@@ -1,0 +1,81 @@
+//! What each connection of a peer is used for, so that `paths` can choose between the connections.
+
+use std::sync::Arc;
+
+use libp2p::swarm::ConnectionId;
+use tokio::time::Instant;
+
+use super::Peer;
+use crate::net::swarm::protocol::Goods;
+use crate::net::swarm::throttle::Throttle;
+
+/// The use of one connection.
+#[derive(Default)]
+pub(in crate::net::swarm) struct Usage {
+    /// When the last control frame arrived.
+    pub(in crate::net::swarm) read_at: Option<Instant>,
+    /// A stream for states or images is open. Such a stream begins again if it breaks.
+    pub(in crate::net::swarm) has_transfers: bool,
+    /// Another stream is open, for example a tunnel. A user notices if it breaks.
+    pub(in crate::net::swarm) has_sessions: bool,
+}
+
+/// The part that a bulk stream has in its connection.
+pub(in crate::net::swarm) struct Share {
+    pub(in crate::net::swarm) connection: ConnectionId,
+    /// For reading and for writing, if the operator's limit applies.
+    pub(in crate::net::swarm) throttles: Option<[Throttle; 2]>,
+    _counted: Option<Arc<()>>,
+}
+
+impl Peer {
+    /// The connection that writes our frames.
+    pub(in crate::net::swarm) fn carrier(&self) -> Option<ConnectionId> {
+        self.lock().carrier
+    }
+
+    /// Lets this connection write our frames from now on.
+    pub(in crate::net::swarm) fn carry_on(&self, connection: ConnectionId) {
+        let mut state = self.lock();
+        if state.links.contains_key(&connection) {
+            state.carrier = Some(connection);
+            self.wake_all(state);
+        }
+    }
+
+    /// When the last control frame was queued.
+    pub(in crate::net::swarm) fn sent_at(&self) -> Option<Instant> {
+        self.lock().sent_at
+    }
+
+    /// A control frame has arrived on this connection.
+    pub(in crate::net::swarm) fn on_read(&self, connection: ConnectionId) {
+        if let Some(link) = self.lock().links.get_mut(&connection) {
+            link.read_at = Some(Instant::now());
+        }
+    }
+
+    pub(in crate::net::swarm) fn set_relayed(&self, connection: ConnectionId) {
+        if let Some(link) = self.lock().links.get_mut(&connection) {
+            link.is_relayed = true;
+        }
+    }
+
+    pub(in crate::net::swarm) fn usage(&self, connection: ConnectionId) -> Usage {
+        self.lock().links.get(&connection).map_or_else(Usage::default, |link| Usage {
+            read_at: link.read_at,
+            has_transfers: Arc::strong_count(&link.transfers) > 1,
+            has_sessions: Arc::strong_count(&link.sessions) > 1,
+        })
+    }
+
+    /// Counts a new bulk stream, until the share is dropped.
+    pub(in crate::net::swarm) fn share(&self, connection: ConnectionId, goods: Goods) -> Share {
+        let (state, is_transfer) = (self.lock(), matches!(goods, Goods::States | Goods::Parts));
+        let link = state.links.get(&connection);
+        let is_limited = is_transfer && link.is_some_and(|link| link.is_relayed);
+        let throttles = is_limited.then(|| [(); 2].map(|()| self.bucket.throttle()));
+        let counted = link.map(|link| if is_transfer { &link.transfers } else { &link.sessions });
+        Share { connection, throttles, _counted: counted.cloned() }
+    }
+}

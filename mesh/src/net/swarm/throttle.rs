@@ -1,0 +1,64 @@
+//! The operator's limit for states and images on relayed paths: one token bucket for all streams of a board.
+
+use std::num::NonZeroU64;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The bucket holds the bytes of this time.
+const BURST: Duration = Duration::from_millis(50);
+
+/// The limit of a board. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Bucket(Arc<Mutex<Option<Level>>>);
+
+struct Level {
+    bytes_per_second: NonZeroU64,
+    /// When the bytes that have passed are paid for.
+    paid_at: Instant,
+}
+
+/// The share of one direction of one stream.
+pub(super) struct Throttle {
+    bucket: Bucket,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Bucket {
+    pub(super) fn set(&self, bytes_per_second: Option<NonZeroU64>) {
+        let mut level = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid_at = level.as_ref().map_or_else(Instant::now, |level| level.paid_at);
+        *level = bytes_per_second.map(|bytes_per_second| Level { bytes_per_second, paid_at });
+    }
+
+    pub(super) fn throttle(&self) -> Throttle {
+        Throttle { bucket: self.clone(), pause: None }
+    }
+}
+
+impl Throttle {
+    /// Waits until the last bytes are paid for. Returns how many of `wanted` bytes may pass next.
+    pub(super) fn poll_room(&mut self, wanted: usize, cx: &mut Context<'_>) -> Poll<usize> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        let level = self.bucket.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let burst = |level: &Level| level.bytes_per_second.get() as f64 * BURST.as_secs_f64();
+        Poll::Ready(level.as_ref().map_or(wanted, |level| wanted.min(burst(level) as usize + 1)))
+    }
+
+    /// Notes that so many bytes have passed.
+    pub(super) fn pay(&mut self, bytes: usize) {
+        let mut level = self.bucket.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, Some(level)) = (Instant::now(), level.as_mut()) else { return };
+        let price = Duration::from_secs_f64(bytes as f64 / level.bytes_per_second.get() as f64);
+        level.paid_at = level.paid_at.max(now) + price;
+        if level.paid_at > now + BURST {
+            self.pause = Some(Box::pin(sleep_until(level.paid_at - BURST)));
+        }
+    }
+}
