@@ -5,7 +5,7 @@
 //! about two bytes. The input of every decoder here comes from peers. A decoder never panics, and never
 //! produces more than the caller allowed, whatever the input claims (no zstd bombs).
 //!
-//! Not here: the choice of a form for each chunk (`delta.rs`).
+//! Not here: the choice of a form for each chunk (`transfer/pieces.rs`).
 
 use std::io;
 

@@ -93,7 +93,6 @@ pub mod btrfs;
 pub mod capture;
 pub mod chunk;
 mod codec;
-mod delta;
 mod hash;
 pub mod manifest;
 pub mod path;

@@ -16,10 +16,10 @@
 
 use crate::chunk::ChunkSink;
 use crate::codec;
-use crate::delta::{Novel, PieceReader, novel};
 use crate::hash::{ChunkId, SegmentId};
 use crate::manifest::SealedManifest;
 use crate::store::{Disk, DiskFile, Draft, Durable, Store, StoreError};
+use crate::transfer::pieces::{Novel, PieceReader, novel};
 use crate::transfer::{TransferError, TransferHeader, manifest_prefix};
 
 /// How many bytes of segments the sender may have to send again after a crash.

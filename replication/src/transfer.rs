@@ -5,7 +5,7 @@
 //! [`SEGMENT_PACKED_BYTES_MAX`]. It is verified by its BLAKE3 before it is decoded, and can be decoded
 //! without the others. The first segments carry the manifest, so that a large manifest can be resumed too.
 //! They are compressed with the same stretch of the ancestor's manifest as prefix, so little more than the
-//! changed chunk names is sent. The others carry pieces of the novel chunks (`delta.rs`).
+//! changed chunk names is sent. The others carry pieces of the novel chunks (`pieces.rs`).
 //!
 //! The same states, level and zstd version give the same bytes. So a sender that restarts offers the same
 //! [`TransferId`], and the receiver goes on where it stopped.
@@ -16,6 +16,7 @@
 mod encode;
 mod error;
 mod header;
+pub(crate) mod pieces;
 
 pub use self::encode::{Ancestor, Transfer, encode};
 pub use self::error::TransferError;

@@ -13,9 +13,9 @@ use super::{
 };
 use crate::chunk::{CHUNK_BYTES_MAX, ChunkSource};
 use crate::codec;
-use crate::delta::{Novel, Pieces, novel};
 use crate::hash::SegmentId;
 use crate::manifest::SealedManifest;
+use crate::transfer::pieces::{Novel, Pieces, novel};
 
 /// Plain bytes that fit a segment even if they do not compress.
 const PLAIN_SAFE_BYTES: usize = 240 << 10;

@@ -11,7 +11,7 @@
 //! * **XOR** with it, or **raw**: for dense changes, whichever of the three compresses smallest.
 //!
 //! Pieces are collected in the plain text of a segment: operations first, literals after, because similar
-//! bytes compress better together. Further kinds of pieces could match moved content or shorten the manifest.
+//! bytes compress better together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
