@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
 use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::delta::{Delta, DeltaReceiver, Effort, Index};
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{
-    Ancestor, CaptureOptions, Captured, CkptId, Layer, Receiver, Store, StoreConfig, Transfer,
-    capture, restore,
+    CaptureOptions, Captured, CkptId, Layer, Store, StoreConfig, capture, restore,
 };
 
 const PAGE: usize = 4096;
@@ -139,23 +139,17 @@ fn round(
     line("commit on the active", captured.manifest.bytes().len() as u64, start);
     let start = Instant::now();
     let chunks = active.chunks("shop");
-    let ancestor = previous.map(|old| Ancestor { manifest: &old.manifest, chunks: &chunks });
-    let sent = Transfer::encode(&captured.manifest, &chunks, ancestor, 3)?;
-    line(
-        "encode: bytes to send",
-        sent.header.packed_bytes() + sent.header.bytes().len() as u64,
-        start,
-    );
-    let manifest = sent.segments.iter().take(sent.header.manifest_segments as usize);
-    println!("{:32} {:9.1}", "  of which manifest", kib(manifest.map(|s| s.len() as u64).sum()));
-    println!("{:32} {:>9}", "  segments", sent.segments.len());
+    let old = previous.map(|old| &old.manifest);
+    let sent =
+        Delta::make(&captured.manifest, old, &chunks, &mut Index::default(), Effort::Normal)?;
+    line("encode: bytes to send", sent.len_bytes() as u64, start);
 
     let start = Instant::now();
-    let mut receiver = Receiver::open(standby, "shop", sent.header.bytes())?;
-    for (index, segment) in (0..).zip(&sent.segments) {
-        receiver.accept(index, segment)?;
+    let mut receiver = DeltaReceiver::open(standby, "shop", sent.head)?;
+    for frame in &sent.frames {
+        receiver.accept(frame)?;
     }
-    line("receive", sent.header.packed_bytes(), start);
+    line("receive", sent.len_bytes() as u64, start);
     let start = Instant::now();
     let _ = receiver.finish(standby)?;
     line("apply until durable: stored", standby.used_bytes() - before, start);

@@ -43,7 +43,7 @@ pub use self::tracked::{Look, TrackedFolder};
 pub(crate) use self::walk::LOST_AND_FOUND;
 use crate::chunk::ChunkSink;
 use crate::hash::ManifestHash;
-use crate::manifest::{CkptId, Layer, ManifestError, Meta, SealedManifest};
+use crate::manifest::{CkptId, FileBody, Layer, ManifestError, Meta, SealedManifest};
 use crate::path::{PathError, RelPath};
 use crate::store::StoreError;
 
@@ -151,6 +151,16 @@ pub fn capture(
     let manifest = folder.seal(options.ckpt, options.layer, ancestor)?;
     let (report, entries) = (folder.report, folder.entries);
     Ok(Captured { hints: Hints { of: Some(manifest.hash()), entries }, manifest, report })
+}
+
+/// Reads one regular file. `None` if it changed meanwhile.
+pub(crate) fn capture_file(
+    path: &Path,
+    chunk_bytes: u32,
+    sink: &mut dyn ChunkSink,
+) -> Result<Option<FileBody>, CaptureError> {
+    let read = read::read(path, chunk_bytes, false, sink)?;
+    Ok(read.filter(|read| read.settled).map(|read| read.body))
 }
 
 /// The metadata of a folder, as a capture sees it.

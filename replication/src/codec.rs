@@ -15,7 +15,16 @@ use zstd::zstd_safe::{CParameter, DCtx};
 const RUN_GAP_MIN: usize = 8;
 
 /// Appends `value` in LEB128.
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u32) {
+pub(crate) fn put_varint(out: &mut Vec<u8>, value: u32) {
+    put_wide(out, value.into());
+}
+
+/// Appends `value` in LEB128, with the sign as its lowest bit (zigzag).
+pub(crate) fn put_signed(out: &mut Vec<u8>, value: i64) {
+    put_wide(out, (value << 1 ^ value >> 63).cast_unsigned());
+}
+
+fn put_wide(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value.to_le_bytes()[0] | 0x80);
         value >>= 7;
@@ -29,13 +38,22 @@ pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub(crate) fn varint(&mut self) -> Option<u32> {
+        u32::try_from(self.wide(u32::BITS)?).ok()
+    }
+
+    pub(crate) fn signed(&mut self) -> Option<i64> {
+        let value = self.wide(u64::BITS)?;
+        Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
+    }
+
+    fn wide(&mut self, bits: u32) -> Option<u64> {
         let mut value = 0u64;
-        for shift in [0, 7, 14, 21, 28] {
+        for shift in (0..bits).step_by(7) {
             let (&byte, rest) = self.0.split_first()?;
             self.0 = rest;
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                return u32::try_from(value).ok();
+                return Some(value);
             }
         }
         None
@@ -131,7 +149,7 @@ pub(crate) fn unpack(packed: &[u8], prefix: &[u8], len: usize) -> io::Result<Vec
     Ok(bytes)
 }
 
-fn refused(code: usize) -> io::Error {
+pub(crate) fn refused(code: usize) -> io::Error {
     io::Error::other(zstd::zstd_safe::get_error_name(code))
 }
 

@@ -1,12 +1,15 @@
 //! Deduplicated, compressed deltas of a service's state, and the store that keeps them.
 //!
+//! The crate works without the rest of Hedgerow, on Linux. For a delta between two files or folders, see
+//! [`delta::files`]. For states in memory and for the format, see [`delta`]. The example below keeps a copy of a folder.
+//!
 //! The active board sends its whole state once, and then every second or so only the changes. The standby
 //! acknowledges a state only when it is verified and durable (Das & Sidhanta; delta, deduplication and
 //! compression after Ha et al.; layers after Machen et al.). This crate is that pipeline without the network:
 //! everything here is a function of folders, bytes and a disk.
 //!
 //! ```text
-//!  folder ──capture──▶ manifest + chunks ──encode──▶ header + segments ──Receiver──▶ Durable
+//!  folder ──capture──▶ manifest + chunks ──Encoder──▶ head + frames ──DeltaReceiver──▶ Durable
 //!                          │    ▲                                           │
 //!                          ▼    │ ancestor: last acknowledged               ▼
 //!                         Store (active)                            Store (standby) ──restore──▶ folder
@@ -18,7 +21,8 @@
 //! | chunk | 16 KiB of content at a fixed place, named by BLAKE3 ([`chunk`]) |
 //! | manifest | everything about a state but the content; its hash *is* the state ([`manifest`]) |
 //! | ancestor | a state both sides have: the last one acknowledged |
-//! | transfer | one state on its way: a small header, independent segments ([`transfer`]) |
+//! | delta | one state on its way: a small head, then frames ([`delta`]) |
+//! | transfer | the same in the format that older boards read ([`transfer`]) |
 //! | pack | what one checkpoint added, in one file that never changes ([`store`]) |
 //! | durable | verified, written, synced, renamed, folder synced: may be acknowledged |
 //!
@@ -27,9 +31,9 @@
 //! ```
 //! # use std::sync::Arc;
 //! # use hedgerow_replication::vfs::OsVfs;
+//! use hedgerow_replication::delta::{DeltaReceiver, Effort, Encoder, Index};
 //! use hedgerow_replication::{
-//!     Ancestor, CaptureOptions, CkptId, Layer, Receiver, Store, StoreConfig, Transfer, capture,
-//!     restore,
+//!     CaptureOptions, Captured, CkptId, Layer, Store, StoreConfig, capture, restore,
 //! };
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let dir = std::env::temp_dir().join(format!("hedgerow-essay-{}", std::process::id()));
@@ -39,7 +43,7 @@
 //! let (disk_a, disk_b) = (OsVfs::new(dir.join("a"))?, OsVfs::new(dir.join("b"))?);
 //! let mut active = Store::open(Arc::new(disk_a), StoreConfig::default())?;
 //! let mut standby = Store::open(Arc::new(disk_b), StoreConfig::default())?;
-//! let mut last = None;
+//! let (mut last, mut index) = (None::<Captured>, Index::default());
 //! for seq in 1..=2 {
 //!     // On the active: the service is frozen while this runs.
 //!     let options = CaptureOptions {
@@ -54,16 +58,14 @@
 //!     let captured = capture(&live, &options, &mut draft)?;
 //!     let _ = draft.commit(&captured.manifest)?;
 //!     let chunks = active.chunks("shop");
-//!     let ancestor = last.as_ref().map(|acked: &hedgerow_replication::Captured| Ancestor {
-//!         manifest: &acked.manifest,
-//!         chunks: &chunks,
-//!     });
-//!     let sent = Transfer::encode(&captured.manifest, &chunks, ancestor, 3)?;
+//!     let mut encoder = Encoder::new(&captured.manifest, last.as_ref().map(|acked| &acked.manifest));
+//!     encoder.update_index(&mut index, &chunks, u64::MAX);
 //!
-//!     // On the standby, whatever moves the bytes. Any order, any number of restarts.
-//!     let mut receiver = Receiver::open(&mut standby, "shop", sent.header.bytes())?;
-//!     for index in receiver.missing().collect::<Vec<_>>() {
-//!         receiver.accept(index, &sent.segments[index as usize])?;
+//!     // Your transport carries the head and the frames to the standby, and `done` back.
+//!     let mut receiver = DeltaReceiver::open(&mut standby, "shop", *encoder.head())?;
+//!     encoder.resume_at(receiver.done());
+//!     while !encoder.is_done() {
+//!         receiver.accept(&encoder.frame(&mut index, &chunks, Effort::Normal)?)?;
 //!     }
 //!     let durable = receiver.finish(&mut standby)?;
 //!     assert_eq!(durable.ckpt(), options.ckpt); // only now: acknowledge
@@ -83,16 +85,15 @@
 //!
 //! # What it does not do
 //!
-//! It has no network, clock, thread or randomness of its own. The node decides which boards may send, which
-//! states belong to a lineage, and when to collect garbage. The crate aims at correctness and durability
-//! first. Not done yet: content-defined chunks for a first sync, a persistent index of moved content,
-//! prefixes of old pages, and manifests without chunk names. They can be added as further kinds of pieces and
-//! segments.
+//! It has no network. The caller decides which boards may send, which states belong together, and when to collect
+//! garbage. Checksums and hashes detect damage, but they do not prove the sender: authenticate the head of a delta.
+//! A state has at most 16 GB of content.
 
 pub mod btrfs;
 pub mod capture;
 pub mod chunk;
 mod codec;
+pub mod delta;
 mod hash;
 pub mod manifest;
 pub mod path;

@@ -270,7 +270,7 @@ impl Receiver {
         file.sync()?;
         self.part = Some(self.disk.create(&part)?);
         self.disk.sync_folder(&self.instance)?;
-        store.note_transfer(&self.instance, &self.header);
+        store.note_transfer(&self.instance, id, (&self.header).into());
         Ok(())
     }
 
@@ -296,7 +296,7 @@ impl Receiver {
 
 /// Stores a verified chunk. If another state has brought this chunk already, it is kept if it is still sound,
 /// and replaced if not.
-fn keep(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn keep(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
     if !draft.holds(&id) {
         return draft.put(id, bytes);
     }

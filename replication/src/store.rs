@@ -24,6 +24,7 @@ mod disk;
 mod draft;
 mod error;
 mod gc;
+mod incoming;
 mod pack;
 mod scrub;
 mod shelf;
@@ -38,11 +39,11 @@ pub(crate) use self::disk::{Disk, DiskFile};
 pub use self::draft::Draft;
 pub use self::error::StoreError;
 pub use self::gc::GcReport;
+use self::incoming::Incoming;
 pub use self::scrub::{Rotten, ScrubCursor, ScrubReport};
-use self::shelf::Incoming;
 pub(crate) use self::shelf::Shelf;
 use crate::chunk::ChunkSource;
-use crate::hash::{ChunkId, ManifestHash};
+use crate::hash::{ChunkId, ManifestHash, TransferId};
 use crate::manifest::{CkptId, SealedManifest};
 use crate::transfer::TransferHeader;
 use crate::vfs::{StillVfs, Vfs};
@@ -274,16 +275,18 @@ impl Store {
         let Some(shelf) = self.shelves.get(instance) else { return Ok(Vec::new()) };
         let mut all = Vec::new();
         for id in shelf.incoming.keys() {
-            all.extend(TransferHeader::load(&self.disk, &shelf.head_path(*id))?);
+            all.extend(TransferHeader::open(incoming::read_head(
+                &self.disk,
+                &shelf.head_path(*id),
+            )?));
         }
         Ok(all)
     }
 
     /// Counts a transfer's bytes against the quota, and keeps its ancestor.
-    pub(crate) fn note_transfer(&mut self, instance: &str, header: &TransferHeader) {
+    pub(crate) fn note_transfer(&mut self, instance: &str, id: TransferId, incoming: Incoming) {
         if let Some(shelf) = self.shelves.get_mut(instance) {
-            let reserved_bytes = header.reserved_bytes();
-            shelf.incoming.insert(header.id(), Incoming { reserved_bytes, from: header.from });
+            shelf.incoming.insert(id, incoming);
         }
     }
 

@@ -1,4 +1,5 @@
-//! A transfer: one state as it is sent, as a header and independent segments.
+//! A transfer: one state as a header and independent segments. Older boards read only this format; a
+//! [`delta`](crate::delta) is smaller.
 //!
 //! The **header** names the state and its ancestor, and lists every segment by hash and length. It is small
 //! (about 40 bytes a segment) and is sent first. A **segment** is one zstd frame of at most

@@ -10,8 +10,9 @@ mod common;
 use std::io;
 use std::sync::Arc;
 
-use common::{CHUNK, SHOP, ckpt, content, encode, noise, receive, state};
+use common::{CHUNK, SHOP, ckpt, content, delta, encode, noise, receive, receive_delta, state};
 use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::delta::Delta;
 use hedgerow_replication::store::{State, StoreError};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Listed, Loss, MemVfs, Vfs, VfsFile};
@@ -24,6 +25,8 @@ struct Script {
     contents: Vec<Vec<u8>>,
     full: Vec<Transfer>,
     deltas: Vec<Transfer>,
+    /// Every other state arrives in frames instead of segments.
+    framed: Vec<Option<Delta>>,
 }
 
 impl Script {
@@ -40,10 +43,13 @@ impl Script {
             contents.push(db.clone());
         }
         let full = states.iter().map(|state| encode(state, None, &chunks)).collect();
+        let framed =
+            |at: usize| (at % 2 == 1).then(|| delta(&states[at], Some(&states[at - 1]), &chunks));
+        let framed = (0..states.len()).map(framed).collect();
         let delta = |two: &[SealedManifest]| encode(&two[1], Some(&two[0]), &chunks);
         let mut deltas = vec![encode(&states[0], None, &chunks)];
         deltas.extend(states.windows(2).map(delta));
-        Self { states, contents, full, deltas }
+        Self { states, contents, full, deltas, framed }
     }
 
     /// Receives and collects until the end or the first error; says what was acknowledged, and how
@@ -52,13 +58,15 @@ impl Script {
         let mut gathered_bytes = 0;
         let mut store = Store::open(disk(), StoreConfig::default()).map_err(|e| e.to_string())?;
         for (index, delta) in self.deltas.iter().enumerate() {
-            let done = match receive(&mut store, delta) {
-                Err(TransferError::AncestorMissing { .. }) => {
-                    receive(&mut store, &self.full[index])
+            let has_ancestor =
+                store.states(SHOP).iter().any(|state| Some(state.hash) == delta.header.from);
+            let durable = match &self.framed[index] {
+                _ if !has_ancestor => {
+                    receive(&mut store, &self.full[index]).map_err(|e| e.to_string())
                 }
-                other => other,
-            };
-            let durable = done.map_err(|error| error.to_string())?;
+                Some(delta) => receive_delta(&mut store, delta).map_err(|e| e.to_string()),
+                None => receive(&mut store, delta).map_err(|e| e.to_string()),
+            }?;
             let state = State { ckpt: durable.ckpt(), hash: durable.hash() };
             if acked.last().is_none_or(|last| *last < state) {
                 acked.push(state);

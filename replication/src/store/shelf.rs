@@ -8,11 +8,11 @@ use std::collections::btree_map::Entry;
 
 use super::disk::{Disk, DiskFile};
 use super::gc::Named;
+use super::incoming::Incoming;
 use super::pack::{Footer, PackState, Place, pieces_in};
 use super::{OpenReport, State, StoreError};
 use crate::hash::{ChunkId, ManifestHash, TransferId};
 use crate::manifest::{CkptId, Manifest, ManifestError, SealedManifest};
-use crate::transfer::TransferHeader;
 
 /// Longest instance name, in bytes.
 const INSTANCE_BYTES_MAX: usize = 100;
@@ -49,15 +49,6 @@ pub(super) struct Pack {
     /// True if every chunk that its manifest names is in the index. This may be outdated if a chunk was
     /// damaged later.
     pub(super) complete: bool,
-}
-
-/// A transfer that has begun and not ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Incoming {
-    /// How many bytes it may still write; they count against the quota.
-    pub(crate) reserved_bytes: u64,
-    /// The state it is a delta against; kept by garbage collection.
-    pub(crate) from: Option<ManifestHash>,
 }
 
 /// Refuses names that are not usable as a folder.
@@ -310,13 +301,9 @@ impl Shelf {
 
     /// False if the header is incomplete, so that the transfer must begin anew.
     fn load_head(&mut self, disk: &Disk, path: &str, stem: &str) -> Result<bool, StoreError> {
-        let Some(header) = TransferHeader::load(disk, path)? else { return Ok(false) };
-        if header.id().to_string() != stem {
-            return Ok(false);
-        }
-        let reserved_bytes = header.reserved_bytes();
-        self.incoming.insert(header.id(), Incoming { reserved_bytes, from: header.from });
-        Ok(true)
+        let found = Incoming::load(disk, path)?.filter(|(id, _)| id.to_string() == stem);
+        self.incoming.extend(found);
+        Ok(found.is_some())
     }
 
     /// A crash after the last sync of a state, and before the removal of its transfer, leaves both.
@@ -325,11 +312,9 @@ impl Shelf {
         disk: &Disk,
         report: &mut OpenReport,
     ) -> Result<(), StoreError> {
-        let ids: Vec<TransferId> = self.incoming.keys().copied().collect();
-        for id in ids {
+        for (id, incoming) in self.incoming.clone() {
             let path = self.head_path(id);
-            let to = TransferHeader::load(disk, &path)?.map(|header| header.to);
-            if to.is_some_and(|to| self.state_of(to).is_some()) {
+            if self.state_of(incoming.to).is_some() {
                 self.incoming.remove(&id);
                 self.remove_leftover(disk, path, report)?;
             }

@@ -8,7 +8,6 @@ use super::{
 };
 use crate::hash::{ManifestHash, SegmentId, TransferId};
 use crate::manifest::{CkptId, MANIFEST_BYTES_MAX};
-use crate::store::{Disk, StoreError};
 use crate::wire::{self, Magic, bounded};
 
 const MAGIC: Magic = *b"HGT\x01";
@@ -94,16 +93,6 @@ impl TransferHeader {
         stored
             .saturating_add(self.packed_bytes() + u64::from(self.manifest_bytes))
             .saturating_add(self.bytes.len() as u64 + PACK_OVERHEAD_BYTES)
-    }
-
-    /// Reads a stored header; `None` if it is incomplete.
-    pub(crate) fn load(disk: &Disk, path: &str) -> Result<Option<Self>, StoreError> {
-        let file = disk.open(path)?;
-        let len = file.len_bytes()?;
-        match usize::try_from(len) {
-            Ok(len) if len <= HEADER_BYTES_MAX => Ok(Self::open(file.read_at(0, len)?).ok()),
-            _ => Ok(None),
-        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use hedgerow_replication::chunk::{ChunkSource, MemChunks};
+use hedgerow_replication::delta::{Delta, DeltaError, DeltaReceiver, Effort, Index};
 use hedgerow_replication::manifest::{ManifestBuilder, Meta};
 use hedgerow_replication::path::RelPath;
 use hedgerow_replication::transfer::TransferError;
@@ -64,6 +65,27 @@ pub(crate) fn receive(store: &mut Store, transfer: &Transfer) -> Result<Durable,
     let mut receiver = Receiver::open(store, SHOP, transfer.header.bytes())?;
     for index in receiver.missing().collect::<Vec<_>>() {
         receiver.accept(index, &transfer.segments[index as usize])?;
+    }
+    receiver.finish(store)
+}
+
+pub(crate) fn delta(
+    state: &SealedManifest,
+    from: Option<&SealedManifest>,
+    chunks: &dyn ChunkSource,
+) -> Delta {
+    Delta::make(state, from, chunks, &mut Index::default(), Effort::Fast).unwrap()
+}
+
+/// Takes a whole delta, or its missing rest.
+pub(crate) fn receive_delta(store: &mut Store, delta: &Delta) -> Result<Durable, DeltaError> {
+    let mut receiver = DeltaReceiver::open(store, SHOP, delta.head)?;
+    for frame in &delta.frames {
+        match receiver.accept(frame) {
+            // A frame that has arrived earlier does not fit the present place.
+            Err(DeltaError::Damaged { .. }) => {}
+            other => other?,
+        }
     }
     receiver.finish(store)
 }

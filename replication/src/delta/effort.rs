@@ -1,0 +1,143 @@
+//! How much processor time a frame gets, and how a sender chooses that.
+//!
+//! A sender makes the next frame while the link carries the last one. So the best effort is the highest effort that
+//! keeps the link busy (after Ha et al., VM handoff). This module has no clock: the caller measures.
+
+use std::fmt;
+use std::time::Duration;
+
+/// Frames may take this part of the spare processor time. The rest is the reserve for content that is harder to pack.
+const BUDGET: f64 = 0.7;
+/// The weight of a measurement falls to about a third after so many further bytes.
+const MEMORY_BYTES: f64 = 256.0 * 1024.0;
+/// The time for a shorter frame is mostly a fixed cost, such as a round trip.
+const SAMPLE_BYTES_MIN: usize = 16 << 10;
+
+/// More effort gives a smaller delta, and takes longer. The receiver need not know the effort.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Effort {
+    /// For a LAN.
+    Fastest,
+    /// For about 100 Mbit/s, or a slow processor.
+    Fast,
+    /// For about 25 Mbit/s.
+    #[default]
+    Normal,
+    /// For a few Mbit/s, or for a delta that is sent many times.
+    Smallest,
+}
+
+impl Effort {
+    /// All efforts, ascending.
+    pub const ALL: [Self; 4] = [Self::Fastest, Self::Fast, Self::Normal, Self::Smallest];
+
+    /// The name in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Fastest => "fastest",
+            Self::Fast => "fast",
+            Self::Normal => "normal",
+            Self::Smallest => "smallest",
+        }
+    }
+
+    /// The level of zstd.
+    pub(super) fn level(self) -> i32 {
+        match self {
+            Self::Fastest => 1,
+            Self::Fast => 3,
+            Self::Normal => 7,
+            Self::Smallest => 16,
+        }
+    }
+
+    /// The length of the prefix for so many bytes of literals. zstd indexes the prefix anew for each frame.
+    pub(super) fn prefix_bytes(self, literal_bytes: usize) -> usize {
+        match self {
+            Self::Fastest => 0,
+            Self::Fast => literal_bytes,
+            Self::Normal | Self::Smallest => (literal_bytes * 16).min(384 << 10),
+        }
+    }
+
+    /// The processor time for one byte of a frame, relative to the lowest effort.
+    fn cost(self) -> f64 {
+        match self {
+            Self::Fastest => 1.0,
+            Self::Fast => 1.5,
+            Self::Normal => 2.5,
+            Self::Smallest => 14.0,
+        }
+    }
+}
+
+impl fmt::Display for Effort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+/// Chooses the effort for each frame. Keep one governor for each receiver.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Governor {
+    /// Bytes for each second of the link.
+    link: Ratio,
+    /// Bytes of frames for each second of processor time, at the lowest effort.
+    speed: Ratio,
+    /// Processor time for each second in which frames were made.
+    share: Ratio,
+}
+
+impl Governor {
+    /// Notes that the link needed `busy` for a frame of so many bytes. Time in which it had nothing to carry does not count.
+    pub fn on_delivered(&mut self, bytes: u64, busy: Duration) {
+        if bytes >= SAMPLE_BYTES_MIN as u64 {
+            self.link.add(bytes as f64, bytes as f64, busy.as_secs_f64());
+        }
+    }
+
+    /// Notes that a frame of so many bytes took `cpu` of processor time, and `wall` by the clock.
+    pub fn on_frame(&mut self, effort: Effort, bytes: usize, cpu: Duration, wall: Duration) {
+        if bytes >= SAMPLE_BYTES_MIN {
+            let (bytes, cpu) = (bytes as f64, cpu.as_secs_f64());
+            self.speed.add(bytes, bytes, cpu / effort.cost());
+            self.share.add(bytes, cpu, wall.as_secs_f64().max(cpu));
+        }
+    }
+
+    /// The effort for the next frame. It is the default until the link and the processor are measured.
+    pub fn effort(&self) -> Effort {
+        let (Some(link), Some(speed), Some(share)) =
+            (self.link.value(), self.speed.value(), self.share.value())
+        else {
+            return Effort::default();
+        };
+        let keeps_up = |effort: &Effort| speed / effort.cost() * share * BUDGET >= link;
+        Effort::ALL.into_iter().rfind(keeps_up).unwrap_or(Effort::Fastest)
+    }
+
+    /// The measured speed of the link.
+    pub fn link_bits_per_second(&self) -> Option<u64> {
+        self.link.value().map(|bytes| (bytes * 8.0) as u64)
+    }
+
+    /// The part of one core that the sender gets while it makes frames. Other programs and the disk take the rest.
+    pub fn spare_cpu_percent(&self) -> Option<u8> {
+        self.share.value().map(|share| (share * 100.0).round() as u8)
+    }
+}
+
+/// The ratio of two sums in which old measurements fade.
+#[derive(Clone, Copy, Debug, Default)]
+struct Ratio(f64, f64);
+
+impl Ratio {
+    fn add(&mut self, bytes: f64, above: f64, below: f64) {
+        let kept = (-bytes / MEMORY_BYTES).exp();
+        *self = Self(self.0 * kept + above, self.1 * kept + below);
+    }
+
+    fn value(&self) -> Option<f64> {
+        (self.1 > 0.0).then(|| self.0 / self.1)
+    }
+}

@@ -1,0 +1,310 @@
+//! Makes a delta, one frame at a time.
+//!
+//! The hash maps here serve only for look-ups. The same states, index and efforts give the same bytes.
+
+mod gaps;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+
+use self::gaps::Gaps;
+use super::frame::{self, Column, PLAIN_BYTES_MAX, PREFIX_BYTES_MAX};
+use super::index::{Index, Key, Role, key};
+use super::matcher::{Debt, Matcher};
+use super::outline::OUTLINE_CHUNK_BYTES;
+use super::row::Row;
+use super::steps::{Chunks, Step, StepWriter};
+use super::{DeltaError, Effort, Head};
+use crate::chunk::ChunkSource;
+use crate::manifest::{Manifest, SealedManifest};
+use crate::store::StoreError;
+
+/// The usual length of a frame. A cut loses the frame that is on its way.
+const FRAME_BYTES: usize = 64 << 10;
+/// A frame covers at most so many bytes of new chunks, so that one call takes a short time.
+const READ_BYTES_MAX: usize = 16 << 20;
+/// A literal of this length may gain by a prefix.
+const PREFIX_LITERAL_BYTES_MIN: usize = 16;
+
+/// Makes the frames of one delta. It borrows nothing, so the store can do other work between two frames.
+///
+/// It holds 8 MiB of chunks, the outlines of both states, and about 110 bytes for each chunk of the new state.
+pub struct Encoder {
+    head: Head,
+    row: Row,
+    /// The first place of each chunk in the row.
+    numbers: HashMap<Key, u32>,
+    /// For each chunk of the new state: the old chunk at the same place of the same file.
+    homes: Vec<Option<u32>>,
+    /// The number of the new state's first chunk.
+    first: usize,
+    next: usize,
+    /// The shift of the last copy.
+    shift: i64,
+    /// So many plain bytes gave a frame of the usual length last time.
+    plain_goal: usize,
+    /// The chunks of earlier frames of which more than a quarter were literals.
+    fresh: Vec<usize>,
+    debt: Debt,
+}
+
+/// A frame that is being filled.
+struct Draft {
+    steps: StepWriter,
+    gaps: Gaps,
+    /// Candidates for the prefix: the chunks whose bytes were replaced by literals, and by how many.
+    replaced: BTreeMap<usize, usize>,
+}
+
+impl Encoder {
+    /// Begins the delta from `old` to `new`; without `old`, the whole state. Reads no chunk.
+    pub fn new(new: &SealedManifest, old: Option<&SealedManifest>) -> Self {
+        let chunk_bytes =
+            old.map_or(0, |old| old.chunk_bytes).max(new.chunk_bytes).max(OUTLINE_CHUNK_BYTES);
+        let mut row = Row::new(chunk_bytes);
+        let old_outline = old.map_or(0, |old| row.push_state(old));
+        let first = row.chunks.len();
+        let outline = row.push_state(new);
+        let (mut numbers, mut new_bytes) = (HashMap::with_capacity(first), 0);
+        for (number, chunk @ (id, len)) in row.chunks.iter().enumerate() {
+            let known = *numbers.entry(key(id)).or_insert(number as u32) as usize;
+            if number >= first && (known == number || row.chunks[known] != *chunk) {
+                new_bytes += u64::from(*len);
+            }
+        }
+        let mut homes = old.map(|old| homes(new, old)).unwrap_or_default();
+        homes.extend((old_outline as u32..first as u32).map(Some));
+        let head = Head {
+            from: old.map(SealedManifest::hash),
+            to: new.hash(),
+            ckpt: new.ckpt,
+            new_bytes,
+            chunk_bytes,
+            content_chunks: (outline - first) as u32,
+            outline_chunks: (row.chunks.len() - outline) as u32,
+        };
+        let (shift, plain_goal) = (-row.start(first), 2 * FRAME_BYTES);
+        Self {
+            head,
+            row,
+            numbers,
+            homes,
+            first,
+            next: first,
+            shift,
+            plain_goal,
+            fresh: Vec::new(),
+            debt: Debt::default(),
+        }
+    }
+
+    /// The head, which is sent first.
+    pub fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// Makes the index describe the old state. Call it before the first frame, or moved content is not found.
+    ///
+    /// It reads the old chunks that the index lacks, up to `read_bytes_max`, and the replaced chunks first. An index
+    /// that was used for the delta to the old state lacks none.
+    pub fn update_index(&self, index: &mut Index, chunks: &dyn ChunkSource, read_bytes_max: u64) {
+        let (old, new) = self.row.chunks.split_at(self.first);
+        let mut roles = vec![Role::Leaves; old.len()];
+        for (id, _) in new {
+            if let Some(role) = roles.get_mut(self.numbers[&key(id)] as usize) {
+                *role = Role::Stays;
+            }
+        }
+        let role = |key: &Key| {
+            let number = self.numbers.get(key);
+            number.and_then(|number| roles.get(*number as usize).copied()).unwrap_or(Role::Free)
+        };
+        let bytes = |state: &[(_, u32)]| state.iter().map(|(_, len)| u64::from(*len)).sum::<u64>();
+        let mut known = index.begin(bytes(old).max(bytes(new)), role);
+        let mut lacking: Vec<(usize, Key)> = old
+            .iter()
+            .map(|(id, _)| key(id))
+            .enumerate()
+            .filter(|(_, key)| known.insert(*key))
+            .collect();
+        lacking.sort_by_key(|(number, _)| roles[*number] == Role::Stays);
+        let mut read_bytes = 0;
+        for (number, key) in lacking {
+            read_bytes += u64::from(old[number].1);
+            if read_bytes > read_bytes_max {
+                break;
+            }
+            if let Ok(bytes) = self.row.uncached(number, &mut |id| chunks.read_chunk(id)) {
+                index.insert(key, roles[number], &bytes);
+            }
+        }
+    }
+
+    /// The next frame begins behind so many chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
+    pub fn resume_at(&mut self, done: u32) {
+        self.next = self.first + done.min(self.head.chunks()) as usize;
+        self.fresh.clear();
+    }
+
+    /// True after the last frame.
+    pub fn is_done(&self) -> bool {
+        self.next == self.row.chunks.len()
+    }
+
+    /// Makes the next frame, and adds its chunks to the index. Call it until [`Encoder::is_done`].
+    ///
+    /// Fails if a chunk of the new state cannot be read. A damaged chunk of the old state is passed over.
+    pub fn frame(
+        &mut self,
+        index: &mut Index,
+        chunks: &dyn ChunkSource,
+        effort: Effort,
+    ) -> Result<Vec<u8>, DeltaError> {
+        let mut draft =
+            Draft { steps: StepWriter::default(), gaps: Gaps::new(), replaced: BTreeMap::new() };
+        let (mut number, mut read_bytes) = (self.next, 0);
+        while number < self.row.chunks.len()
+            && draft.steps.len_bytes() < self.plain_goal
+            && read_bytes < READ_BYTES_MAX
+        {
+            if let Some(kept) = self.kept(number) {
+                self.shift = self.row.start(kept.start) - self.row.start(number);
+                let run = Chunks::Kept { count: kept.len() as u32, shift: self.shift };
+                draft.steps.chunks(run, self.head.chunk_bytes);
+                number += kept.len();
+            } else {
+                read_bytes += self.describe(number, index, chunks, &mut draft)?;
+                number += 1;
+            }
+        }
+        let prefix = self.prefix(&mut draft, chunks, effort);
+        let place = ((self.next - self.first) as u32, (number - self.next) as u32);
+        let frame = frame::seal(&self.head, place, &draft.steps.columns, &prefix, effort)
+            .map_err(DeltaError::Compress)?;
+        let goal = draft.steps.len_bytes() as u64 * FRAME_BYTES as u64 / frame.len() as u64;
+        self.plain_goal = goal.clamp(FRAME_BYTES as u64, PLAIN_BYTES_MAX as u64 / 2) as usize;
+        self.next = number;
+        Ok(frame)
+    }
+
+    fn home(&self, number: usize) -> Option<usize> {
+        Some((*self.homes.get(number - self.first)?)? as usize)
+    }
+
+    /// The earlier chunks that are equal to the chunks from `number` on.
+    fn kept(&self, number: usize) -> Option<Range<usize>> {
+        let all = &self.row.chunks;
+        let (shifted, _) = self.row.locate(self.row.start(number) + self.shift);
+        let anywhere = self.numbers[&key(&all[number].0)] as usize;
+        let mut sources = self.home(number).into_iter().chain([shifted, anywhere]);
+        let source = sources.find(|source| *source < number && all[*source] == all[number])?;
+        let count = all[source..].iter().zip(&all[number..]).take_while(|(a, b)| a == b).count();
+        Some(source..source + count)
+    }
+
+    /// Writes the steps of a new chunk. Returns its length.
+    fn describe(
+        &mut self,
+        number: usize,
+        index: &mut Index,
+        chunks: &dyn ChunkSource,
+        draft: &mut Draft,
+    ) -> Result<usize, StoreError> {
+        let new = &self.row.uncached(number, &mut |id| chunks.read_chunk(id))?;
+        let (id, len) = self.row.chunks[number];
+        if new.len() != len as usize {
+            return Err(StoreError::ChunkMissing { id });
+        }
+        let home = self.home(number).map(|home| self.row.start(home) - self.row.start(number));
+        let mut matcher = Matcher {
+            row: &mut self.row,
+            chunks,
+            index,
+            debt: &mut self.debt,
+            numbers: &self.numbers,
+            number,
+            new,
+        };
+        let before = draft.literal_bytes();
+        let (mut at, mut shift) = (0, home.unwrap_or(self.shift));
+        draft.steps.chunks(Chunks::New { len: new.len() }, self.head.chunk_bytes);
+        for found in matcher.matches(self.shift, shift) {
+            draft.gap(&mut matcher, at..found.start, if at == 0 { found.shift } else { shift });
+            (at, shift) = (found.end, found.shift);
+            draft.steps.step(Step::Copy { shift, len: found.end - found.start });
+        }
+        draft.gap(&mut matcher, at..new.len(), shift);
+        self.shift = shift;
+        if (draft.literal_bytes() - before) * 4 > new.len() {
+            self.fresh.push(number);
+        }
+        index.insert(key(&id), Role::Stays, new);
+        Ok(new.len())
+    }
+
+    /// Chooses chunks that resemble the literals of the frame, and names them in the frame. Returns their content.
+    fn prefix(&mut self, draft: &mut Draft, chunks: &dyn ChunkSource, effort: Effort) -> Vec<u8> {
+        let room = effort.prefix_bytes(draft.literal_bytes());
+        let mut replaced: Vec<_> = draft.replaced.range(..self.next).collect();
+        replaced.sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
+        let fresh = self.fresh.iter().rev().filter(|number| **number < self.next);
+        let fresh = fresh.take(room / 2 / self.head.chunk_bytes as usize);
+        let (mut numbers, mut bytes) = (Vec::new(), 0);
+        let read = &mut |id: &_| chunks.read_chunk(id);
+        let candidates = fresh.chain(replaced.iter().map(|(number, _)| *number));
+        for number in candidates.take(PREFIX_BYTES_MAX / self.head.chunk_bytes as usize) {
+            if bytes < room && !numbers.contains(number) {
+                bytes += self.row.chunks[*number].1 as usize;
+                numbers.push(*number);
+            }
+        }
+        numbers.sort_unstable();
+        let mut prefix = Vec::with_capacity(bytes);
+        numbers.retain(|number| {
+            let content = self.row.content(*number, read).unwrap_or_default();
+            prefix.extend_from_slice(content);
+            !content.is_empty()
+        });
+        draft.steps.prefix(&numbers);
+        prefix
+    }
+}
+
+impl Draft {
+    fn literal_bytes(&self) -> usize {
+        self.steps.columns[Column::Literals as usize].len()
+    }
+
+    /// Writes the bytes between two copies.
+    fn gap(&mut self, matcher: &mut Matcher<'_>, gap: Range<usize>, shift: i64) {
+        let new = &matcher.new[gap.clone()];
+        if new.is_empty() {
+            return;
+        }
+        if let Some(bytes) = self.gaps.difference(matcher.source(gap.start, shift), new) {
+            return self.steps.step(Step::Difference { shift, bytes });
+        }
+        self.steps.step(Step::Literal(new));
+        if new.len() >= PREFIX_LITERAL_BYTES_MIN {
+            *self.replaced.entry(matcher.locate(gap.start, shift).0).or_default() += new.len();
+        }
+    }
+}
+
+/// For each chunk of `new`: the number of the chunk of `old` at the same place of the same file.
+fn homes(new: &Manifest, old: &Manifest) -> Vec<Option<u32>> {
+    let (mut old_files, mut first, mut homes) = (old.files().peekable(), 0, Vec::new());
+    for (entry, body) in new.files() {
+        while let Some((_, passed)) = old_files.next_if(|(old, _)| old.path < entry.path) {
+            first += passed.chunks(old.chunk_bytes).count() as u32;
+        }
+        let same = old_files.peek().filter(|(old, _)| old.path == entry.path);
+        let chunks = same.into_iter().flat_map(|(_, body)| body.chunks(old.chunk_bytes));
+        let mut chunks = chunks.map(|at| at.index).zip(first..).peekable();
+        for at in body.chunks(new.chunk_bytes) {
+            while chunks.next_if(|(index, _)| *index < at.index).is_some() {}
+            homes.push(chunks.next_if(|(index, _)| *index == at.index).map(|(_, number)| number));
+        }
+    }
+    homes
+}
