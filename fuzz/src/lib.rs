@@ -18,6 +18,7 @@
 //! member can sign its own data.
 
 mod bytes;
+mod delta;
 mod node;
 mod records;
 mod restore;
@@ -25,6 +26,7 @@ mod scene;
 mod state;
 mod wire;
 
+pub use delta::{delta, pack};
 pub use node::node;
 pub use records::records;
 pub use restore::restore;
@@ -48,11 +50,13 @@ pub struct Target {
 }
 
 /// Every target.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 10] = [
+    Target { name: "delta", run: delta, seeds: delta::delta_seeds, mutations: 20_000 },
     Target { name: "frame", run: frame, seeds: wire::frame_seeds, mutations: 100_000 },
     Target { name: "journal", run: journal, seeds: wire::journal_seeds, mutations: 10_000 },
     Target { name: "manifest", run: manifest, seeds: state::manifest_seeds, mutations: 100_000 },
     Target { name: "node", run: node, seeds: node::seeds, mutations: 4_000 },
+    Target { name: "pack", run: pack, seeds: delta::pack_seeds, mutations: 20_000 },
     Target { name: "records", run: records, seeds: records::seeds, mutations: 20_000 },
     Target { name: "restore", run: restore, seeds: restore::seeds, mutations: 20_000 },
     Target { name: "ticket", run: ticket, seeds: wire::ticket_seeds, mutations: 20_000 },

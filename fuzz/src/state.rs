@@ -17,9 +17,9 @@ use crate::bytes::{Bytes, put_piece};
 
 const MANIFEST_MAGIC: &[u8] = b"HGM\x01";
 const HEADER_MAGIC: &[u8] = b"HGT\x01";
-const INSTANCE: &str = "shop";
+pub(crate) const INSTANCE: &str = "shop";
 /// The quota of the store. A header that announces more is refused before anything is written.
-const QUOTA_BYTES: u64 = 4 << 20;
+pub(crate) const QUOTA_BYTES: u64 = 4 << 20;
 
 /// A manifest that opens names only paths inside the folder, each below a folder that came before.
 pub fn manifest(data: &[u8]) {
@@ -110,7 +110,7 @@ fn receive(store: &mut Store, header: &[u8], segments: &[&[u8]]) {
 }
 
 /// Every state in the store can be read completely, and the store is within its quota.
-fn whole(store: &Store, vfs: &MemVfs) {
+pub(crate) fn whole(store: &Store, vfs: &MemVfs) {
     assert!(store.used_bytes() <= QUOTA_BYTES, "{} bytes reserved", store.used_bytes());
     assert!(vfs.used_bytes() <= QUOTA_BYTES, "{} bytes used", vfs.used_bytes());
     let chunks = store.chunks(INSTANCE);
