@@ -4,6 +4,7 @@
 //! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own
 //! thread takes no part, since it must go on passing on extensions of the lease.
 
+mod priority;
 mod snapshot;
 
 use std::path::Path;
@@ -15,6 +16,7 @@ use hedgerow_replication::manifest::ManifestError;
 use hedgerow_replication::store::{Draft, StoreError};
 use hedgerow_replication::{Layer, SealedManifest};
 
+use self::priority::Raised;
 use super::emptied::Weight;
 use super::folder::{FolderError, Mark, in_use};
 use super::snapshots::{NoSnapshot, leads_here};
@@ -129,6 +131,7 @@ pub(crate) fn capture_as(
     let began = Instant::now();
     let folder = &mut tracked.folder;
     let ready = look(folder, &mut draft, freezer, false);
+    let raised = Raised::begin();
     // From here on every error leaves chunks behind that were never stored.
     let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
@@ -139,6 +142,7 @@ pub(crate) fn capture_as(
     if !last || read.is_err() || !still {
         go_on();
     }
+    drop(raised);
     let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
     let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
     let stored = read.and_then(|()| {

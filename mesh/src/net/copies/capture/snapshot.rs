@@ -9,7 +9,7 @@ use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, Store};
 use super::super::emptied::Weight;
 use super::super::snapshots::StateSnapshots;
 use super::super::store_worker::{STATES, ckpt};
-use super::{CaptureFailure, Freezer, page_bytes, wall_ns};
+use super::{CaptureFailure, Freezer, Raised, page_bytes, wall_ns};
 use crate::proto::io::Capture;
 use crate::proto::table::CheckpointId;
 
@@ -29,6 +29,7 @@ pub(super) fn capture(
     if let Some(known) = known.as_ref().filter(|_| !last && changed_in == snapshots.changed_in) {
         return Ok((told(known, Duration::ZERO, true), None));
     }
+    let raised = Raised::begin();
     let frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
     let since = Instant::now();
     let taken = snapshots.all.take(ckpt(id));
@@ -37,6 +38,7 @@ pub(super) fn capture(
     if !last || taken.is_err() || !still {
         go_on();
     }
+    drop(raised);
     let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
     let stored = (|| {
         taken?;
