@@ -36,6 +36,7 @@ pub use answers::{AskError, Network, PathView, Pings, Status};
 pub use board::outlives_power_cut;
 pub use client::Client;
 pub(crate) use client::TryTellError;
+pub use copies::efforts::DeltaView;
 pub use disk::JournalError;
 pub(crate) use driver::unix_now;
 pub use home::{Home, HomeError, HomeLock, KeyFile, random_seed, write_durably};
@@ -54,7 +55,7 @@ use crate::proto::io::Input;
 use crate::proto::journal::{Durable, Record};
 use crate::proto::machine::Time;
 use crate::proto::promises::Preset;
-use crate::proto::record::{Class, LABELS_MAX, Name};
+use crate::proto::record::{Board, Class, LABELS_MAX, Name};
 use crate::proto::recording::{self, Head};
 use crate::proto::ticket::Ticket;
 use copies::Copies;
@@ -154,16 +155,7 @@ impl Node {
         let lock = Arc::new(lock_soon(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
         let id = identity.public();
-        let config = Config {
-            keypair: identity.clone(),
-            name: settings.name,
-            cell: CellId::default(),
-            board: board::read(&home, class),
-            labels: settings.labels,
-            ticket: settings.ticket,
-            membership: settings.membership,
-            preset: settings.preset,
-        };
+        let config = config(&settings, identity.clone(), board::read(&home, class));
         let (store_workers, held, dates) = open_shelves(home.path()).await?;
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
@@ -194,8 +186,17 @@ impl Node {
             publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
         let (stops, home) = (stop.clone(), home.path().into());
         let images = workloads.images().as_ref().map(Arc::downgrade);
-        let client =
-            Client { requests, watcher, workers, stop: stops, home, images, published, tunnels };
+        let client = Client {
+            efforts: copies.efforts(),
+            requests,
+            watcher,
+            workers,
+            stop: stops,
+            home,
+            images,
+            published,
+            tunnels,
+        };
         let driver = Driver {
             node,
             swarm,
@@ -254,6 +255,11 @@ impl Drop for Node {
         self.hosts.crash();
         self.task.abort();
     }
+}
+
+fn config(settings: &Settings, keypair: Keypair, board: Board) -> Config {
+    let Settings { name, labels, ticket, membership, preset, .. } = settings.clone();
+    Config { keypair, name, cell: CellId::default(), board, labels, ticket, membership, preset }
 }
 
 /// Locks the folder; waits a moment for the threads of a node that was dropped in this process.

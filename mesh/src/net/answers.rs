@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 pub use self::paths::{Network, PathView, Pings};
-use super::{Client, Home, faults};
+use super::{Client, DeltaView, Home, faults};
 use crate::error::Gone;
 use crate::proto::bounded::Text;
 use crate::proto::io::{
@@ -28,6 +28,9 @@ pub struct Status {
     /// Every instance of every service.
     #[serde(default)]
     pub workloads: Vec<InstanceView>,
+    /// How this board packs the deltas of the services that it runs, and why.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deltas: Vec<DeltaView>,
     /// The services on this board that can reach its keys, each with the reason and what to do.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed: BTreeMap<String, String>,
@@ -120,8 +123,13 @@ impl Client {
             return Err(AskError::bug());
         };
         let exposed = self.exposed().into_iter().map(|(name, why)| (name, why.to_owned()));
+        let deltas = self.efforts.views(|peer| {
+            let node = seen.nodes.iter().find(|node| node.node == *peer);
+            node.map_or_else(|| peer.short(), |node| node.name.clone())
+        });
         Ok(Status {
             network: self.network(&seen.nodes),
+            deltas,
             seen,
             workloads: self.instances().await?,
             exposed: exposed.collect(),

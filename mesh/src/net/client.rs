@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 
+use super::copies::efforts::Efforts;
 use super::driver::Request;
 use super::observe::{Events, Published, Stamped, Watcher};
 use super::publish;
@@ -23,6 +24,7 @@ pub struct Client {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) watcher: Watcher,
     pub(super) workers: Workers,
+    pub(super) efforts: Efforts,
     pub(super) stop: Arc<Notify>,
     /// The data folder of the node.
     pub(super) home: Arc<Path>,

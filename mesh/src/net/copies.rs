@@ -7,7 +7,7 @@
 //! Capture ─▶ capture ─┐                                         ┌─▶ Captured
 //! Keep ───────────────┼─▶ worker: one thread and store each ─────┤
 //! Fetch ──▶ fetch ────┘        ▲                                └─▶ Fetched
-//! Serve ──▶ serve ── spool ────┘      messages, pace: what a stream carries, and how fast
+//! Serve ──▶ serve ── efforts ──┘      messages, pace: what a stream carries, and how fast
 //! ```
 //!
 //! [`parts`] sends parts of container images in the same way.
@@ -16,6 +16,7 @@
 //! a commit is answered, or when it is deleted. See [`crate::proto::copies`].
 
 pub(crate) mod capture;
+pub(crate) mod efforts;
 pub(crate) mod emptied;
 pub(crate) mod folder;
 pub(crate) mod parts;
@@ -40,6 +41,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::capture::{Freezer, capture_as};
+use self::efforts::Efforts;
 use self::fetch::{FetchError, Fetcher, Job};
 use self::messages::WireError;
 use self::parts::Found;
@@ -142,6 +144,11 @@ impl Copies {
     /// From now on, exactly these boards may fetch this instance's states here.
     pub(crate) fn serve(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
         self.server.allow(instance, to);
+    }
+
+    /// The efforts with which this board packs deltas.
+    pub(crate) fn efforts(&self) -> Efforts {
+        self.server.efforts.clone()
     }
 
     /// Keeps these states of an instance, and deletes the others.

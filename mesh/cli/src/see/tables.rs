@@ -63,7 +63,19 @@ pub(super) fn status(status: &Status) -> String {
             node.why.clone(),
         ]);
     }
-    text + &table.render() + &workloads(&status.workloads)
+    text + &table.render() + &workloads(&status.workloads) + &deltas(status)
+}
+
+/// The effort for each copy that this board feeds, and its reason.
+fn deltas(status: &Status) -> String {
+    let lines = status.deltas.iter().enumerate().map(|(row, view)| {
+        let heading = if row == 0 { "DELTAS" } else { "" };
+        let text =
+            format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why);
+        let line = wrap(&format!("{:WORKLOADS_INDENT$}{text}", ""), WORKLOADS_INDENT);
+        format!("{heading:<WORKLOADS_INDENT$}{}\n", line.trim_start())
+    });
+    lines.collect()
 }
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command

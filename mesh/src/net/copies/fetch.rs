@@ -1,8 +1,11 @@
 //! The side that wants a state: asks for it, receives it piece by piece, and makes it durable.
 //!
-//! Segments that have arrived are kept if the stream breaks, and not asked for again. A stream is used for
+//! Frames that have arrived are kept if the stream breaks, and not asked for again. A stream is used for
 //! one transfer after another. Few streams to a peer are open at a time, and other transfers wait for their
 //! turn.
+
+mod frames;
+mod segments;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,21 +13,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use hedgerow_replication::Receiver;
-use hedgerow_replication::transfer::{HEADER_BYTES_MAX, TransferError};
+use hedgerow_replication::Durable;
+use hedgerow_replication::delta::DeltaError;
+use hedgerow_replication::transfer::TransferError;
 use tokio::sync::{Notify, Semaphore};
 
 use super::capture::state_bytes;
 use super::emptied::Weight;
 use super::messages::{
-    HELD_MAX, HeldState, Incoming, Outgoing, Request, Response, SILENCE_MAX, VERSION, Want,
-    WireError, halves,
+    HELD_MAX, HeldState, Incoming, ONLY_SEGMENTS, Outgoing, Request, Response, SILENCE_MAX,
+    VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, named};
 use crate::clock;
 use crate::net::swarm::{BulkError, Swarm};
-use crate::proto::bounded::{Blob, List};
+use crate::proto::bounded::List;
 use crate::proto::id::NodeId;
 use crate::proto::io::Transferred;
 use crate::proto::order::Instance;
@@ -64,6 +68,9 @@ pub(super) enum FetchError {
     /// The received data is wrong, or could not be made durable.
     #[error(transparent)]
     Transfer(#[from] TransferError),
+    /// The same for a delta.
+    #[error(transparent)]
+    Delta(#[from] DeltaError),
     /// The store cannot be used.
     #[error(transparent)]
     StoreWorker(#[from] StoreWorkerError),
@@ -73,16 +80,15 @@ impl FetchError {
     /// Whether this board's own disk is the reason.
     pub(super) fn is_own_disk(&self) -> bool {
         use hedgerow_replication::store::StoreError as E;
-        matches!(
-            self,
-            Self::StoreWorker(StoreWorkerError::Io { .. } | StoreWorkerError::Stuck(_))
-                | Self::StoreWorker(StoreWorkerError::Store(
-                    E::Io { .. } | E::DiskFull { .. } | E::Stopped | E::Quota { .. }
-                ))
-                | Self::Transfer(TransferError::Store(
-                    E::Io { .. } | E::DiskFull { .. } | E::Stopped | E::Quota { .. }
-                ))
-        )
+        match self {
+            Self::StoreWorker(StoreWorkerError::Io { .. } | StoreWorkerError::Stuck(_)) => true,
+            Self::StoreWorker(StoreWorkerError::Store(error))
+            | Self::Transfer(TransferError::Store(error))
+            | Self::Delta(DeltaError::Store(error)) => {
+                matches!(error, E::Io { .. } | E::DiskFull { .. } | E::Stopped | E::Quota { .. })
+            }
+            _ => false,
+        }
     }
 }
 
@@ -123,12 +129,8 @@ pub(super) struct Channel {
     used_ns: u64,
     consumed: u64,
     credited: u64,
-}
-
-/// The first answer of the other side.
-struct TransferStart {
-    header_bytes: usize,
-    all: bool,
+    /// The peer has refused newer versions of the protocol on this stream.
+    version: u16,
 }
 
 impl Fetcher {
@@ -136,7 +138,7 @@ impl Fetcher {
         Self { store_workers, by_peer: Mutex::default() }
     }
 
-    /// Fetches a state. The state is durable when this returns `Ok`. Dropping the future loses no segment
+    /// Fetches a state. The state is durable when this returns `Ok`. Dropping the future loses no frame
     /// that has arrived.
     pub(super) async fn fetch(&self, swarm: &Swarm, job: Job) -> Result<Transferred, FetchError> {
         let streams = self.streams_to(job.from);
@@ -160,19 +162,27 @@ impl Fetcher {
         if held.iter().any(|state| state.id == job.id) {
             return Ok(Transferred::default());
         }
-        let want = Request::Want(Box::new(Want {
+        let want = Want {
             version: VERSION,
             instance: job.instance.clone(),
             id: job.id,
             held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
-        }));
+        };
         let Ok(_turn) = streams.turns.acquire().await else {
             return Err(BulkError::Closed.into());
         };
         let (mut channel, start) = ask(swarm, job.from, streams, &want).await?;
         let fetched = match start {
-            Err(why) => Err(FetchError::Refused(why)),
-            Ok(start) => Ok(receive(&queue, job, &mut channel, start).await?),
+            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
+            Response::Delta { head, all } => {
+                Ok(frames::receive(&queue, job, &mut channel, &head, all).await?)
+            }
+            Response::Begin { header_bytes, all } => {
+                Ok(segments::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
+            }
+            Response::Wait | Response::Frame { .. } => {
+                return Err(WireError::Garbled("a frame without a head".to_owned()).into());
+            }
         };
         channel.used_ns = clock::now_ns();
         streams.idle.lock().unwrap_or_else(PoisonError::into_inner).push(channel);
@@ -219,8 +229,8 @@ async fn ask(
     swarm: &Swarm,
     peer: NodeId,
     streams: &PeerStreams,
-    want: &Request,
-) -> Result<(Channel, Result<TransferStart, String>), FetchError> {
+    want: &Want,
+) -> Result<(Channel, Response), FetchError> {
     let mut attempt = 1;
     loop {
         let idle = streams.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -245,50 +255,25 @@ async fn ask(
     }
 }
 
-/// Receives a transfer, and makes its state durable.
-async fn receive(
+/// Lets `finish` make a state durable on the store's thread, unless the fetch is dropped first. Returns the state's size.
+async fn store_state(
     queue: &Queue,
-    job: &Job,
-    channel: &mut Channel,
-    TransferStart { header_bytes, all }: TransferStart,
-) -> Result<Transferred, FetchError> {
-    let header = channel.take(header_bytes).await?;
-    let opened = queue.run(move |worker| open(worker, header)).await?;
-    let mut receiver = opened?;
-    let id = named(receiver.header().ckpt);
-    if id != job.id {
-        return Err(FetchError::OtherState(id));
-    }
-    let full = receiver.header().from.is_none();
-    let lengths: Vec<usize> =
-        receiver.header().segments.iter().map(|s| s.packed_bytes as usize).collect();
-    let wanted: Vec<u32> = match all {
-        true => (0..).take(lengths.len()).collect(),
-        false => receiver.missing().collect(),
-    };
-    if !all {
-        channel.credit().await?;
-        let mut bits = vec![0; lengths.len().div_ceil(8)];
-        wanted.iter().for_each(|index| bits[*index as usize / 8] |= 1_u8 << (index % 8));
-        let bits = Blob::try_from(bits).map_err(|error| WireError::Garbled(error.to_string()))?;
-        channel.outgoing.send(&Request::Missing(bits)).await?;
-    }
-    for index in wanted {
-        let segment = channel.take(lengths[index as usize]).await?;
-        let accepted;
-        (receiver, accepted) = queue
-            .run(move |_| {
-                let accepted = receiver.accept(index, &segment);
-                (receiver, accepted)
-            })
-            .await?;
-        accepted?;
-    }
-    channel.credit().await?;
+    finish: impl FnOnce(&mut StoreWorker) -> Result<Durable, FetchError> + Send + 'static,
+) -> Result<u64, FetchError> {
     let quit = Quit::default();
     let gone = quit.0.clone();
-    let state_bytes = queue.run(move |worker| finish(worker, receiver, &gone)).await??;
-    Ok(Transferred { wire_bytes: std::mem::take(&mut channel.incoming.bytes), state_bytes, full })
+    let stored = queue.run(move |worker| {
+        if gone.load(Ordering::Acquire) {
+            return Err(BulkError::Closed.into());
+        }
+        let finished = finish(worker);
+        worker.watch_room();
+        let ckpt = finished?.ckpt();
+        let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
+        worker.weigh(named(ckpt), Weight::of(&manifest));
+        Ok(state_bytes(&manifest))
+    });
+    stored.await?
 }
 
 /// Cancels a waiting job when it is dropped.
@@ -301,48 +286,16 @@ impl Drop for Quit {
     }
 }
 
-fn open(worker: &mut StoreWorker, header: Vec<u8>) -> Result<Receiver, FetchError> {
-    let opened = Receiver::open(worker.store()?, STATES, header);
-    worker.without_ancestor |= matches!(opened, Err(TransferError::AncestorMissing { .. }));
-    Ok(opened?)
-}
-
-/// Verifies the state and makes it durable. Returns its size.
-fn finish(
-    worker: &mut StoreWorker,
-    mut receiver: Receiver,
-    gone: &AtomicBool,
-) -> Result<u64, FetchError> {
-    if gone.load(Ordering::Acquire) {
-        return Err(BulkError::Closed.into());
-    }
-    let finished = receiver.finish(worker.store()?);
-    worker.watch_room();
-    let store = worker.store()?;
-    match finished {
-        Ok(durable) => {
-            let manifest =
-                store.manifest(STATES, durable.ckpt()).map_err(StoreWorkerError::from)?;
-            worker.weigh(named(durable.ckpt()), Weight::of(&manifest));
-            Ok(state_bytes(&manifest))
-        }
-        Err(error) => {
-            // A segment that this disk damaged is fetched again. Other errors make the received segments
-            // useless, and the next attempt should not use the same ancestor.
-            if !matches!(error, TransferError::CorruptSegment { .. }) {
-                if let Err(error) = receiver.abandon(store) {
-                    tracing::warn!(%error, "a transfer of no use stays");
-                }
-                worker.without_ancestor = true;
-            }
-            Err(error.into())
-        }
-    }
-}
-
 impl Channel {
     pub(super) fn new((incoming, outgoing): (Incoming, Outgoing)) -> Self {
-        Self { incoming, outgoing, used_ns: clock::now_ns(), consumed: 0, credited: 0 }
+        Self {
+            incoming,
+            outgoing,
+            used_ns: clock::now_ns(),
+            consumed: 0,
+            credited: 0,
+            version: VERSION,
+        }
     }
 
     /// Whether the other side still waits for a request on this stream.
@@ -351,27 +304,28 @@ impl Channel {
         idle < IDLE_MAX * 3 / 4
     }
 
-    /// Asks for a state. Returns the start of the transfer, or why there is none.
-    async fn ask(
-        &mut self,
-        want: &Request,
-        first_wait: Duration,
-    ) -> Result<Result<TransferStart, String>, WireError> {
-        (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
-        self.outgoing.send(want).await?;
+    /// Asks for a state, in the newest version that the peer knows.
+    async fn ask(&mut self, want: &Want, first_wait: Duration) -> Result<Response, WireError> {
+        loop {
+            (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
+            let want = Want { version: self.version, ..want.clone() };
+            self.outgoing.send(&Request::Want(Box::new(want))).await?;
+            match self.answer(first_wait).await? {
+                Response::Refused(why) if self.version == VERSION && &*why == ONLY_SEGMENTS => {
+                    self.version = VERSION_OF_SEGMENTS;
+                }
+                answer => return Ok(answer),
+            }
+        }
+    }
+
+    /// The next message that is not `Wait`.
+    async fn answer(&mut self, first_wait: Duration) -> Result<Response, WireError> {
         for word in 0..WAITS_MAX {
             let wait = if word == 0 { first_wait } else { SILENCE_MAX };
             match self.incoming.receive(wait).await? {
                 Some(Response::Wait) => {}
-                Some(Response::Refused(why)) => return Ok(Err(why.to_string())),
-                Some(Response::Begin { header_bytes, all }) => {
-                    let header_bytes = header_bytes as usize;
-                    if header_bytes > HEADER_BYTES_MAX {
-                        let what = format!("a header of {header_bytes} bytes");
-                        return Err(WireError::Garbled(what));
-                    }
-                    return Ok(Ok(TransferStart { header_bytes, all }));
-                }
+                Some(answer) => return Ok(answer),
                 None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             }
         }

@@ -5,15 +5,24 @@
 //!   Want{instance, state, states it has} ──▶
 //!                                      ◀── Wait, Wait, …             while it packs
 //!                                      ◀── Refused{why}              the stream stays usable
+//!                                      ◀── Delta{head, all}
+//!   Done{chunks that it has} ──▶            unless `all`
+//!                                      ◀── Frame{bytes}, its bytes   again and again; or Wait, or Refused
+//!   Consumed{bytes} … ──▶                   credit, as it reads, and at the end of each frame
+//! ```
+//!
+//! Then the next `Want` may follow. An older board asks for version 1, and refuses version 2. Version 1 answers so:
+//!
+//! ```text
 //!                                      ◀── Begin{header_bytes, all}  then the header's bytes
-//!   Consumed{bytes} … ──▶                   credit, as it comes to read
+//!   Consumed{bytes} … ──▶
 //!   Missing{which segments} ──▶             unless `all`
 //!                                      ◀── those segments' bytes, in order, nothing between them
-//!   Consumed{bytes} … ──▶                   until everything is; then the next Want may follow
+//!   Consumed{bytes} … ──▶
 //! ```
 //!
 //! A message is a u32 LE length and a value in the node's own codec. The bytes of a transfer come raw, since
-//! the header says how many there are. Every length is checked before memory is allocated for it.
+//! a message or the header says how many there are. Every length is checked before memory is allocated for it.
 
 use std::io;
 use std::time::Duration;
@@ -29,10 +38,15 @@ use crate::proto::bounded::{Blob, List, Text};
 use crate::proto::order::Instance;
 use crate::proto::table::CheckpointId;
 use crate::proto::wire::codec::{self, CodecError};
+use hedgerow_replication::delta::HEAD_BYTES_MAX;
 use hedgerow_replication::transfer::SEGMENTS_MAX;
 
 /// The version of this protocol.
-pub(super) const VERSION: u16 = 1;
+pub(super) const VERSION: u16 = 2;
+/// The version that sends segments instead of frames.
+pub(super) const VERSION_OF_SEGMENTS: u16 = 1;
+/// Released boards that know only that version refuse another one with exactly these words.
+pub(super) const ONLY_SEGMENTS: &str = "this board speaks version 1 of the bulk protocol";
 /// How many states a receiver names as possible ancestors.
 pub(super) const HELD_MAX: usize = 16;
 /// The longest message, in bytes after the length: the list of missing segments, and some reserve.
@@ -51,6 +65,8 @@ pub(super) enum Request {
     Consumed(u64),
     /// The segments of the header's list that are to be sent: bit `n % 8` of byte `n / 8`.
     Missing(Blob<MISSING_BYTES_MAX>),
+    /// The receiver has so many chunks of this delta from earlier attempts.
+    Done(u32),
 }
 
 /// The state that is wanted.
@@ -82,12 +98,24 @@ pub(super) enum Response {
     Wait,
     /// The state is not sent, for this reason.
     Refused(Text<256>),
-    /// The transfer begins.
+    /// A transfer of segments begins.
     Begin {
         /// Length of the header that follows.
         header_bytes: u32,
         /// Every segment follows right after the header, so the receiver need not ask.
         all: bool,
+    },
+    /// The delta begins.
+    Delta {
+        /// The bytes of its head.
+        head: Blob<HEAD_BYTES_MAX>,
+        /// The delta has one frame, which follows at once.
+        all: bool,
+    },
+    /// A frame of the delta follows.
+    Frame {
+        /// Its length.
+        bytes: u32,
     },
 }
 

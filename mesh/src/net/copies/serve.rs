@@ -4,25 +4,31 @@
 //! allows ([`super::pace`]). After a refusal the stream stays usable. A peer that breaks a rule loses the
 //! stream.
 
+mod frames;
+mod segments;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use hedgerow_replication::delta::{DeltaError, Index};
+use hedgerow_replication::transfer::TransferError;
+use hedgerow_replication::{ManifestHash, SealedManifest, Store};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+use super::efforts::Efforts;
 use super::messages::{
-    Incoming, MISSING_BYTES_MAX, Outgoing, Request, Response, SILENCE_MAX, VERSION, Want,
+    Incoming, Outgoing, Request, Response, SILENCE_MAX, VERSION, VERSION_OF_SEGMENTS, Want,
     WireError, halves,
 };
-use super::pace::{Pace, WINDOW_BYTES_MIN};
-use super::spool::{PackError, Packed};
-use super::store_worker::{StoreWorker, StoreWorkers};
+use super::pace::Pace;
+use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
 use crate::clock;
 use crate::net::swarm::BulkStream;
-use crate::proto::bounded::{Blob, List, Text};
+use crate::proto::bounded::{List, Text};
 use crate::proto::id::NodeId;
 use crate::proto::io::COPIES_MAX;
 use crate::proto::order::Instance;
@@ -35,6 +41,34 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 const WAIT_EVERY: Duration = Duration::from_millis(500);
 /// Bytes written at once. A heartbeat may always have to wait for so many.
 const PIECE_BYTES: usize = 16 << 10;
+const NOT_ALLOWED: &str = "this board gives no states of that instance to you now";
+
+/// Why a state cannot be sent.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(super) enum PackError {
+    /// The store cannot be used, or does not have the state.
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+    /// The state cannot be packed.
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    /// The delta cannot be made.
+    #[error(transparent)]
+    Delta(#[from] DeltaError),
+}
+
+impl PackError {
+    /// Whether the state is missing or damaged.
+    fn is_loss(&self) -> bool {
+        match self {
+            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
+            Self::Transfer(TransferError::Store(error)) => error.is_loss(),
+            Self::Delta(DeltaError::Store(error)) => error.is_loss(),
+            Self::StoreWorker(_) | Self::Transfer(_) | Self::Delta(_) => false,
+        }
+    }
+}
 
 /// What every such task needs.
 #[derive(Debug)]
@@ -43,16 +77,23 @@ pub(super) struct Server {
     /// The boards that may fetch each instance.
     served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
     turns: Semaphore,
+    pub(super) efforts: Efforts,
 }
 
 impl Server {
     pub(super) fn new(store_workers: StoreWorkers) -> Self {
         let turns = Semaphore::new(SERVED_MAX);
-        Self { store_workers, served: Mutex::default(), turns }
+        Self { store_workers, served: Mutex::default(), turns, efforts: Efforts::new() }
     }
 
     /// From now on, exactly these boards may fetch that instance.
     pub(super) fn allow(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+        self.efforts.set_feeds(&instance, &to);
+        if to.is_empty()
+            && let Some(queue) = self.store_workers.known(&instance)
+        {
+            queue.put(|worker| worker.index = Index::default());
+        }
         let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
         match to.is_empty() {
             true => drop(served.remove(&instance)),
@@ -81,86 +122,51 @@ impl Server {
                 }
                 Err(error) => return Err(error),
             };
-            let packed = while_waiting(&mut outgoing, self.pack(&peer, &want)).await?;
-            match packed {
-                Err(why) => outgoing.send(&Response::Refused(Text::capped(&why))).await?,
-                Ok((packed, turn)) => {
-                    let sending = Sending { server: self, peer, want: &want, packed: &packed };
-                    sending.run(&mut incoming, &mut outgoing, &mut pace).await?;
-                    drop(turn);
-                }
+            match while_waiting(&mut outgoing, self.admit(peer, &want)).await? {
+                Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await?,
+                Err(why) => refuse(&mut outgoing, &why).await?,
             }
         }
     }
 
-    /// Packs the wanted state, or says why not.
-    async fn pack(
-        &self,
-        peer: &NodeId,
-        want: &Want,
-    ) -> Result<(Packed, tokio::sync::SemaphorePermit<'_>), String> {
-        if want.version != VERSION {
+    /// Waits for the turn of a request, or says why it is refused.
+    async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, String> {
+        if want.version < VERSION_OF_SEGMENTS {
             return Err(format!("this board speaks version {VERSION} of the bulk protocol"));
         }
-        if !self.may(&want.instance, peer) {
-            return Err("this board gives no states of that instance to you now".to_owned());
+        if !self.may(&want.instance, &peer) {
+            return Err(NOT_ALLOWED.to_owned());
         }
-        let turn = self.turns.acquire().await.map_err(|error| error.to_string())?;
+        let _turn = self.turns.acquire().await.map_err(|error| error.to_string())?;
         let Some(queue) = self.store_workers.known(&want.instance) else {
             return Err("there are no states of that instance here".to_owned());
         };
-        let wanted = want.clone();
-        let packed = queue.run(move |worker| pack(worker, &wanted)).await;
-        let packed = packed.map_err(|error| error.to_string())?;
-        Ok((packed.map_err(|error| error.to_string())?, turn))
+        Ok(Sending { server: self, peer, want, queue, _turn })
     }
 }
 
-/// Packs the wanted state. A state that cannot be read any more is removed from the index. Blocks; call it on
-/// the store's thread.
-fn pack(worker: &mut StoreWorker, want: &Want) -> Result<Packed, PackError> {
-    let packed = Packed::of(worker, want);
-    if packed.as_ref().is_err_and(PackError::is_loss) {
-        worker.condemn(want.id)?;
-    }
-    packed
-}
-
-/// A transfer that is being sent.
+/// A state that is being sent.
 struct Sending<'a> {
     server: &'a Server,
     peer: NodeId,
     want: &'a Want,
-    packed: &'a Packed,
+    queue: Queue,
+    _turn: SemaphorePermit<'a>,
 }
 
 impl Sending<'_> {
+    /// Sends the state in the newest version that both boards know.
     async fn run(
         &self,
         incoming: &mut Incoming,
         outgoing: &mut Outgoing,
         pace: &mut Pace,
     ) -> Result<(), WireError> {
-        let header = self.packed.header.bytes();
-        let header_bytes = u32::try_from(header.len()).unwrap_or(u32::MAX);
-        // For a small transfer it is not worth asking first which segments the peer has already.
-        let whole = header.len() as u64 + self.packed.header.packed_bytes();
-        let all = whole <= WINDOW_BYTES_MIN;
-        outgoing.send(&Response::Begin { header_bytes, all }).await?;
         pace.begin();
         let began = clock::now_ns();
-        if all {
-            let indices: Vec<usize> = (0..self.packed.count()).collect();
-            self.flow(incoming, outgoing, pace, Some(header), &indices).await?;
-        } else {
-            self.flow(incoming, outgoing, pace, Some(header), &[]).await?;
-            let missing = match incoming.receive(SILENCE_MAX).await? {
-                Some(Request::Missing(missing)) => missing,
-                Some(_) => return Err(WireError::Garbled("no list of what is missing".to_owned())),
-                None => return Ok(()),
-            };
-            let indices = self.listed(&missing)?;
-            self.flow(incoming, outgoing, pace, None, &indices).await?;
+        match self.want.version {
+            VERSION_OF_SEGMENTS => self.segments(incoming, outgoing, pace).await?,
+            _ => self.frames(incoming, outgoing, pace).await?,
         }
         let (bytes, window, us) = (pace.sent(), pace.window(), (clock::now_ns() - began) / 1000);
         tracing::debug!(
@@ -170,50 +176,36 @@ impl Sending<'_> {
         Ok(())
     }
 
-    fn listed(&self, missing: &Blob<MISSING_BYTES_MAX>) -> Result<Vec<usize>, WireError> {
-        let is_set = |index: &usize| {
-            missing.get(index / 8).is_some_and(|byte| byte & (1 << (index % 8)) != 0)
-        };
-        let listed: Vec<usize> = (0..missing.len() * 8).filter(is_set).collect();
-        match listed.last() {
-            Some(last) if *last >= self.packed.count() => {
-                Err(WireError::Garbled(format!("segment {last} was never listed")))
-            }
-            _ => Ok(listed),
-        }
-    }
-
-    /// Sends these bytes and these segments, never more at a time than the window allows. Returns when the
-    /// peer has consumed them all.
-    async fn flow(
+    /// Runs `work` on the store's thread. If the wanted state cannot be read, the store forgets it.
+    async fn pack<T: Send + 'static>(
         &self,
-        incoming: &mut Incoming,
-        outgoing: &mut Outgoing,
-        pace: &mut Pace,
-        first: Option<&[u8]>,
-        indices: &[usize],
-    ) -> Result<(), WireError> {
-        let bytes = first.map_or(0, <[u8]>::len) as u64
-            + indices.iter().map(|index| self.packed.len(*index)).sum::<u64>();
-        let end = pace.sent() + bytes;
-        let (pace, credit) = (Mutex::new(pace), Notify::new());
-        let write = async {
-            if let Some(first) = first {
-                paced(outgoing, &pace, &credit, first).await?;
+        work: impl FnOnce(&mut StoreWorker) -> Result<T, PackError> + Send + 'static,
+    ) -> Result<T, String> {
+        let id = self.want.id;
+        let packed = self.queue.run(move |worker| {
+            let packed = work(worker);
+            if packed.as_ref().is_err_and(PackError::is_loss) {
+                worker.condemn(id)?;
             }
-            for index in indices {
-                if !self.server.may(&self.want.instance, &self.peer) {
-                    let what = "it may not have this state any more".to_owned();
-                    return Err(io::Error::other(what).into());
-                }
-                let segment = self.packed.segment(*index).await?;
-                paced(outgoing, &pace, &credit, &segment).await?;
-            }
-            Ok(())
-        };
-        let read = credited(incoming, &pace, &credit, end - bytes..end);
-        tokio::try_join!(write, read).map(drop)
+            packed
+        });
+        packed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
+}
+
+/// The wanted state, and the newest other state that both boards have.
+pub(super) fn states_of(
+    store: &Store,
+    want: &Want,
+) -> Result<(SealedManifest, Option<SealedManifest>), StoreWorkerError> {
+    let new = store.manifest(STATES, ckpt(want.id))?;
+    let theirs = |hash: ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
+    let common = store.states(STATES).into_iter().rfind(|s| s.hash != new.hash() && theirs(s.hash));
+    Ok((new, common.and_then(|state| store.manifest(STATES, state.ckpt).ok())))
+}
+
+async fn refuse(outgoing: &mut Outgoing, why: &str) -> Result<(), WireError> {
+    outgoing.send(&Response::Refused(Text::capped(why))).await
 }
 
 /// Receives credit until the peer has consumed these bytes.

@@ -1,4 +1,4 @@
-//! A packed transfer, ready to be sent: in memory if it is small, else in a file without a name.
+//! The segments for an older board, ready to be sent: in memory if it is small, else in a file without a name.
 //!
 //! Packing runs in one go on the store's thread, but sending takes as long as the network needs. In between,
 //! the transfer is stored here. So later changes of the store cannot break it, and the store does not wait
@@ -10,12 +10,13 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use hedgerow_replication::Ancestor;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::{TransferError, TransferHeader, encode};
-use hedgerow_replication::{Ancestor, ManifestHash};
 
 use super::messages::Want;
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+use super::serve::{PackError, states_of};
+use super::store_worker::{STATES, StoreWorker};
 
 /// Bytes that are kept in memory rather than in a file.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
@@ -23,29 +24,6 @@ const MEMORY_BYTES_MAX: usize = 4 << 20;
 const LEVEL: i32 = 3;
 /// The file's name, until it is unlinked.
 const FILE: &str = "packed.tmp";
-
-/// Why a state cannot be sent.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub(super) enum PackError {
-    /// The store cannot be used, or does not have the state.
-    #[error(transparent)]
-    StoreWorker(#[from] StoreWorkerError),
-    /// The state cannot be packed.
-    #[error(transparent)]
-    Transfer(#[from] TransferError),
-}
-
-impl PackError {
-    /// Whether the state is missing or damaged.
-    pub(super) fn is_loss(&self) -> bool {
-        match self {
-            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
-            Self::Transfer(TransferError::Store(error)) => error.is_loss(),
-            Self::StoreWorker(_) | Self::Transfer(_) => false,
-        }
-    }
-}
 
 /// A packed transfer.
 #[derive(Debug)]
@@ -68,11 +46,7 @@ impl Packed {
     pub(super) fn of(worker: &mut StoreWorker, want: &Want) -> Result<Self, PackError> {
         let folder = worker.folder().to_owned();
         let store = worker.store()?;
-        let manifest = store.manifest(STATES, ckpt(want.id)).map_err(StoreWorkerError::from)?;
-        let theirs = |hash: ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
-        let states = store.states(STATES);
-        let common = states.iter().rev().find(|s| s.hash != manifest.hash() && theirs(s.hash));
-        let old = common.and_then(|state| store.manifest(STATES, state.ckpt).ok());
+        let (manifest, old) = states_of(store, want)?;
         let chunks = store.chunks(STATES);
         let pack = |ancestor: Option<Ancestor<'_>>| {
             let mut spool = Spool::new(&folder);

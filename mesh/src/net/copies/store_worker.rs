@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use hedgerow_replication::delta::Index;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store, StoreConfig};
@@ -106,6 +107,8 @@ pub(crate) struct StoreWorker {
     pub(super) fill_next: Option<Instant>,
     /// What the last capture has learned about the state folder.
     pub(super) previous: Option<Tracked>,
+    /// Finds moved content for the deltas that this board sends.
+    pub(super) index: Index,
     /// The newest state, and how much it holds.
     pub(super) weight: Option<(CheckpointId, Weight)>,
     /// The last transfer did not fit its ancestor, so the next one must be complete.
@@ -193,6 +196,7 @@ impl StoreWorkers {
             long_fill: None,
             fill_next: None,
             previous: None,
+            index: Index::default(),
             weight: None,
             without_ancestor: false,
             told_full: None,
@@ -284,6 +288,13 @@ impl StoreWorker {
             return Err(StoreWorkerError::Stuck(self.instance.clone()));
         };
         Ok((store, previous))
+    }
+
+    /// The store and the index of moved content, borrowed separately.
+    pub(super) fn store_and_index(&mut self) -> Result<(&Store, &mut Index), StoreWorkerError> {
+        self.store()?;
+        let stuck = || StoreWorkerError::Stuck(self.instance.clone());
+        Ok((self.store.as_ref().ok_or_else(stuck)?, &mut self.index))
     }
 
     /// The complete states, oldest first.

@@ -2,6 +2,7 @@
 
 mod bulk;
 mod captures;
+mod deltas;
 mod folders;
 mod older;
 mod pacing;

@@ -8,28 +8,32 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::super::Copies;
-use super::super::messages::{HeldState, Request, Response, VERSION, Want, WireError, halves};
+use super::super::messages::{
+    HeldState, ONLY_SEGMENTS, Request, Response, VERSION, VERSION_OF_SEGMENTS, Want, WireError,
+    halves,
+};
 use super::super::spool::Packed;
+use super::deltas::{Fault, fetch_with};
 use super::*;
 use crate::net::swarm::{self, BulkStream, Swarm, SwarmConfig, SwarmEvent};
-use crate::proto::bounded::{Blob, List};
+use crate::proto::bounded::{Blob, List, Text};
 use crate::proto::id::{Keypair, NodeId};
 use crate::proto::io::{Input, NotFetched, Transferred};
 
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
-const TCP: &str = "/ip4/127.0.0.1/tcp/0";
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// The large file of these tests.
 const BYTES: usize = 3 << 20;
 
-struct Board {
-    id: NodeId,
-    home: Home,
-    swarm: Swarm,
+pub(super) struct Board {
+    pub(super) id: NodeId,
+    pub(super) home: Home,
+    pub(super) swarm: Swarm,
     events: mpsc::Receiver<SwarmEvent>,
-    copies: Copies,
+    pub(super) copies: Copies,
     outcomes: mpsc::Receiver<Input>,
-    queue: Queue,
+    pub(super) queue: Queue,
 }
 
 impl Board {
@@ -59,7 +63,7 @@ impl Board {
         timeout(PATIENCE, search).await.expect("the event comes in time")
     }
 
-    async fn stream(&mut self) -> BulkStream {
+    pub(super) async fn stream(&mut self) -> BulkStream {
         let bulk = |event| match event {
             SwarmEvent::Bulk { stream, .. } => Some(stream),
             _ => None,
@@ -72,7 +76,7 @@ impl Board {
     }
 
     /// The result of the last fetch.
-    async fn fetched(&mut self) -> Result<Transferred, NotFetched> {
+    pub(super) async fn fetched(&mut self) -> Result<Transferred, NotFetched> {
         loop {
             match self.outcome().await {
                 Input::Fetched { result, .. } => return result,
@@ -95,7 +99,7 @@ impl Board {
 }
 
 /// A board that has a state, and one that may fetch it.
-async fn pair(listen: &str) -> (Board, Board) {
+pub(super) async fn pair(listen: &str) -> (Board, Board) {
     let (mut a, mut b) = (Board::new(1, listen).await, Board::new(2, listen).await);
     assert!(a.swarm.dial(b.id, b.swarm.listen_addresses()));
     let connected = |event| matches!(event, SwarmEvent::Connected { .. }).then_some(());
@@ -108,7 +112,11 @@ async fn pair(listen: &str) -> (Board, Board) {
 }
 
 /// Fetches, while `a` answers on all streams that are opened. Returns how many were opened.
-async fn fetch(a: &mut Board, b: &mut Board, seq: u64) -> (Result<Transferred, NotFetched>, u32) {
+pub(super) async fn fetch(
+    a: &mut Board,
+    b: &mut Board,
+    seq: u64,
+) -> (Result<Transferred, NotFetched>, u32) {
     b.copies.fetch(&b.swarm, shop(), id(1, seq), a.id, None);
     let mut streams = 0;
     let serve = async {
@@ -126,9 +134,9 @@ async fn fetch(a: &mut Board, b: &mut Board, seq: u64) -> (Result<Transferred, N
     (result, streams)
 }
 
-/// The request of a receiver that has no state.
+/// The request of an older receiver that has no state.
 fn want(seq: u64) -> Want {
-    Want { version: VERSION, instance: shop(), id: id(1, seq), held: List::new() }
+    Want { version: VERSION_OF_SEGMENTS, instance: shop(), id: id(1, seq), held: List::new() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +175,7 @@ async fn a_damaged_state_is_reported_when_a_service_should_start_from_it() {
 }
 
 /// Flips a bit of the first state.
-fn rot(board: &Board) {
+pub(super) fn rot(board: &Board) {
     let packs = board.home.0.join("copies/shop.0/states");
     let pack = fs::read_dir(packs).unwrap().next().unwrap().unwrap().path();
     let pack = fs::File::options().read(true).write(true).open(pack).unwrap();
@@ -200,6 +208,8 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
     let (mut a, mut b) = pair(QUIC).await;
     b.copies.fetch(&b.swarm, shop(), id(1, 1), a.id, None);
     let (mut incoming, mut outgoing) = halves(a.stream().await);
+    incoming.receive::<Request>(PATIENCE).await.unwrap();
+    outgoing.send(&Response::Refused(Text::capped(ONLY_SEGMENTS))).await.unwrap();
     let Some(Request::Want(asked)) = incoming.receive(PATIENCE).await.unwrap() else { panic!() };
     assert_eq!(*asked, want(1));
     let packed = on(&a.queue, move |worker| Packed::of(worker, &want(1)).unwrap()).await;
@@ -232,7 +242,7 @@ async fn segments_that_arrived_before_a_stream_broke_are_not_sent_again() {
     assert!(broke.why.contains("the stream broke"), "{broke}");
     assert!(complete(&b.queue).await.is_empty(), "a part is not a state");
 
-    let (again, _) = fetch(&mut a, &mut b, 1).await;
+    let (again, _) = fetch_with(&mut a, &mut b, 1, Fault::OldSender).await;
     let again = again.unwrap();
     assert!(again.full && again.wire_bytes < BYTES as u64 / 2, "{again:?}");
     assert_eq!(complete(&b.queue).await, [id(1, 1)]);
@@ -299,7 +309,7 @@ async fn said(a: &mut Board, b: &Board, messages: Vec<Vec<u8>>) -> Input {
     outcome
 }
 
-fn message(ask: &Request) -> Vec<u8> {
+pub(super) fn message(ask: &impl serde::Serialize) -> Vec<u8> {
     let body = crate::proto::wire::codec::encode(ask).unwrap();
     [&(body.len() as u32).to_le_bytes()[..], &body].concat()
 }
@@ -308,7 +318,13 @@ fn message(ask: &Request) -> Vec<u8> {
 async fn a_receiver_that_breaks_a_rule_is_reported_and_disconnected() {
     let (mut a, mut b) = pair(QUIC).await;
     let wanted = message(&Request::Want(Box::new(want(1))));
+    let delta = message(&Request::Want(Box::new(Want { version: VERSION, ..want(1) })));
     let cases = [
+        ("no place", vec![delta.clone(), message(&Request::Done(u32::MAX))]),
+        (
+            "never sent",
+            vec![delta, message(&Request::Done(0)), message(&Request::Consumed(u64::MAX))],
+        ),
         ("announced", vec![vec![0xff; 8]]),
         ("malformed", vec![vec![2, 0, 0, 0, 9, 9]]),
         ("answer to nothing", vec![message(&Request::Consumed(1))]),
