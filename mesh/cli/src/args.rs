@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 
+use crate::delta::DeltaCommand;
 use crate::exit::{self, Exit, Failure, Outcome};
 use crate::names::{Label, Lifetime, PresetName, ShortName};
 use crate::states::At;
@@ -222,6 +223,9 @@ pub(crate) enum Command {
     /// Sign new software and bring it to the boards.
     #[command(subcommand)]
     Update(crate::update::Command),
+    /// Make, apply or inspect a delta between two files or folders.
+    #[command(subcommand)]
+    Delta(DeltaCommand),
     /// Run a small key-value store over HTTP, as an example of a service.
     #[command(hide = true)]
     Kv {

@@ -37,8 +37,9 @@ impl Context {
     /// No data folder is given, and there is no default.
     pub(crate) fn new(args: &Args) -> Outcome<Self> {
         let default = default_home();
-        // The store does not use the data folder, and as a service it may have no HOME.
-        let unused = matches!(args.command, Command::Kv { .. }).then(PathBuf::new);
+        // These commands use no data folder, and a service may have no HOME.
+        let unused =
+            matches!(args.command, Command::Kv { .. } | Command::Delta(_)).then(PathBuf::new);
         let home = args.home.clone().or_else(|| default.clone()).or(unused).ok_or_else(|| {
             Failure::new(
                 Exit::Usage,

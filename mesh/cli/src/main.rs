@@ -15,6 +15,7 @@
 mod args;
 mod client;
 mod context;
+mod delta;
 mod demo;
 mod doctor;
 mod encoding;
@@ -104,6 +105,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::States { name } => client(states::states(context, &name)),
         Command::Restore { name, at } => client(states::restore(context, &name, at)),
         Command::Export { name, at, file } => client(states::export(context, &name, at, file)),
+        Command::Delta(command) => delta::run(context, command),
         Command::Drain { board } => client(upkeep::drain(context, &board, true)),
         Command::Undrain { board } => client(upkeep::drain(context, &board, false)),
         Command::Recover { service, from, dead, force } => {

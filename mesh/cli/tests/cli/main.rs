@@ -9,6 +9,7 @@ mod board;
 mod clock;
 mod containers;
 mod databases;
+mod delta;
 mod demo;
 mod disk;
 mod doctor;

@@ -1,0 +1,95 @@
+//! `hedgerow delta` on files and folders, and the effort of deltas in `status`.
+
+use std::fs;
+use std::process::Command;
+
+use crate::board::{Board, Ended, Place, finish, fits, hedgerow, mode, until};
+
+/// Two versions of a folder, and a copy of the old one with other times and permissions.
+fn versions() -> Place {
+    let place = Place::new();
+    shell(
+        &place,
+        "mkdir -p old/lib; seq 100000 >old/lib/data; echo gone >old/gone; ln old/gone old/twin
+         cp -r old copy; chmod -R go= copy; touch -d 2001-01-01 copy/gone
+         mkdir -p new/empty; (echo first; seq 100000) >new/moved; chmod 4750 new/moved
+         ln -s moved new/link; truncate -s 1M new/holes; touch new/nothing",
+    );
+    place
+}
+
+fn shell(place: &Place, script: &str) {
+    let status = Command::new("sh").args(["-ec", script]).current_dir(&place.0).status();
+    assert!(status.unwrap().success(), "{script}");
+}
+
+fn delta(place: &Place, words: &str) -> Ended {
+    let mut command = hedgerow();
+    command.arg("delta").args(words.split(' ')).current_dir(&place.0);
+    finish(command, "")
+}
+
+#[test]
+fn a_delta_turns_any_copy_of_the_old_files_into_the_new_ones() {
+    let place = versions();
+    let made = delta(&place, "make old new -o d --output json").json();
+    assert!(made["delta_bytes"].as_u64().unwrap() < 500, "{made}");
+    assert_eq!(delta(&place, "inspect d -o json").json(), made);
+    fits(&delta(&place, "inspect d").out);
+    delta(&place, "-o json apply copy d -o out").json();
+    assert_eq!(mode(&place.0.join("out/moved")), 0o750);
+
+    delta(&place, "make old/lib/data new/moved -o f --effort smallest");
+    delta(&place, "apply copy/lib/data f -o file");
+    shell(&place, "diff -r --no-dereference new out; cmp new/moved file; test ! -u file");
+}
+
+#[test]
+fn a_refusal_says_why_and_leaves_nothing_behind() {
+    let place = versions();
+    let json = |words: &str| delta(&place, &format!("{words} --output json"));
+    json("make old new -o d").json();
+    json("make old new -o d").failure(1, "exists");
+    json("apply old d -o new").failure(1, "exists");
+    json("apply new d -o out").failure(1, "other-old");
+    json("apply missing d -o out").failure(4, "not-found");
+    json("inspect new/moved").failure(1, "delta-damaged");
+    let sound = fs::read(place.0.join("d")).unwrap();
+    let frame = 4 + usize::from(sound[0]);
+    for at in [0, 5, 40, frame, frame + 3, frame + 20, sound.len() - 1] {
+        let mut flipped = sound.clone();
+        flipped[at] ^= 16;
+        for bad in [&flipped, &sound[..at]] {
+            fs::write(place.0.join("d"), bad).unwrap();
+            for words in ["inspect d", "apply old d -o out"] {
+                let why = json(words).failure(1, "delta-damaged");
+                assert!(
+                    why.contains(&format!("at byte {}", if at < frame { 0 } else { frame })),
+                    "{why}"
+                );
+            }
+        }
+    }
+    assert_eq!(fs::read_dir(&place.0).unwrap().count(), 4);
+}
+
+#[test]
+fn status_shows_the_effort_with_the_measured_link_and_processor() {
+    let founder = Board::founder();
+    let guest = Board::guest(&founder, "guest");
+    let file = founder.home.join("noise.toml");
+    let script = "head -c 2000000 /dev/urandom >state/data; exec sleep 100";
+    fs::write(
+        &file,
+        format!("name = 'noise'\nstate = 'state'\ncommand = ['/bin/sh', '-c', '{script}']\n"),
+    )
+    .unwrap();
+    founder.json(&["run", file.to_str().unwrap()]);
+    until("the active has measured its link", || {
+        [&founder, &guest].iter().any(|board| {
+            let text = board.text(&["status"]).out;
+            fits(&text);
+            text.contains("Mbit/s") && board.json(&["status"])["deltas"][0]["instance"] == "noise"
+        })
+    });
+}
