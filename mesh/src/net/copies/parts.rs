@@ -14,6 +14,8 @@
 
 #[cfg(feature = "containers")]
 pub(crate) mod fetch;
+#[cfg(feature = "containers")]
+mod promise;
 #[cfg(test)]
 #[cfg(feature = "containers")]
 mod tests;

@@ -4,7 +4,7 @@
 //! board is asked again, so that a registry sends each part once. A board that is slow, dies, or sends something else costs a
 //! limited time, and then the next one is asked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Seek, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::super::fetch::Channel;
 use super::super::messages::{WireError, halves};
+use super::promise::Promise;
 use super::{Answer, Digest, Question, READ_BYTES};
 use crate::net::swarm::{BulkError, Swarm};
 use crate::proto::id::NodeId;
@@ -30,10 +31,8 @@ const ASKED_MAX: usize = 16;
 const TURNS: usize = 2;
 /// The pause before a board is asked again that is about to have the part.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// How long a board may take for nothing.
-const GRACE: Duration = Duration::from_secs(20);
-/// A board that gets or sends a part more slowly, in bytes per second, is not waited for.
-const SLOWEST: u64 = 64 << 10;
+/// A board that has broken a promise is not waited for during this time, whatever the part.
+const DOUBTED_FOR: Duration = Duration::from_secs(600);
 
 /// Looks for parts on other boards.
 #[derive(Debug)]
@@ -41,6 +40,8 @@ pub(crate) struct Seeker {
     turns: Semaphore,
     /// The parts that are looked for now.
     sought: Mutex<BTreeSet<String>>,
+    /// The boards that have broken a promise, and when.
+    doubted: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// Why a board did not give a part.
@@ -60,7 +61,7 @@ enum NoPart {
 
 impl Default for Seeker {
     fn default() -> Self {
-        Self { turns: Semaphore::new(TURNS), sought: Mutex::default() }
+        Self { turns: Semaphore::new(TURNS), sought: Mutex::default(), doubted: Mutex::default() }
     }
 }
 
@@ -93,10 +94,27 @@ impl Seeker {
         self.sought.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The boards that have broken a promise lately.
+    fn doubted(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+        doubted.retain(|_, since| since.elapsed() < DOUBTED_FOR);
+        doubted
+    }
+
+    /// Whether to wait for a board that has got so many bytes of a part.
+    fn waits_for(&self, peer: NodeId, promise: &mut Promise, bytes: u64) -> bool {
+        let (now, mut doubted) = (Instant::now(), self.doubted());
+        promise.reached(bytes, now);
+        if now >= promise.deadline() {
+            doubted.entry(peer).or_insert(now);
+        }
+        !doubted.contains_key(&peer)
+    }
+
     async fn search(&self, swarm: &Swarm, digest: &str, size: u64, to: &mut File) -> bool {
         let question = Question::Has(Digest::capped(digest));
         let mut useless = BTreeSet::new();
-        let mut began = Instant::now();
+        let mut promises = BTreeMap::new();
         loop {
             let Ok(turn) = self.turns.acquire().await else { return false };
             let mut peers = swarm.admitted();
@@ -106,14 +124,21 @@ impl Seeker {
                 async move { (peer, ask(swarm, peer, question).await) }
             };
             let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
-            let (mut source, mut coming) = (None, None);
+            let (mut source, mut coming) = (None, false);
             while let Some((peer, answer)) = answers.next().await {
                 match answer {
                     Ok((channel, Answer::Here(bytes))) if bytes <= size => {
                         source = Some((peer, channel, bytes));
-                        break;
+                        // A doubted board is the last choice, but it may be the only one with the part.
+                        if !self.doubted().contains_key(&peer) {
+                            break;
+                        }
                     }
-                    Ok((_, Answer::Later(bytes))) => coming = coming.max(Some(bytes.min(size))),
+                    Ok((_, Answer::Later(bytes))) => {
+                        let promise =
+                            promises.entry(peer).or_insert_with(|| Promise::new(Instant::now()));
+                        coming |= self.waits_for(peer, promise, bytes.min(size));
+                    }
                     Ok((_, Answer::No)) => {}
                     Ok((_, Answer::Here(_))) => drop(useless.insert(peer)),
                     Err(error) => {
@@ -134,21 +159,17 @@ impl Seeker {
                     }
                 }
                 useless.insert(peer);
-                began = Instant::now();
+                self.doubted().insert(peer, Instant::now());
+                promises.clear();
                 continue;
             }
             drop(turn);
-            match coming {
-                Some(bytes) if began.elapsed() < patience(bytes) => sleep(ASK_AGAIN).await,
-                _ => return false,
+            if !coming {
+                return false;
             }
+            sleep(ASK_AGAIN).await;
         }
     }
-}
-
-/// How long so many bytes may take.
-fn patience(bytes: u64) -> Duration {
-    GRACE + Duration::from_secs(bytes / SLOWEST)
 }
 
 async fn ask(
@@ -175,14 +196,15 @@ async fn receive(
     to.set_len(0)?;
     to.rewind()?;
     channel.outgoing.send(&Question::Send).await?;
-    let (began, mut hash, mut received) = (Instant::now(), Sha256::new(), 0);
+    let (mut promise, mut hash, mut received) = (Promise::new(Instant::now()), Sha256::new(), 0);
     while received < bytes {
         let length = (bytes - received).min(READ_BYTES as u64);
         let piece = channel.take(length as usize);
-        let piece = timeout_at(began + patience(received), piece).await??;
+        let piece = timeout_at(promise.deadline(), piece).await??;
         to.write_all(&piece)?;
         hash.update(&piece);
         received += length;
+        promise.reached(received, Instant::now());
     }
     // The part is complete, even if the other board does not hear that.
     let _ = channel.credit().await;

@@ -246,3 +246,25 @@ async fn a_board_that_sends_enough_parts_already_says_later() {
     };
     told(later, 0).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_that_only_promises_delays_one_part_and_no_further_ones() {
+    let (swarm, _events, mut others) = mesh(1).await;
+    let other = others.pop().unwrap();
+    other.swarm.admit(swarm_id());
+    let questions = Arc::new(AtomicU32::new(0));
+    let counted = questions.clone();
+    other.serve(move || {
+        counted.fetch_add(1, Ordering::SeqCst);
+        Found::Some(u64::MAX)
+    });
+    let search = spawn_blocking(move || {
+        let (seeker, to) = (Seeker::default(), Part::new(b""));
+        [b"one", b"two"].map(|part| {
+            assert!(!seeker.copy(&swarm, &digest(part), 5 << 20, &mut to.open()).unwrap());
+            questions.swap(0, Ordering::SeqCst)
+        })
+    });
+    let [first, second] = timeout(PATIENCE, search).await.expect("in time").unwrap();
+    assert!(first > 1 && second == 1, "{first} questions, then {second}");
+}

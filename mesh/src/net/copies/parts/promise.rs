@@ -1,0 +1,59 @@
+//! How long a board is waited for that has promised a part: as long as the part grows fast enough.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The longest time without a new byte.
+const GRACE: Duration = Duration::from_secs(20);
+/// A board that gets or sends a part more slowly, in bytes per second, is not waited for.
+const SLOWEST: u64 = 64 << 10;
+
+/// A part that another board gets or sends.
+pub(super) struct Promise {
+    bytes: u64,
+    deadline: Instant,
+}
+
+impl Promise {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { bytes: 0, deadline: now + GRACE }
+    }
+
+    /// The part has so many bytes now. New bytes earn time, but a board cannot save up more than [`GRACE`].
+    pub(super) fn reached(&mut self, bytes: u64, now: Instant) {
+        let earned_ms = bytes.saturating_sub(self.bytes).saturating_mul(1000) / SLOWEST;
+        self.deadline = (self.deadline + Duration::from_millis(earned_ms)).min(now + GRACE);
+        self.bytes = self.bytes.max(bytes);
+    }
+
+    /// The promise counts as broken from this time on.
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The second at which a promise is broken, if the part has so many bytes at each second.
+    fn broken_at(bytes: impl Fn(u64) -> u64) -> Option<u64> {
+        let start = Instant::now();
+        let mut promise = Promise::new(start);
+        (0..3600).find(|second| {
+            let now = start + Duration::from_secs(*second);
+            promise.reached(bytes(*second), now);
+            now >= promise.deadline()
+        })
+    }
+
+    #[test]
+    fn only_a_part_that_grows_is_waited_for() {
+        assert_eq!(broken_at(|second| second * SLOWEST), None);
+        assert_eq!(broken_at(|_| u64::MAX), Some(20));
+        assert_eq!(broken_at(|second| second), Some(20));
+        assert_eq!(broken_at(|second| second.min(5) << 30), Some(25));
+        assert_eq!(broken_at(|second| (second % 2) << 30), Some(21));
+    }
+}
