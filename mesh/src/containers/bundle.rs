@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{major, minor};
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
 use super::cgroup::Parent;
@@ -125,7 +126,6 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
         allowed = vec![json!({"allow": true, "access": "rwm"})];
     }
     let hidden = |paths: &[&str]| if container.privileged { json!([]) } else { json!(paths) };
-    let capabilities = capabilities(planned);
     let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
         json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
     });
@@ -151,11 +151,7 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "args": argv,
             "env": environment(planned, &user),
             "cwd": working_dir.map_or("/", String::as_str),
-            "capabilities": {
-                "bounding": capabilities,
-                "effective": if user.uid == 0 { json!(capabilities) } else { json!([]) },
-                "permitted": if user.uid == 0 { json!(capabilities) } else { json!([]) },
-            },
+            "capabilities": capability_sets(planned, &user),
             "rlimits": rlimits.collect::<Vec<_>>(),
             "noNewPrivileges": false,
         },
@@ -195,6 +191,21 @@ fn capabilities(planned: &Planned) -> Vec<String> {
     let further = FURTHER_CAPABILITIES.iter().filter(|name| all_added || has(&added, name));
     let wanted = usual.chain(further).filter(|name| !has(&dropped, name));
     wanted.map(|name| format!("CAP_{name}")).collect()
+}
+
+fn capability_sets(planned: &Planned, user: &User) -> Value {
+    let mut all = capabilities(planned);
+    if planned.container.privileged {
+        all.retain(|name| can_give(name));
+    }
+    let held = if user.uid == 0 { json!(all) } else { json!([]) };
+    json!({"bounding": all, "effective": held, "permitted": held})
+}
+
+/// An agent that runs in a container itself may lack some capabilities.
+fn can_give(capability: &str) -> bool {
+    CapabilitySet::from_name(capability.trim_start_matches("CAP_"))
+        .is_some_and(|it| capability_is_in_bounding_set(it) == Ok(true))
 }
 
 fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
