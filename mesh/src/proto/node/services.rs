@@ -138,8 +138,9 @@ impl Node {
                 .get(&row.spec)
                 .map(|spec| spec.later.about.to_string())
                 .unwrap_or_default(),
+            // The end of the run with the former specification is no failure of the present one.
             failing: state == "starting"
-                && there.is_some_and(|serving| !serving.runs && !serving.why.is_empty()),
+                && there.is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
             published: reach
                 .published
                 .iter()
