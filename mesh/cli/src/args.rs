@@ -518,6 +518,9 @@ pub(crate) struct ImageArgs {
     /// A volume and its place in the container, such as data:/data. It is copied to the standby.
     #[arg(long = "volume", value_name = "NAME:PATH", requires = "image")]
     pub(crate) volumes: Vec<String>,
+    /// A folder with which a new volume begins, such as db=/srv/old/db. Also for a file with containers.
+    #[arg(long = "import", value_name = "VOLUME=PATH")]
+    pub(crate) imports: Vec<String>,
     /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.
     #[arg(long = "port", value_name = "PORT", requires = "image")]
     pub(crate) ports: Vec<String>,

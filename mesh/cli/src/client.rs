@@ -95,6 +95,15 @@ impl Client {
         Ok(Lines { body: response.into_body(), kept: Vec::new() })
     }
 
+    /// Posts `body` to `path`, and gets a stream of lines.
+    ///
+    /// # Errors
+    /// As for [`Client::get`].
+    pub(crate) async fn post_for_stream(&self, path: &str, body: Vec<u8>) -> Outcome<Lines> {
+        let response = self.within(self.open(Method::POST, path, body)).await?;
+        Ok(Lines { body: response.into_body(), kept: Vec::new() })
+    }
+
     async fn within<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         self.within_time(PATIENCE, work).await
     }

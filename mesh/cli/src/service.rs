@@ -14,8 +14,10 @@ mod choices;
 mod containers;
 mod file;
 mod images;
+mod imports;
 pub(crate) mod logs;
 pub(crate) mod operator;
+mod progress;
 mod secrets;
 pub(crate) mod see;
 mod trial;
@@ -75,13 +77,13 @@ pub(crate) async fn run(
     let spec = match path {
         None => containers::from_image(context, image, memory).await?,
         Some(path) if containers::is_compose(path) => {
-            containers::from_compose(context, path, options, memory).await?
+            containers::from_compose(context, path, (options, &image.imports), memory).await?
         }
         Some(path) => {
             let (shown, text) = read(path)?;
             let spec = file::parse(&shown, &text)?;
             secrets = Secrets::of(&text);
-            containers::with_images(context, spec, path).await?
+            containers::with_images(context, spec, path, &image.imports).await?
         }
     };
     let spec = secrets.encrypt(context, choices.apply(spec)?, path).await?;
@@ -97,7 +99,9 @@ pub(crate) async fn run(
     daemon_can_read(context, &spec).await?;
     trial::order(context, spec).await?;
     let (begun, mut looks) = (Instant::now(), 0);
-    let instance = wait(context, &name, longest, |it| {
+    let spinner = progress::spinner(context, &format!("{name} is ordered"));
+    let instance = wait(context, &name, longest, move |it| {
+        spinner.set_message(format!("{} is {} on {}", it.instance, it.state, it.active));
         let runs = it.state == "running" && it.current && it.spec.is_none_or(|it| it == digest);
         let runs = runs && !(is_checked && it.endpoints.is_empty());
         // A service that ends at once does not count as running.

@@ -34,6 +34,8 @@ use yaml::{Key, Node};
 pub struct Compose {
     /// The name of the project, as a valid name of a service.
     pub name: String,
+    /// Whether the file or a variable gives that name. If not, it is the name of the folder.
+    pub is_named: bool,
     /// The containers. Their images have a name and no digest.
     pub containers: Containers,
     /// The ports of the service.
@@ -130,13 +132,21 @@ pub fn read(
     let containers = Containers { containers, ..Containers::default() };
     check_order(&services, &containers)?;
     let name = variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
+    let is_named = name.is_some() || file.get("name").is_some();
     let name = match (name, file.get("name")) {
         (Some(name), _) => name,
         (None, Some(name)) => name.text()?.to_owned(),
         (None, None) => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
     };
     let name = service_name(&name);
-    Ok(Compose { name, containers, ports, imports: volumes.imports(), warnings: warnings.0 })
+    Ok(Compose {
+        name,
+        is_named,
+        containers,
+        ports,
+        imports: volumes.imports(),
+        warnings: warnings.0,
+    })
 }
 
 /// The services that run, with the keys of those that they extend.

@@ -25,6 +25,28 @@ pub enum ImageError {
          service there again"
     )]
     OnlyOnBoards(String),
+    /// No other board gives packed files.
+    #[error(
+        "no board that answers has these files. Start the board on which `hedgerow run` read them, and run the service there again"
+    )]
+    FilesGone,
+    /// A program writes into files that are being packed.
+    #[error("{} changed while it was copied. Stop the program that uses it, for example with `docker compose down`", .0.display())]
+    Changing(PathBuf),
+    /// The files to pack include the store, and so the keys of the board.
+    #[error("{} contains the data folder of this board, and cannot be a volume. Mount a smaller folder", .0.display())]
+    HoldsTheStore(PathBuf),
+    /// The certificate of the registry is not accepted.
+    #[error(
+        "this board does not trust the registry {registry}: {cause}. Check the clock of this board. For a registry of your own, \
+         add the certificate of its authority to those of the system (Debian: `update-ca-certificates`)"
+    )]
+    Untrusted {
+        /// The registry that was asked.
+        registry: String,
+        /// What is wrong with the certificate.
+        cause: String,
+    },
     /// The digest cannot be one.
     #[error("{0:?} is not a digest: write `sha256:` and 64 hexadecimal digits")]
     Digest(String),

@@ -4,12 +4,13 @@ use std::cell::{OnceCell, RefCell};
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use crate::blobs::{self, Blobs};
 use crate::busy::{Claim, lock};
 use crate::digest::{Digest, Hashed};
 use crate::recipe::{Part, Recipe};
-use crate::registry::Registry;
+use crate::registry::{Logins, Registry};
 use crate::room::Room;
 use crate::store::{Folder, Image};
 use crate::unpack::Unpacker;
@@ -37,6 +38,7 @@ pub enum Progress {
 /// One call of [`crate::Store::fetch`].
 pub(crate) struct Fetch<'a> {
     folder: &'a Folder,
+    logins: &'a Logins,
     name: &'a str,
     others: &'a dyn Blobs,
     progress: &'a dyn Fn(Progress),
@@ -49,12 +51,14 @@ pub(crate) struct Fetch<'a> {
 impl<'a> Fetch<'a> {
     pub(crate) fn new(
         folder: &'a Folder,
+        logins: &'a Logins,
         name: &'a str,
         others: &'a dyn Blobs,
         progress: &'a dyn Fn(Progress),
     ) -> Fetch<'a> {
         Fetch {
             folder,
+            logins,
             name,
             others,
             progress,
@@ -64,11 +68,7 @@ impl<'a> Fetch<'a> {
     }
 
     pub(crate) fn run(&self, digest: &Digest) -> Result<Image, ImageError> {
-        let recipe = Recipe::read(digest, &mut |part| {
-            blobs::check_small(part)?;
-            self.part(part, &|_| {})?;
-            self.folder.blobs.small(&part.digest)
-        })?;
+        let recipe = self.recipe(digest)?;
         let working = self.claim(&recipe.manifest);
         let _working = lock(&working);
         if !self.folder.root(&recipe.manifest).exists() {
@@ -76,6 +76,42 @@ impl<'a> Fetch<'a> {
             self.unpack(&recipe)?;
         }
         Ok(self.folder.image(digest, recipe))
+    }
+
+    pub(crate) fn load(&self, digest: &Digest) -> Result<(), ImageError> {
+        let recipe = self.recipe(digest)?;
+        if self.folder.root(&recipe.manifest).exists() { Ok(()) } else { self.layers(&recipe) }
+    }
+
+    /// Unpacks a part that [`crate::files`] has made. No registry has such a part.
+    pub(crate) fn files(&self, part: &Part, into: &Path) -> Result<(), ImageError> {
+        self.claim(&part.digest);
+        if !self.folder.blobs.has(&part.digest) {
+            Room::of(&self.folder.path, part.size)?;
+            if !self.copy_from_others(part)? {
+                return Err(ImageError::FilesGone);
+            }
+        }
+        let what = "the archive of the files";
+        let mut packed = Hashed::new(self.folder.blobs.open(&part.digest)?);
+        let plain = compression::plain(&mut packed).map_err(ImageError::damaged(what))?;
+        Unpacker::new(into, Room::of(into, part.size)?)?.without_whiteouts().layer(what, plain)?;
+        if packed.digest() != part.digest {
+            self.folder.blobs.remove(&part.digest);
+            return Err(ImageError::Damaged {
+                what: what.into(),
+                cause: "its content has another digest".into(),
+            });
+        }
+        Ok(())
+    }
+
+    fn recipe(&self, digest: &Digest) -> Result<Recipe, ImageError> {
+        Recipe::read(self.name, digest, &mut |part| {
+            blobs::check_small(part)?;
+            self.part(part, &|_| {})?;
+            self.folder.blobs.small(&part.digest)
+        })
     }
 
     fn claim(&self, digest: &Digest) -> Claim {
@@ -158,7 +194,7 @@ impl<'a> Fetch<'a> {
         match self.registry.get() {
             Some(registry) => Ok(registry),
             None => {
-                let registry = Registry::connect(self.name)?;
+                let registry = Registry::connect(self.name, self.logins)?;
                 Ok(self.registry.get_or_init(|| registry))
             }
         }

@@ -4,6 +4,8 @@
 //! containers share as their read-only root. Its compressed parts stay, too, so that other boards can get them from here,
 //! until the room is needed.
 //!
+//! The files with which a volume begins travel between boards as such a part, too.
+//!
 //! Unpacking needs Linux 5.6 or later. Only root can keep owners and devices.
 
 mod archive;
@@ -14,6 +16,7 @@ mod digest;
 mod entries;
 mod error;
 mod fetch;
+mod files;
 mod recipe;
 mod registry;
 mod room;
@@ -27,9 +30,12 @@ pub use blobs::Blobs;
 pub use entries::HEADER_BYTES_MAX;
 pub use error::ImageError;
 pub use fetch::Progress;
+pub use files::Packed;
 pub use oci_spec::image::ImageConfiguration;
 pub use recipe::{LAYERS_MAX, MANIFEST_BYTES_MAX};
-pub use registry::{ATTEMPTS_MAX, MANIFEST_TIME_MAX, SILENCE_MAX, is_path, resolve};
+pub use registry::{
+    ATTEMPTS_MAX, Logins, MANIFEST_TIME_MAX, SILENCE_MAX, is_path, needed_logins, resolve,
+};
 pub use room::ROOM_LEFT_FREE;
 pub use store::{Image, Removed, Store};
 pub use unpack::{ENTRIES_MAX, UNPACKED_BYTES_MAX};

@@ -60,14 +60,15 @@ pub(crate) enum Manifest {
 }
 
 impl Recipe {
-    /// Reads the image `digest`. `read` gives the content of small parts.
+    /// Reads the image `digest`, which people know as `name`. `read` gives the content of small parts.
     pub(crate) fn read(
+        name: &str,
         digest: &Digest,
         read: &mut dyn FnMut(&Part) -> Result<Vec<u8>, ImageError>,
     ) -> Result<Recipe, ImageError> {
         let mut part = Part::first(digest.clone());
         let mut small = Vec::new();
-        let what = format!("the image {digest}");
+        let what = format!("the image {name}");
         for _ in 0..=INDEXES_MAX {
             small.push(part.digest.clone());
             match Manifest::parse(&what, &read(&part)?)? {

@@ -1,5 +1,6 @@
 //! Talks to the registry that the name of an image means.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -42,10 +43,23 @@ pub fn resolve(name: &str) -> Result<String, ImageError> {
     if let Some(digest) = parse(name)?.digest() {
         return Ok(Digest::parse(digest)?.to_string());
     }
-    let registry = Registry::connect(name)?;
-    let request = registry.client.fetch_manifest_digest(&registry.image, &registry.credentials);
-    let digest = registry.in_time(request)?;
+    let digest = Registry::connect(name, &Logins::new())?.digest()?;
     Ok(Digest::parse(&digest)?.to_string())
+}
+
+/// A user and a password for each registry.
+pub type Logins = BTreeMap<String, (String, String)>;
+
+/// The credentials of this user that other boards need for an image. A public image needs none.
+#[must_use]
+pub fn needed_logins(name: &str) -> Logins {
+    let Ok(image) = parse(name) else { return Logins::new() };
+    let host = image.resolve_registry();
+    let RegistryAuth::Basic(user, password) = credentials(host) else { return Logins::new() };
+    match Registry::reach(&image, &RegistryAuth::Anonymous).and_then(|registry| registry.digest()) {
+        Ok(_) => Logins::new(),
+        Err(_) => Logins::from([(host.to_owned(), (user, password))]),
+    }
 }
 
 /// Whether this is the path of an archive or folder with an image, and not a name in a registry.
@@ -70,16 +84,44 @@ enum Pause {
 }
 
 impl Registry {
-    pub(crate) fn connect(name: &str) -> Result<Registry, ImageError> {
+    pub(crate) fn connect(name: &str, logins: &Logins) -> Result<Registry, ImageError> {
         let image = parse(name)?;
+        let host = image.resolve_registry();
+        let own = credentials(host);
+        if let Some((user, password)) = logins.get(host).cloned() {
+            let given = Registry::reach(&image, &RegistryAuth::Basic(user, password));
+            // The password in an old order may have expired.
+            if own == RegistryAuth::Anonymous || given.as_ref().is_ok_and(|it| it.digest().is_ok())
+            {
+                return given;
+            }
+        }
+        Registry::reach(&image, &own)
+    }
+
+    fn reach(image: &Reference, credentials: &RegistryAuth) -> Result<Registry, ImageError> {
+        let log_in = |protocol| Registry::log_in(image.clone(), credentials.clone(), protocol);
+        let host = image.resolve_registry();
+        let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
+        let is_here =
+            host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
+        match log_in(ClientProtocol::Https) {
+            // As docker does: what stays on this board needs no encryption.
+            Err(ImageError::Unreachable { .. }) if is_here => log_in(ClientProtocol::Http),
+            connected => connected,
+        }
+    }
+
+    fn log_in(
+        image: Reference,
+        credentials: RegistryAuth,
+        protocol: ClientProtocol,
+    ) -> Result<Registry, ImageError> {
         // Another part of the program can have chosen the cryptography before. That one is fine, too.
         _ = rustls::crypto::ring::default_provider().install_default();
         let host = image.resolve_registry().to_owned();
-        let name = host.rsplit_once(':').map_or(&*host, |(name, _)| name);
-        // As docker does: what stays on this board needs no encryption.
-        let plain = name == "localhost" || name.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
         let config = ClientConfig {
-            protocol: if plain { ClientProtocol::Http } else { ClientProtocol::Https },
+            protocol,
             read_timeout: Some(SILENCE_MAX),
             connect_timeout: Some(CONNECT_MAX),
             user_agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")),
@@ -89,11 +131,15 @@ impl Registry {
         let client = Client::try_from(config).map_err(|error| unreachable(innermost(&error)))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| unreachable(error.to_string()))?;
-        let registry = Registry { credentials: credentials(&host), image, client, runtime };
+        let registry = Registry { credentials, image, client, runtime };
         let login =
             registry.client.auth(&registry.image, &registry.credentials, RegistryOperation::Pull);
         registry.in_time(login)?;
         Ok(registry)
+    }
+
+    fn digest(&self) -> Result<String, ImageError> {
+        self.in_time(self.client.fetch_manifest_digest(&self.image, &self.credentials))
     }
 
     pub(crate) fn manifest(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
@@ -211,9 +257,13 @@ impl Registry {
             _ => ImageError::CredentialsRefused { registry, name },
         };
         match error {
-            OciDistributionError::RequestError(error) => {
-                ImageError::Unreachable { registry, cause: innermost(&error) }
-            }
+            OciDistributionError::RequestError(error) => match innermost(&error) {
+                // The error of rustls is hidden in several errors of other types.
+                cause if cause.contains("peer certificate") => {
+                    ImageError::Untrusted { registry, cause }
+                }
+                cause => ImageError::Unreachable { registry, cause },
+            },
             OciDistributionError::AuthenticationFailure(_)
             | OciDistributionError::UnauthorizedError { .. }
             | OciDistributionError::ServerError { code: 401 | 403, .. } => refused(registry, name),

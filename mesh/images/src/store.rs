@@ -20,12 +20,16 @@ use crate::blobs::{Blobs, Shelf};
 use crate::busy::Busy;
 use crate::digest::Digest;
 use crate::fetch::{Fetch, Progress};
+use crate::files::{self, Packed};
 use crate::recipe::{Part, Recipe};
-use crate::{ImageError, blobs, tree};
+use crate::{ImageError, Logins, blobs, tree};
 
 /// The images of one board. Clones share them. All methods block: call them from a thread that may.
 #[derive(Clone)]
-pub struct Store(Arc<Folder>);
+pub struct Store {
+    folder: Arc<Folder>,
+    logins: Logins,
+}
 
 /// An image that is unpacked here.
 #[derive(Clone, Debug)]
@@ -53,7 +57,13 @@ impl Store {
     /// # Errors
     /// The folder cannot be written, or another process has it open.
     pub fn open(folder: &Path) -> Result<Store, ImageError> {
-        Folder::open(folder).map(|folder| Store(Arc::new(folder)))
+        Folder::open(folder).map(|folder| Store { folder: Arc::new(folder), logins: Logins::new() })
+    }
+
+    /// The same images, with credentials that are tried before those of this board.
+    #[must_use]
+    pub fn with_logins(&self, logins: &Logins) -> Store {
+        Store { folder: self.folder.clone(), logins: logins.clone() }
     }
 
     /// The image with this digest, if it is unpacked here. The digest is that of its manifest, or of the index that has a
@@ -61,8 +71,8 @@ impl Store {
     #[must_use]
     pub fn get(&self, digest: &str) -> Option<Image> {
         let digest = Digest::parse(digest).ok()?;
-        let recipe = self.0.recipe(&digest)?;
-        self.0.root(&recipe.manifest).exists().then(|| self.0.image(&digest, recipe))
+        let recipe = self.folder.recipe(&digest)?;
+        self.folder.root(&recipe.manifest).exists().then(|| self.folder.image(&digest, recipe))
     }
 
     /// Makes the image be here. Each part comes from this board, else from `others`, else from the registry that `name` means.
@@ -77,20 +87,57 @@ impl Store {
         others: &dyn Blobs,
         progress: &dyn Fn(Progress),
     ) -> Result<Image, ImageError> {
-        Fetch::new(&self.0, name, others, progress).run(&Digest::parse(digest)?)
+        Fetch::new(&self.folder, &self.logins, name, others, progress).run(&Digest::parse(digest)?)
+    }
+
+    /// Gets the parts of the image as [`Store::fetch`] does, and does not unpack them.
+    ///
+    /// # Errors
+    /// See [`ImageError`].
+    pub fn load(
+        &self,
+        name: &str,
+        digest: &str,
+        others: &dyn Blobs,
+        progress: &dyn Fn(Progress),
+    ) -> Result<(), ImageError> {
+        Fetch::new(&self.folder, &self.logins, name, others, progress).load(&Digest::parse(digest)?)
+    }
+
+    /// Packs a file, or the content of a folder, as a part that other boards can get.
+    ///
+    /// # Errors
+    /// The files cannot be read, change meanwhile, or have no room.
+    pub fn pack_files(&self, path: &Path) -> Result<Packed, ImageError> {
+        files::pack(&self.folder, path)
+    }
+
+    /// Writes the files that this board or one of the `others` has packed into a folder.
+    ///
+    /// # Errors
+    /// No board gives them, or they have no room.
+    pub fn unpack_files(
+        &self,
+        packed: &Packed,
+        others: &dyn Blobs,
+        into: &Path,
+    ) -> Result<(), ImageError> {
+        let part =
+            Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
+        Fetch::new(&self.folder, &self.logins, "", others, &|_| {}).files(&part, into)
     }
 
     /// Opens a part of an image that is here, for another board.
     #[must_use]
     pub fn blob(&self, digest: &str) -> Option<File> {
-        self.0.blobs.open(&Digest::parse(digest).ok()?).ok()
+        self.folder.blobs.open(&Digest::parse(digest).ok()?).ok()
     }
 
     /// The number of bytes that are here of a part that is being fetched now. None: nobody fetches it.
     #[must_use]
     pub fn arriving(&self, digest: &str) -> Option<u64> {
         let digest = Digest::parse(digest).ok()?;
-        self.0.busy.is_worked_on(&digest).then(|| self.0.blobs.downloaded(&digest))
+        self.folder.busy.is_worked_on(&digest).then(|| self.folder.blobs.downloaded(&digest))
     }
 
     /// Takes in the image in a file or folder: what `docker save`, `podman save` or `skopeo copy` write, also compressed with
@@ -99,7 +146,7 @@ impl Store {
     /// # Errors
     /// See [`ImageError`].
     pub fn import(&self, path: &Path) -> Result<Imported, ImageError> {
-        archive::import(&self.0, path)
+        archive::import(&self.folder, path)
     }
 
     /// Removes all unpacked images but these. Then removes parts of images, until all images together have at most `quota`
@@ -110,7 +157,7 @@ impl Store {
     /// # Errors
     /// The folder cannot be read or written.
     pub fn keep_only(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {
-        self.0.keep_only(digests, quota)
+        self.folder.keep_only(digests, quota)
     }
 }
 
@@ -193,7 +240,7 @@ impl Folder {
             blobs::check_small(part)?;
             self.blobs.small(&part.digest)
         };
-        Recipe::read(digest, read).ok()
+        Recipe::read(digest.hex(), digest, read).ok()
     }
 
     fn keep_only(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {

@@ -40,6 +40,7 @@ pub(crate) struct Unpacker {
     room: Room,
     /// Only root can give files to others and create devices.
     root: bool,
+    whiteouts: bool,
     entries: u64,
     bytes: u64,
 }
@@ -64,7 +65,20 @@ impl Unpacker {
     pub(crate) fn new(folder: &Path, room: Room) -> Result<Unpacker, ImageError> {
         let tree = Tree::open(folder).map_err(ImageError::disk("open", folder))?;
         let root = rustix::process::geteuid().is_root();
-        Ok(Unpacker { folder: folder.to_owned(), tree, room, root, entries: 0, bytes: 0 })
+        Ok(Unpacker {
+            folder: folder.to_owned(),
+            tree,
+            room,
+            root,
+            whiteouts: true,
+            entries: 0,
+            bytes: 0,
+        })
+    }
+
+    /// For an archive that is no layer: each name in it is a file.
+    pub(crate) fn without_whiteouts(self) -> Unpacker {
+        Unpacker { whiteouts: false, ..self }
     }
 
     /// The bytes of all files that were written.
@@ -100,7 +114,7 @@ impl Unpacker {
     ) -> Result<(), ImageError> {
         let (parent, name) = tree::split(&entry.name);
         let path = parent.join(&name);
-        if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT) {
+        if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT).filter(|_| self.whiteouts) {
             return self.whiteout(layer, &parent, &name, hidden).map_err(self.failed(&path));
         }
         let kind = match entry.kind {

@@ -12,12 +12,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use common::{Folder, Parts, architecture, archive, entry, file, folder, hard_link, link};
-use hedgerow_images::{ImageError, Progress, Store, resolve};
+use hedgerow_images::{ImageError, Progress, Store, needed_logins, resolve};
 use serde_json::json;
 use tar::EntryType;
 
 /// Runs the test in a process of its own, which has no credentials or proxies of the person who runs it. True: this is that
-/// process, and `home` is where it looks for credentials.
+/// process, and `home` is where it looks for credentials and certificates.
 fn alone(test: &str, home: &Path) -> bool {
     const INNER: &str = "HEDGEROW_IMAGES_TEST";
     if std::env::var_os(INNER).is_some() {
@@ -25,6 +25,8 @@ fn alone(test: &str, home: &Path) -> bool {
     }
     let mut inner = Command::new(std::env::current_exe().unwrap());
     inner.args(["--exact", test, "--nocapture"]).env(INNER, "1").env("DOCKER_CONFIG", home);
+    inner.env("SSL_CERT_FILE", home.join("trusted.pem")).env("SSL_CERT_DIR", home);
+    certificate(home, "trusted");
     for proxy in
         ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]
     {
@@ -32,6 +34,19 @@ fn alone(test: &str, home: &Path) -> bool {
     }
     assert!(inner.status().unwrap().success());
     false
+}
+
+/// Makes a certificate for 127.0.0.1 that is its own authority. Returns the settings of a registry that uses it.
+fn certificate(folder: &Path, name: &str) -> serde_json::Value {
+    let [certificate, key] = ["pem", "key"].map(|end| folder.join(name).with_extension(end));
+    let words = format!(
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    );
+    let mut openssl = Command::new("openssl");
+    openssl.args(words.split(' ')).arg("-out").arg(&certificate).arg("-keyout").arg(&key);
+    assert!(openssl.output().unwrap().status.success());
+    json!({ "certificate": certificate, "key": key })
 }
 
 /// A child that ends with the test.
@@ -48,12 +63,12 @@ impl Drop for Server {
 }
 
 /// Starts `docker-registry` on a free port.
-fn registry(home: &Path, auth: &serde_json::Value) -> Server {
+fn registry(home: &Path, auth: &serde_json::Value, tls: &serde_json::Value) -> Server {
     let mut settings = json!({
         "version": "0.1",
         "log": { "level": "info", "accesslog": { "disabled": true } },
         "storage": { "filesystem": { "rootdirectory": home.join("registry") } },
-        "http": { "addr": "127.0.0.1:0" },
+        "http": { "addr": "127.0.0.1:0", "tls": tls },
     });
     if !auth.is_null() {
         settings["auth"] = auth.clone();
@@ -107,7 +122,7 @@ fn push(layout: &Path, server: &Server, credentials: &[&str]) {
 #[test]
 fn fetches_what_skopeo_pushed() {
     let home = Folder::new("registry");
-    if !installed(&["docker-registry", "skopeo", "busybox"])
+    if !installed(&["docker-registry", "skopeo", "busybox", "openssl"])
         || !alone("fetches_what_skopeo_pushed", &home.0)
     {
         return;
@@ -129,10 +144,15 @@ fn fetches_what_skopeo_pushed() {
     let users = home.0.join("users");
     fs::write(&users, "user:$2b$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a\n")
         .unwrap();
-    let server = registry(&home.0, &json!({ "htpasswd": { "realm": "test", "path": users } }));
+    let tls = certificate(&home.0, "registry");
+    let server =
+        registry(&home.0, &json!({ "htpasswd": { "realm": "test", "path": users } }), &tls);
     push(&home.0.join("layout"), &server, &["--dest-creds=user:secret"]);
     let name = format!("{}/busybox:1", server.address);
 
+    let error = resolve(&name).unwrap_err();
+    assert!(matches!(error, ImageError::Untrusted { .. }), "{error}");
+    fs::copy(home.0.join("registry.pem"), std::env::var_os("SSL_CERT_FILE").unwrap()).unwrap();
     let error = resolve(&name).unwrap_err();
     assert!(matches!(error, ImageError::CredentialsNeeded { .. }), "{error}");
     let login = |user: &str, password: &str| {
@@ -153,7 +173,9 @@ fn fetches_what_skopeo_pushed() {
 
     let digest = resolve(&name).unwrap();
     assert_eq!(resolve(&format!("{name}@{digest}")).unwrap(), digest);
-    let store = Store::open(&home.0.join("images")).unwrap();
+    // Another board has the credentials only from the order.
+    let store = Store::open(&home.0.join("images")).unwrap().with_logins(&needed_logins(&name));
+    login("user", "wrong");
     let progress = Mutex::new(Vec::new());
     let image =
         store.fetch(&name, &digest, &(), &|step| progress.lock().unwrap().push(step)).unwrap();
@@ -172,6 +194,10 @@ fn fetches_what_skopeo_pushed() {
 fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>>) {
     let mut request = String::new();
     let mut reader = BufReader::new(connection.try_clone().unwrap());
+    // The client tries TLS first.
+    if !reader.fill_buf().unwrap().starts_with(b"GET") {
+        return;
+    }
     while reader.read_line(&mut request).unwrap() > 2 {}
     let request = request.to_lowercase();
     if !request.contains("/blobs/") {
@@ -198,7 +224,7 @@ fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>
 #[test]
 fn a_broken_download_goes_on_where_it_stopped() {
     let home = Folder::new("broken");
-    if !alone("a_broken_download_goes_on_where_it_stopped", &home.0) {
+    if !installed(&["openssl"]) || !alone("a_broken_download_goes_on_where_it_stopped", &home.0) {
         return;
     }
     let mut parts = Parts::default();

@@ -89,11 +89,17 @@ pub(super) fn write_files(service: &Path, files: &BTreeMap<String, String>) -> i
             return Err(io::Error::other(format!("{name} is, or is behind, a symbolic link")));
         }
         fs::create_dir_all(path.parent().unwrap_or(&volumes))?;
+        let is_new = !path.exists();
         fs::write(&path, text)?;
-        let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-        fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+        if is_new {
+            let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
+            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+        }
     }
-    for gone in written.keys().filter(|name| !files.contains_key(*name)) {
+    // A folder that has grown too large for an order has no texts there, and keeps its files.
+    let has_texts =
+        |name: &str| files.keys().any(|other| other.split('/').next() == name.split('/').next());
+    for gone in written.keys().filter(|name| !files.contains_key(*name) && has_texts(name)) {
         // The program may have removed it itself. Behind a link, it is no file of the volume.
         let path = volumes.join(gone);
         if !path.ancestors().skip(1).take_while(|step| *step != volumes).any(Path::is_symlink) {
@@ -115,6 +121,13 @@ pub(super) fn volume(
     if let Some((volume, inside)) = name.split_once('/') {
         // A program in the volume may have made a link there, which would lead to files of the board.
         let volume = volumes.join(volume);
+        let path = volume.join(inside);
+        // As with docker, a missing path becomes a folder.
+        if !path.exists()
+            && !path.ancestors().take_while(|step| *step != volumes).any(Path::is_symlink)
+        {
+            fs::create_dir_all(&path).map_err(failed)?;
+        }
         let there = open_in(&volume, inside, OFlags::PATH).map_err(failed)?;
         return fs::read_link(format!("/proc/self/fd/{}", there.as_raw_fd())).map_err(failed);
     }

@@ -15,6 +15,8 @@
 //! | GET | `/v1/states/{service}` | the states that boards keep |
 //! | POST | `/v1/order` | gives an order: the body is an encoded `SignedOrder` |
 //! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
+//! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
+//! | POST | `/v1/pull` | downloads an image; one JSON line for each step |
 //! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
 //! once; the daemon stops |
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
@@ -22,9 +24,8 @@
 //!
 //! Errors are `{"code", "message"}` as `application/problem+json`.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+mod images;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +44,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::problem::Problem;
-use super::schema::{EventLine, Imported, Version};
+use super::schema::{EventLine, Version};
 use super::told_to_stop;
 use crate::net::{Client as NodeClient, Events, Observed, Stamped};
 use crate::proto::bounded::{Blob, Text};
+use crate::proto::containers::CONTAINERS_BYTES_MAX;
 use crate::proto::io::{Command, Reply};
 use crate::proto::order::ORDER_BYTES_MAX;
 use crate::proto::record::Name;
@@ -62,8 +64,8 @@ const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The same for `leave`, which waits until services have moved. The node gives up earlier.
 const LEFT_WAIT: Duration = Duration::from_secs(140);
-/// The same for `image`: a large image on a slow disk.
-const IMPORTED_WAIT: Duration = Duration::from_secs(900);
+/// The same for `image` and `files`: many gigabytes on a slow disk.
+const IMPORTED_WAIT: Duration = Duration::from_secs(3600);
 /// The longest path of an image, bytes.
 const PATH_BYTES_MAX: usize = 4096;
 /// How long a board that leaves by force waits until its services have moved to their standbys.
@@ -71,6 +73,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(6);
 /// The paths whose answers may take long.
 const LEAVE: &str = "/v1/leave";
 const IMAGE: &str = "/v1/image";
+const FILES: &str = "/v1/files";
 /// The most streams of events at once, so that streams cannot use up all connections.
 const FOLLOWERS_MAX: usize = 16;
 
@@ -103,7 +106,9 @@ pub(super) fn router(
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
         .route("/v1/order", post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
-        .route(IMAGE, post(image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
+        .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
+        .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
+        .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
         .route(LEAVE, post(leave))
         .route("/v1/revoke", post(revoke))
         .route("/v1/publish/{topic}", post(publish))
@@ -117,7 +122,7 @@ pub(super) fn router(
 async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
         LEAVE => LEFT_WAIT,
-        IMAGE => IMPORTED_WAIT,
+        IMAGE | FILES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
     };
     timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
@@ -197,24 +202,6 @@ async fn revocations(State(board): State<Board>) -> Result<Response, Problem> {
 
 async fn version() -> Result<Response, Problem> {
     answer(&Version::of_this())
-}
-
-async fn image(
-    State(board): State<Board>,
-    body: Result<Bytes, BytesRejection>,
-) -> Result<Response, Problem> {
-    if board.for_services {
-        let message = "a service may not make its board read files: run `hedgerow run` yourself";
-        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
-    }
-    let path = PathBuf::from(OsString::from_vec(whole(body, PATH_BYTES_MAX)?.to_vec()));
-    if !path.is_absolute() {
-        let message = "the body is no absolute path";
-        return Err(Problem::bad_request("not-a-path", message));
-    }
-    let digest = board.node.import_image(path).await;
-    let digest = digest.map_err(|why| Problem::bad_request("image", why))?;
-    answer(&Imported { digest })
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::net::Stamped;
 pub use crate::net::Status;
+use crate::proto::containers::{Image, Logins};
 use crate::proto::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
 /// One line of `GET /v1/events` and of `hedgerow events`.
@@ -46,6 +47,27 @@ pub struct Version {
 pub struct Imported {
     /// The digest of the image, by which all boards can get it: `sha256:…`.
     pub digest: String,
+}
+
+/// The body of `POST /v1/pull`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pull {
+    /// The image, with its digest.
+    pub image: Image,
+    /// The credentials, if the image is private.
+    #[serde(default)]
+    pub logins: Logins,
+}
+
+/// One line of the answer to `POST /v1/pull`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Pulled {
+    /// The bytes that are here.
+    pub bytes: u64,
+    /// The bytes of the image.
+    pub of: u64,
+    /// In the last line: why the image is not here.
+    pub error: Option<String>,
 }
 
 /// The body of an answer that is an error (`application/problem+json`).

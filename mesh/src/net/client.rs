@@ -13,6 +13,7 @@ use super::observe::{Events, Published, Stamped, Watcher};
 use super::publish;
 use super::workloads::{Images, NO_CONTAINERS, Workers};
 use crate::error::Gone;
+use crate::proto::containers::{Image, Logins, Seed};
 use crate::proto::io::{Command, InstanceView, Reply};
 
 /// How often a change is looked for that nothing announces.
@@ -124,10 +125,43 @@ impl Client {
     /// # Errors
     /// There is no image, or no room for it, for users.
     pub async fn import_image(&self, path: PathBuf) -> Result<String, String> {
+        self.with_images(move |images| images.import(&path)).await
+    }
+
+    /// Packs a file or folder of this board, so that a volume on any board can begin with it.
+    ///
+    /// # Errors
+    /// The files cannot be read, change meanwhile, or have no room, for users.
+    pub async fn import_files(&self, path: PathBuf) -> Result<Seed, String> {
+        self.with_images(move |images| images.pack(&path)).await
+    }
+
+    /// Gets an image from other boards or its registry, so that all boards can get it from here. `progress` gets the bytes that are here,
+    /// and all bytes.
+    ///
+    /// # Errors
+    /// The registry does not give the image for this board, or the image has no room, for users.
+    pub async fn pull_image(
+        &self,
+        image: Image,
+        logins: Logins,
+        progress: impl Fn(u64, u64) + Send + 'static,
+    ) -> Result<(), String> {
+        let swarm = self.tunnels.swarm();
+        self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
+    }
+
+    async fn with_images<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Images) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
         let images = self.images.as_ref().ok_or(NO_CONTAINERS)?;
         let images = images.upgrade().ok_or_else(|| Gone.to_string())?;
-        let imported = tokio::task::spawn_blocking(move || images.import(&path)).await;
-        imported.unwrap_or_else(|error| Err(error.to_string()))
+        // A runtime that stops would wait for a blocking task, and a download can take an hour.
+        let (done, result) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
+        thread.spawn(move || done.send(work(&images))).map_err(|error| error.to_string())?;
+        result.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 
     /// The services here that can reach the keys and the other services' data on this board. Each has a

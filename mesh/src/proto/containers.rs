@@ -36,6 +36,12 @@ pub struct Containers {
     /// before the first start, and again when the specification has another text.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, String>,
+    /// The files with which volumes begin, by the name of the volume.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub seeds: BTreeMap<String, Seed>,
+    /// The credentials for private images.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: Logins,
     /// Whether the memory of the containers is a part of the state, too: another board continues in the middle of their work.
     #[serde(default, skip_serializing_if = "is_false")]
     pub memory: bool,
@@ -144,6 +150,19 @@ pub struct Image {
     pub digest: String,
 }
 
+/// A user and a password for each registry.
+pub type Logins = BTreeMap<String, (String, String)>;
+
+/// An archive of files. Boards get it from each other like a part of an image.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Seed {
+    /// Its digest: `sha256:…`.
+    pub digest: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
 /// Something that is mounted in a container.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -168,6 +187,14 @@ pub enum Source {
     Board(String),
     /// Memory of this size in bytes, empty at each start. 0: half of the board's memory at most.
     Tmpfs(u64),
+}
+
+impl Source {
+    /// The name of the volume in which it lies.
+    pub fn volume(&self) -> Option<&str> {
+        let Self::Volume(path) = self else { return None };
+        path.split('/').next()
+    }
 }
 
 /// A port of a container.
@@ -300,6 +327,9 @@ impl Containers {
     #[must_use]
     pub fn outline(mut self) -> Self {
         self.files.clear();
+        self.logins.clear();
+        // Each member that knows the digest of an archive can fetch it.
+        self.seeds.clear();
         for container in &mut self.containers {
             container.env.clear();
             (container.entrypoint, container.command) = (None, None);
@@ -334,6 +364,12 @@ impl Containers {
         u32::try_from((ENDS_WITHIN + run * 2).as_millis()).unwrap_or(u32::MAX)
     }
 
+    /// Whether a container may write into this volume.
+    pub fn can_write(&self, volume: &str) -> bool {
+        let mut mounts = self.containers.iter().flat_map(|container| &container.mounts);
+        mounts.any(|mount| !mount.read_only && mount.source.volume() == Some(volume))
+    }
+
     fn check(&self) -> Result<(), ContainersError> {
         if !(1..=CONTAINERS_MAX).contains(&self.containers.len()) {
             return Err(ContainersError::Count(self.containers.len()));
@@ -355,6 +391,9 @@ impl Containers {
             self.files.keys().find(|file| !is_in_volume(file) || !file.contains('/'))
         {
             return Err(ContainersError::Volume(file.clone()));
+        }
+        if let Some(volume) = self.seeds.keys().find(|volume| !is_plain(volume)) {
+            return Err(ContainersError::Volume(volume.clone()));
         }
         let order = self.in_order();
         let waits =
@@ -425,6 +464,16 @@ mod tests {
         let order: Vec<&str> = all.in_order().iter().map(|it| &*it.name).collect();
         assert_eq!(order, ["db", "cache", "web"]);
         assert_eq!(Containers::parse(&all.to_json().unwrap()), Ok(all));
+    }
+
+    #[test]
+    fn an_outline_leads_to_no_credentials_and_no_files() {
+        let all = Containers {
+            logins: [("ghcr.io".into(), ("user".into(), "password".into()))].into(),
+            seeds: [("data".into(), Seed { digest: "sha256:1".into(), bytes: 1 })].into(),
+            ..Containers::default()
+        };
+        assert_eq!(all.outline(), Containers::default());
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! A service made of containers: from a compose file, or from one image.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hedgerow::proto::bounded::{List, Text};
 use hedgerow::proto::containers::{
@@ -13,16 +11,13 @@ use hedgerow::proto::spec::{
     Commit, Later, Limits, OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec,
     Word,
 };
-use hedgerow_compose::{Import, Options};
+use hedgerow_compose::Options;
 
 use super::file::image::mount;
-use super::images;
+use super::{images, imports};
 use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-
-/// The most text of configuration files that an order carries, bytes.
-const FILES_BYTES_MAX: u64 = 16 * 1024;
 
 /// Whether a file is a compose file, by its name.
 pub(super) fn is_compose(path: &Path) -> bool {
@@ -36,7 +31,7 @@ pub(super) fn is_compose(path: &Path) -> bool {
 pub(super) async fn from_compose(
     context: &Context,
     path: &Path,
-    options: &Options,
+    (options, given): (&Options, &[String]),
     memory: bool,
 ) -> Outcome<ServiceSpec> {
     let wrong = |why: String| Failure::new(Exit::Config, "compose-file", why);
@@ -46,12 +41,13 @@ pub(super) async fn from_compose(
     for warning in &compose.warnings {
         eprintln!("warning: {warning}");
     }
-    compose.containers.files = texts(&compose.imports).map_err(wrong)?;
+    imports::claim_name(context, &compose, path).await?;
     compose.containers.memory = memory;
     let numbers = compose.ports.iter().map(|port| (port.name.clone(), port.published.clone()));
     let numbers = numbers.collect::<Vec<_>>();
     let folder = path.parent().unwrap_or(Path::new(""));
     images::find(context, &mut compose.containers, folder).await?;
+    imports::add(context, &mut compose.containers, &compose.imports, given).await?;
     specification(&compose.name, &compose.containers, &numbers)
 }
 
@@ -96,6 +92,7 @@ pub(super) async fn from_image(
     let mut containers =
         Containers { containers: vec![container], memory, ..Containers::default() };
     images::find(context, &mut containers, Path::new("")).await?;
+    imports::add(context, &mut containers, &[], &args.imports).await?;
     specification(&name, &containers, &numbers)
 }
 
@@ -107,14 +104,21 @@ pub(super) async fn with_images(
     context: &Context,
     mut spec: ServiceSpec,
     file: &Path,
+    given: &[String],
 ) -> Outcome<ServiceSpec> {
     if spec.later.containers.is_empty() {
-        return Ok(spec);
+        let message = "--import fills a volume of a container, and this file has no `image`";
+        return if given.is_empty() {
+            Ok(spec)
+        } else {
+            Err(Failure::new(Exit::Usage, "usage", message))
+        };
     }
     let wrong =
         |error: ContainersError| Failure::new(Exit::Config, "containers", error.to_string());
     let mut containers = Containers::parse(&spec.later.containers).map_err(wrong)?;
     images::find(context, &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
+    imports::add(context, &mut containers, &[], given).await?;
     spec.later.containers = Text::capped(&containers.to_json().map_err(wrong)?);
     Ok(spec)
 }
@@ -161,42 +165,4 @@ fn specification(
     };
     spec.check().map_err(|error| wrong(error.to_string()))?;
     Ok(spec)
-}
-
-/// The texts of the files that lie beside a compose file and are mounted.
-fn texts(imports: &[Import]) -> Result<BTreeMap<String, String>, String> {
-    let (mut texts, mut bytes) = (BTreeMap::new(), 0);
-    for Import { volume, path } in imports {
-        let above = if path.is_dir() { path.as_path() } else { path.parent().unwrap_or(path) };
-        for file in files_below(path)? {
-            let shown = file.display();
-            bytes += fs::metadata(&file).map_err(|error| format!("{shown}: {error}"))?.len();
-            if bytes > FILES_BYTES_MAX {
-                return Err(format!(
-                    "the files below {} are too large for an order ({} KiB): run the service without them, `hedgerow stop` it, \
-                     copy them to services/NAME/{VOLUMES}/{volume} in the data folder of its board, and run it again",
-                    path.display(),
-                    FILES_BYTES_MAX / 1024
-                ));
-            }
-            let text = fs::read_to_string(&file).map_err(|error| {
-                format!("{shown} cannot be part of an order ({error}): only texts can")
-            })?;
-            let inside = file.strip_prefix(above).unwrap_or(&file).to_string_lossy().into_owned();
-            texts.insert(format!("{volume}/{inside}"), text);
-        }
-    }
-    Ok(texts)
-}
-
-fn files_below(path: &Path) -> Result<Vec<PathBuf>, String> {
-    if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let entries = fs::read_dir(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let mut all = Vec::new();
-    for entry in entries.flatten() {
-        all.extend(files_below(&entry.path())?);
-    }
-    Ok(all)
 }

@@ -1,7 +1,7 @@
 //! Finds the images of containers, and gives each its digest, so that all boards run the same.
 //!
-//! An image is in a registry, in a file, or in docker or podman on this board. In the last two cases, the board takes it in, and
-//! the other boards get it from there.
+//! An image is in a registry, in a file, or in docker or podman on this board. This board takes it in before the order is
+//! given, and the other boards get it from here. So a running service goes on during the download of its next image.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,18 +9,21 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::Stdio;
 use std::time::Duration;
 
-use hedgerow::proto::containers::Containers;
-use hedgerow_images::{ImageError, is_path, resolve};
+use hedgerow::control::schema::{Pull, Pulled};
+use hedgerow::proto::containers::{Containers, Image, Logins};
+use hedgerow_images::{ImageError, is_path, needed_logins, resolve};
+use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
+use super::progress;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::schema::Imported;
 
-/// The longest time in which the board takes in an image.
-const IMPORT_WAIT: Duration = Duration::from_secs(900);
+/// The longest time in which the board takes in an image or files.
+const IMPORT_WAIT: Duration = Duration::from_secs(3600);
 /// The programs that may have images on this board. Both understand `save`.
 const ENGINES: [&str; 2] = ["docker", "podman"];
 
@@ -35,7 +38,7 @@ pub(super) async fn find(context: &Context, containers: &mut Containers, folder:
         let digest = match known.get(&image.name) {
             Some(digest) => digest.clone(),
             None if is_path(&image.name) => import(context, &folder.join(&image.name)).await?,
-            None => look_up(context, &image.name).await?,
+            None => look_up(context, &image.name, &mut containers.logins).await?,
         };
         known.insert(image.name.clone(), digest.clone());
         image.digest = digest;
@@ -50,11 +53,17 @@ pub(super) fn short_name(image: &str) -> String {
     last.split(ends).next().unwrap_or_default().to_ascii_lowercase()
 }
 
-async fn look_up(context: &Context, name: &str) -> Outcome<String> {
+async fn look_up(context: &Context, name: &str, all_logins: &mut Logins) -> Outcome<String> {
     let wanted = name.to_owned();
-    let found = spawn_blocking(move || resolve(&wanted)).await;
+    let found =
+        spawn_blocking(move || resolve(&wanted).map(|digest| (digest, needed_logins(&wanted))))
+            .await;
     let error = match found.map_err(|error| Failure::failed(error.to_string()))? {
-        Ok(digest) => return Ok(digest),
+        Ok((digest, logins)) => {
+            all_logins.extend(logins.clone());
+            let image = Image { name: name.to_owned(), digest: digest.clone() };
+            return pull(context, &Pull { image, logins }).await.map(|()| digest);
+        }
         Err(error) => error,
     };
     if !matches!(error, ImageError::Name { .. } | ImageError::Digest(_))
@@ -63,6 +72,29 @@ async fn look_up(context: &Context, name: &str) -> Outcome<String> {
         return Ok(digest);
     }
     Err(Failure::new(Exit::Failed, "image", error.to_string()))
+}
+
+/// This board downloads the image. Another board may have the room or the processor that this board lacks, so a failed download
+/// is only a warning.
+async fn pull(context: &Context, wanted: &Pull) -> Outcome {
+    let garbled = |error: serde_json::Error| Failure::failed(error.to_string());
+    let body = serde_json::to_vec(wanted).map_err(garbled)?;
+    let mut lines =
+        context.client().post_for_stream("/v1/pull", body).await.map_err(update_first)?;
+    let bar = progress::bytes(context, &short_name(&wanted.image.name));
+    let mut last = Pulled::default();
+    while let Some(line) = lines.next().await? {
+        last = serde_json::from_str(&line).map_err(garbled)?;
+        bar.set_length(last.of);
+        bar.set_position(last.bytes);
+    }
+    if let Some(error) = last.error {
+        drop(bar);
+        eprintln!("warning: {error}. The boards of the service try the download themselves.");
+    } else if last.of > 0 {
+        bar.finish();
+    }
+    Ok(())
 }
 
 /// Takes the image from docker or podman. None: they do not have it.
@@ -93,18 +125,34 @@ impl Drop for Archive {
 
 /// The board takes in the image in an archive or folder.
 async fn import(context: &Context, path: &Path) -> Outcome<String> {
+    let _spinner = progress::spinner(context, &format!("reading {}", path.display()));
+    hand_in(context, "/v1/image", path).await.map(|image: Imported| image.digest)
+}
+
+/// Lets the board read a file or folder.
+///
+/// # Errors
+/// The board cannot use it.
+pub(super) async fn hand_in<T: DeserializeOwned>(
+    context: &Context,
+    route: &str,
+    path: &Path,
+) -> Outcome<T> {
     let fault = |error: io::Error| folder::fault("read", path, &error);
     std::fs::metadata(path).map_err(fault)?;
     let whole = absolute(path).map_err(fault)?.into_os_string().into_encoded_bytes();
-    let imported = context.client().ask_long::<Imported>("/v1/image", whole, IMPORT_WAIT).await;
-    imported.map(|image| image.digest).map_err(|failure| match &*failure.code {
+    context.client().ask_long(route, whole, IMPORT_WAIT).await.map_err(update_first)
+}
+
+fn update_first(failure: Failure) -> Failure {
+    match &*failure.code {
         "no-such-path" => {
             let message = "the board that runs here is still the older program, which cannot take in images: restart \
                            `hedgerow up`";
             Failure::new(Exit::Failed, "update-first", message)
         }
         _ => failure,
-    })
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Services with containers: gets their images, and tells the supervisor what to run ([`crate::containers`]).
 
+mod seeds;
+
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use crate::net::copies::parts::Found;
 use crate::net::copies::parts::fetch::Seeker;
 use crate::net::home::IMAGES;
 use crate::net::swarm::Swarm;
-use crate::proto::containers::Containers;
+use crate::proto::containers::{self, Containers, Logins, Seed, VOLUMES};
 use crate::proto::id::NodeId;
 use crate::proto::spec::ServiceSpec;
 use crate::workload::init::SELF;
@@ -74,6 +76,38 @@ impl Images {
         imported.map(|image| image.digest).map_err(|error| error.to_string())
     }
 
+    /// Packs files of this board, so that all boards can get them from here. Blocks.
+    pub(crate) fn pack(&self, path: &Path) -> Result<Seed, String> {
+        let packed = self.store().and_then(|store| store.pack_files(path));
+        packed
+            .map(|it| Seed { digest: it.digest, bytes: it.bytes })
+            .map_err(|error| error.to_string())
+    }
+
+    /// Downloads an image, so that all boards can get it from here. `progress` gets the bytes that are here, and all bytes. Blocks.
+    pub(crate) fn pull(
+        &self,
+        image: &containers::Image,
+        logins: &Logins,
+        swarm: &Swarm,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<(), String> {
+        let progress = |step| {
+            if let Progress::Loading { bytes, of } = step {
+                progress(bytes, of);
+            }
+        };
+        let load = |store: Store| {
+            store.with_logins(logins).load(
+                &image.name,
+                &image.digest,
+                &Others(&self.seeker, swarm),
+                &progress,
+            )
+        };
+        self.store().and_then(load).map_err(|error| error.to_string())
+    }
+
     /// Looks for a part of an image for another board. Blocks.
     pub(crate) fn find(&self, digest: &str, peer: &NodeId) -> Found {
         if !self.folder.exists() {
@@ -119,6 +153,8 @@ impl Images {
         let containers =
             Containers::parse(&spec.later.containers).map_err(|error| error.to_string())?;
         let images = self.get(&containers, swarm)?;
+        let store = self.store().map_err(|error| error.to_string())?;
+        seeds::fill(&containers, &folder.join(VOLUMES), &store, &Others(&self.seeker, swarm))?;
         let planned = containers.in_order().into_iter().map(|container| {
             let image = images.iter().find(|image| image.digest == container.image.digest)?;
             Some(Planned {
@@ -191,6 +227,7 @@ impl Images {
             tracing::info!(image = image.name, "fetching");
             let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
             store
+                .with_logins(&containers.logins)
                 .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm), &progress)
                 .map_err(|error| error.to_string())
         };

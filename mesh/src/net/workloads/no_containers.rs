@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::net::copies::parts::Found;
+use crate::net::swarm::Swarm;
+use crate::proto::containers::{Image, Logins, Seed};
 use crate::proto::id::NodeId;
 
 /// There are none.
@@ -20,6 +22,20 @@ impl Images {
     }
 
     pub(crate) fn find(&self, _: &str, _: &NodeId) -> Found {
+        match *self {}
+    }
+
+    pub(crate) fn pack(&self, _: &Path) -> Result<Seed, String> {
+        match *self {}
+    }
+
+    pub(crate) fn pull(
+        &self,
+        _: &Image,
+        _: &Logins,
+        _: &Swarm,
+        _: &dyn Fn(u64, u64),
+    ) -> Result<(), String> {
         match *self {}
     }
 

@@ -1,0 +1,112 @@
+//! Brings the files beside a compose file into the volumes of its service.
+//!
+//! This board packs each mounted file or folder, and the board that starts the service fetches the archive. Small texts are also a
+//! part of the order, so that a changed configuration file reaches a volume that exists.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use hedgerow::proto::containers::Containers;
+use hedgerow_compose::{Compose, Import};
+
+use super::{images, progress};
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::folder;
+
+/// The most text that an order carries, with the names of its files, bytes.
+const TEXTS_BYTES_MAX: usize = 12 * 1024;
+/// The folder in the data folder that tells from which compose file each service came.
+const ORIGINS: &str = "compose";
+
+/// Packs the `imports`, and the folders of `--import VOLUME=PATH`.
+///
+/// # Errors
+/// Files cannot be read, or a program writes into them.
+pub(super) async fn add(
+    context: &Context,
+    containers: &mut Containers,
+    imports: &[Import],
+    given: &[String],
+) -> Outcome {
+    let given = given.iter().map(|text| parse(containers, text)).collect::<Outcome<Vec<_>>>()?;
+    let beside = imports.iter().filter(|it| given.iter().all(|other| other.volume != it.volume));
+    let mut room = TEXTS_BYTES_MAX;
+    for import in beside.chain(&given) {
+        let Import { volume, path } = import;
+        let spinner = progress::spinner(context, &format!("packing {}", path.display()));
+        containers.seeds.insert(volume.clone(), images::hand_in(context, "/v1/files", path).await?);
+        drop(spinner);
+        match (!given.contains(import)).then(|| texts(import, &mut room)).flatten() {
+            Some(texts) => containers.files.extend(texts),
+            None if !containers.can_write(volume) => {}
+            None => context.note(&format!(
+                "The volume {volume} begins with a copy of {}. If the volume has data already, it keeps that data.",
+                path.display()
+            )),
+        }
+    }
+    Ok(())
+}
+
+fn parse(containers: &Containers, text: &str) -> Outcome<Import> {
+    let wrong = |why: &str| Failure::new(Exit::Usage, "usage", format!("--import {text}: {why}"));
+    let (volume, path) = text.split_once('=').ok_or_else(|| wrong("write VOLUME=FOLDER"))?;
+    let mut mounts = containers.containers.iter().flat_map(|container| &container.mounts);
+    if !mounts.any(|mount| mount.source.volume() == Some(volume)) {
+        return Err(wrong("no container mounts this volume"));
+    }
+    Ok(Import { volume: volume.to_owned(), path: path.into() })
+}
+
+/// All files of an import, if they are texts and fit into `room`.
+fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<String, String>> {
+    let above = if path.is_dir() { path } else { path.parent()? };
+    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *room, vec![path.clone()]);
+    while let Some(file) = waiting.pop() {
+        let meta =
+            if file == *path { fs::metadata(&file) } else { fs::symlink_metadata(&file) }.ok()?;
+        let name = format!("{volume}/{}", file.strip_prefix(above).ok()?.to_str()?);
+        if meta.is_dir() {
+            waiting.extend(fs::read_dir(&file).ok()?.flatten().map(|entry| entry.path()));
+        } else if meta.is_file() {
+            left.checked_sub(meta.len().try_into().ok()?)?;
+            let text = fs::read_to_string(&file).ok().filter(|text| !text.contains('\0'))?;
+            left = left.checked_sub(serde_json::to_string(&(&name, &text)).ok()?.len())?;
+            texts.insert(name, text);
+        }
+    }
+    *room = left;
+    Some(texts)
+}
+
+/// Notes the file from which a service comes. A file without `name` is named like its folder, so two files can mean one service
+/// by accident.
+///
+/// # Errors
+/// The service exists, and came from another file that is still there.
+pub(super) async fn claim_name(context: &Context, compose: &Compose, file: &Path) -> Outcome {
+    let name = &compose.name;
+    let file = fs::canonicalize(file).map_err(|error| folder::fault("read", file, &error))?;
+    let origins = context.home.join(ORIGINS);
+    let note = origins.join(name);
+    if super::find(context, name).await?.is_some()
+        && !compose.is_named
+        && let Ok(other) = fs::read(&note).map(|bytes| PathBuf::from(OsString::from_vec(bytes)))
+        && other != file
+        && other.exists()
+    {
+        let message = format!(
+            "this file would replace the service {name}, which came from {}. To run both, add a line `name: ANOTHER-NAME` to \
+             this file. To replace the service, add `name: {name}`",
+            other.display()
+        );
+        return Err(Failure::new(Exit::Config, "name-taken", message));
+    }
+    fs::create_dir_all(origins)
+        .and_then(|()| fs::write(&note, file.into_os_string().into_vec()))
+        .map_err(|error| folder::fault("write", &note, &error))
+}

@@ -1,0 +1,56 @@
+//! Images that are too large, and a disk that is too small.
+#![allow(missing_docs, clippy::unwrap_used)]
+
+mod common;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use common::{Folder, Parts, architecture, archive, file};
+use hedgerow_images::{ImageError, LAYERS_MAX, Store};
+
+#[test]
+fn thousands_of_layers_become_one_root_and_more_are_refused() {
+    let home = Folder::new("layers");
+    let store = Store::open(&home.0).unwrap();
+    let mut layers = vec![archive(&[file("a", "below")]); LAYERS_MAX];
+    layers.push(archive(&[file("a", "on top")]));
+    let mut parts = Parts::default();
+    let too_many = parts.image(architecture(), &layers);
+    let error = store.fetch("./deep", &too_many, &parts, &|_| {}).unwrap_err();
+    assert_eq!(error.to_string(), "the image ./deep is too large: at most 4096 layers are allowed");
+    let most = parts.image(architecture(), &layers[1..]);
+    let image = store.fetch("./deep", &most, &parts, &|_| {}).unwrap();
+    assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "on top");
+}
+
+#[test]
+fn an_image_without_room_is_refused_and_gives_the_room_back() {
+    const DISK: &str = "HEDGEROW_SMALL_DISK";
+    let Some(disk) = std::env::var_os(DISK).map(PathBuf::from) else {
+        // The test runs again, in a process that has a disk of 80 MiB.
+        let home = Folder::new("room");
+        let with_disk = || {
+            let mut command = Command::new("unshare");
+            let script = format!(r#"mount -t tmpfs -o size=80m disk "${DISK}" && exec "$@""#);
+            command
+                .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
+                .env(DISK, &home.0);
+            command
+        };
+        if !with_disk().arg("true").status().is_ok_and(|status| status.success()) {
+            return println!("SKIPPED: mount namespaces are not allowed here; nothing was tested");
+        }
+        let again = with_disk().arg(std::env::current_exe().unwrap()).arg("without_room").status();
+        return assert!(again.unwrap().success());
+    };
+    let store = Store::open(&disk).unwrap();
+    let mut parts = Parts::default();
+    let large = parts.image(architecture(), &[archive(&[file("a", &"0".repeat(17 << 20))])]);
+    let error = store.fetch("./large", &large, &parts, &|_| {}).unwrap_err();
+    assert!(matches!(error, ImageError::NoRoom { .. }), "{error}");
+    assert!(store.get(&large).is_none());
+    let small = parts.image(architecture(), &[archive(&[file("a", "fits")])]);
+    store.fetch("./small", &small, &parts, &|_| {}).unwrap();
+}
