@@ -438,6 +438,9 @@ pub(crate) struct MeshArgs {
 /// The options of `demo`.
 #[derive(clap::Args, Debug)]
 pub(crate) struct DemoArgs {
+    /// Run the service in a container; with its memory, if CRIU is installed. Needs root, runc and nftables.
+    #[arg(long, conflicts_with = "commit")]
+    pub(crate) oci: bool,
     #[command(flatten)]
     pub(crate) mesh: MeshArgs,
 }

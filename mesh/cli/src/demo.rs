@@ -22,6 +22,7 @@ mod caller;
 mod deaths;
 mod dice;
 mod ears;
+mod oci;
 mod play;
 mod processes;
 mod report;
@@ -35,7 +36,7 @@ use std::time::Duration;
 use hedgerow::net::random_seed;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::args::{DemoArgs, TrialArgs};
+use crate::args::{CommitArg, DemoArgs, TrialArgs};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use play::{Load, Play};
@@ -48,7 +49,11 @@ const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
 /// # Errors
 /// A step did not hold, or could not be tried.
 pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
-    let args = args.mesh;
+    let DemoArgs { oci, mesh: mut args } = args;
+    if oci {
+        oci::enter_own_network()?;
+        args.commit = CommitArg::Async;
+    }
     let seed = args.seed.unwrap_or_else(random);
     let mut play = Play::new(&args, seed, LOAD, !context.json)?;
     play.timeline.tell(&format!("{} boards on this computer, seed {seed}.", args.nodes))?;
@@ -60,8 +65,10 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
     let fate =
         if args.keep { "" } else { " They are removed at the end, unless a step does not hold." };
     play.timeline.tell(&format!("Each board's core is recorded in {recordings}.{fate}"))?;
+    let script =
+        async { if oci { oci::play(&mut play).await } else { script::play(&mut play).await } };
     let played = tokio::select! {
-        played = script::play(&mut play) => played,
+        played = script => played,
         interrupted = interrupted() => interrupted,
     };
     // Before the report, because the report says that nothing is left behind.

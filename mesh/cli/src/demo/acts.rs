@@ -261,7 +261,7 @@ async fn kept(play: &mut Play, death: &Death, from: usize, step: &'static str) -
 }
 
 /// Waits until all boards know that the service runs and has a living standby that could take over.
-async fn standby(play: &mut Play, step: &'static str) -> Outcome<bool> {
+pub(super) async fn standby(play: &mut Play, step: &'static str) -> Outcome<bool> {
     let since = Since::now(play.stage.bounds.fill());
     let times = play.stage.watch(since, None, service::protected).await?;
     let standby = service::seen(&play.stage).await.and_then(|seen| seen.standby);
@@ -270,6 +270,6 @@ async fn standby(play: &mut Play, step: &'static str) -> Outcome<bool> {
     play.timeline.step(step, name.as_deref(), &times, &what)
 }
 
-fn nowhere() -> Failure {
+pub(super) fn nowhere() -> Failure {
     Failure::failed("no board knows where the service is")
 }

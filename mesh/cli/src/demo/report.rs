@@ -93,7 +93,7 @@ pub(crate) struct Copies {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Step {
     /// For programs: `gather`, `voters`, `run`, `ready`, `agent`, `steady`, `death`, `takeover`,
-    /// `standby`, `master`, `move`, `return`, `kept`, `remove`, `leave` or `no-false-death`.
+    /// `standby`, `master`, `move`, `memory`, `return`, `kept`, `remove`, `leave` or `no-false-death`.
     pub(crate) step: &'static str,
     /// The board that it is about, if there is one.
     pub(crate) board: Option<String>,

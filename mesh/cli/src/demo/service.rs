@@ -74,10 +74,8 @@ pub(super) fn protected(status: &Status) -> bool {
 pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
     let program = std::env::current_exe()
         .map_err(|error| Failure::failed(format!("this program's file is gone: {error}")))?;
-    let file = play.stage.folder().join("kv.toml");
     let commit = play.commit.name();
-    let published = play.stage.published.map(|port| format!(", publish = {port}"));
-    let published = published.unwrap_or_default();
+    let published = published(&play.stage);
     let before = match play.size {
         0 => String::new(),
         mib => {
@@ -94,6 +92,20 @@ pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
         program.display().to_string(),
         play.every,
     );
+    run_file(play, &text).await
+}
+
+/// The key of the service's port that makes every board answer, if they do.
+pub(super) fn published(stage: &Stage) -> String {
+    stage.published.map(|port| format!(", publish = {port}")).unwrap_or_default()
+}
+
+/// As [`run`], with this service file.
+///
+/// # Errors
+/// The step could not be tried.
+pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
+    let file = play.stage.folder().join("kv.toml");
     fs::write(&file, text)
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let since = Since::now(play.stage.bounds.work());
@@ -196,7 +208,7 @@ pub(super) async fn process(play: &Play) -> Option<(Value, Value)> {
 }
 
 /// Any living board, because all of them have the operator's key.
-fn operator(stage: &Stage) -> Outcome<&super::board::Board> {
+pub(super) fn operator(stage: &Stage) -> Outcome<&super::board::Board> {
     stage
         .boards
         .iter()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::board::{Place, children, finish_within, fits, hedgerow, lives, until};
+use crate::machine::skip;
 
 /// A release build needs half a minute on an idle computer.
 const DEMO_PATIENCE: Duration = Duration::from_secs(600);
@@ -72,6 +73,29 @@ fn the_timeline_fits_the_screen_and_keep_keeps_the_folders() {
     assert!(ended.out.contains("steps held"), "{}", ended.out);
     let folder = std::fs::read_dir(&place.0).unwrap().next().unwrap().unwrap().path();
     assert!(folder.join("pi-1/log").exists() && folder.join("acknowledged.log").exists());
+}
+
+#[test]
+fn a_container_moves_and_survives_its_board_with_its_memory() {
+    let place = Place::new();
+    let ended = finish_within(
+        demo(&place, &["--oci", "--nodes", "3", "--preset", "wan"]),
+        "",
+        DEMO_PATIENCE,
+    );
+    if ["need root", "install the package", "unshare failed"]
+        .iter()
+        .any(|it| ended.err.contains(it))
+    {
+        return skip(&ended.err);
+    }
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    fits(&ended.out);
+    assert_eq!(left(&place), 0);
+    if ended.out.contains("CRIU 4.1") {
+        return skip("criu 4.1 or newer is not installed");
+    }
+    assert_eq!(ended.out.matches("the same process, with its memory").count(), 2, "{ended:?}");
 }
 
 /// Processes that must have ended. If the test fails, this value kills them.
