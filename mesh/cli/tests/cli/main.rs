@@ -36,6 +36,7 @@ mod reach;
 mod releases;
 mod secrets;
 mod services;
+mod stacks;
 mod trials;
 mod unattended;
 mod update;

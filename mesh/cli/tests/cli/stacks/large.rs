@@ -1,0 +1,123 @@
+//! Whole applications, and a large image. The first run makes the images from packages, which takes some minutes.
+//!
+//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture --test-threads 1 stacks::large`
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Once;
+use std::time::Instant;
+
+use serde_json::Value;
+
+use super::site::{PHONE, STACKS, Site, address, wait};
+
+/// Running boards, whose registry has these images.
+fn site_with(images: &[&str]) -> Option<Site> {
+    static MADE: Once = Once::new();
+    let mut site = Site::new("mmdebstrap npm mosquitto_pub")?;
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("images");
+    MADE.call_once(|| {
+        assert!(Command::new(format!("{STACKS}/images")).arg(&folder).status().unwrap().success())
+    });
+    images.iter().for_each(|name| site.push(&folder.join("layout"), name));
+    site.start("lan");
+    Some(site)
+}
+
+#[test]
+#[ignore = "makes large images"]
+fn sensors() {
+    let Some(site) = site_with(&["mosquitto", "influxdb", "node-red"]) else { return };
+    site.shell(r#"cp -r "$STACKS/sensors" . && chown -R 1000:1000 sensors/node-red"#);
+    site.run("sensors/compose.yaml").json();
+    let query = |board: &str, text: &str| {
+        format!("curl -s -m 5 'http://{board}:8086/query?db=yard' -d 'q={text}'")
+    };
+    // Returns all readings when this one has passed all three containers.
+    let measure = |board: &str, heat: &str| {
+        let publish = format!("timeout 5 mosquitto_pub -h {board} -t yard/heat -m {heat}");
+        site.sees(
+            PHONE,
+            &format!("{publish}; {}", query(board, "SELECT * FROM heat")),
+            &format!(",{heat}]"),
+        )
+    };
+    let board = address(0);
+    site.sees(PHONE, &query(&board, "CREATE DATABASE yard"), "results");
+    site.sees(
+        PHONE,
+        &format!("mosquitto_pub -h {board} -t yard/gate -r -q 1 -m open && echo sent"),
+        "sent",
+    );
+    measure(&board, "21.5");
+    let flow = r#"-H 'Content-Type: application/json' -d '{"label": "Barn", "nodes": []}'"#;
+    site.sees(PHONE, &format!("curl -sf -m 30 http://{board}:1880/flow {flow}"), "id");
+    let saved = site.boards[site.protected().0]
+        .home
+        .join("services/sensors/volumes/mosquitto-data/mosquitto.db");
+    site.sees(PHONE, &format!("cat {saved:?}"), "yard/gate");
+
+    let (board, died) = (site.lose_active("sensors"), Instant::now());
+    assert!(measure(&board, "22.5").contains(",21.5]"));
+    let took = died.elapsed();
+    site.sees(PHONE, &format!("curl -s -m 5 http://{board}:1880/flows"), "Barn");
+    site.sees(PHONE, &format!("mosquitto_sub -h {board} -t yard/gate -C 1 -W 5"), "open");
+    println!("\nstack: Mosquitto, Node-RED and InfluxDB {:.1} s", took.as_secs_f64());
+}
+
+#[test]
+#[ignore = "makes large images"]
+fn blog() {
+    let Some(site) = site_with(&["mariadb", "wordpress"]) else { return };
+    site.shell(r#"cp -r "$STACKS/blog" ."#);
+    site.run("blog/compose.yaml").json();
+    let page = |board: &str, path: &str, options: &str, wanted: &str| {
+        site.sees(
+            PHONE,
+            &format!(
+                "curl -s -m 120 -H 'Host: blog.example' {options} 'http://{board}:8080/{path}'"
+            ),
+            wanted,
+        )
+    };
+    let form = "-d weblog_title=Orchard -d user_name=admin -d admin_email=admin@blog.example";
+    page(&address(0), "wp-admin/install.php?step=2", form, "Success!");
+
+    let (board, died) = (site.lose_active("blog"), Instant::now());
+    page(&board, "?feed=rss2", "", "<title>Orchard");
+    let took = died.elapsed();
+    let comment =
+        "-i -d comment_post_ID=1 -d author=reader -d email=reader@blog.example -d comment=ripe";
+    page(&board, "wp-comments-post.php", comment, "#comment-2");
+    println!("\nstack: WordPress and MariaDB {:.1} s", took.as_secs_f64());
+}
+
+#[test]
+#[ignore = "makes a large image"]
+fn the_registry_sends_an_image_once_for_three_boards() {
+    const BYTES: u64 = 200_000_000;
+    let Some(mut site) = Site::new("") else { return };
+    site.push_tools("");
+    site.shell(&format!(
+        "head -c {BYTES} /dev/urandom > noise && tar cf layer.tar noise
+        umoci raw add-layer --image tools/image:new --tag large layer.tar"
+    ));
+    site.push(&site.path("tools/image"), "large");
+    site.start("lan");
+    site.run("--image 127.0.0.1:5000/large --volume data:/data -- sleep 1000").json();
+    let has_it = |place: usize| {
+        fs::read_dir(site.boards[place].home.join("images/roots"))
+            .is_ok_and(|roots| roots.count() > 0)
+    };
+    let (_, standby) = site.protected();
+    wait("the standby has the image", || has_it(standby));
+    // The third board becomes the standby.
+    site.cut_power(standby);
+    wait("all boards have the image", || (0..3).all(has_it));
+    let log = fs::read_to_string(site.path("registry.log")).unwrap();
+    let answers = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let sent: u64 = answers.filter_map(|answer| answer["http.response.written"].as_u64()).sum();
+    assert_eq!(sent / BYTES, 1, "{sent} bytes");
+    println!("\nregistry: {} MB", sent / 1_000_000);
+}

@@ -1,0 +1,163 @@
+//! Measures redis with `keep = "memory"`. Redis writes no file, so its data can only survive in its memory.
+//!
+//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture --test-threads 1 stacks::memory`
+
+use std::fs;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::client::{Client, median};
+use super::site::{Site, address, wait};
+
+const REDIS: [&str; 5] = ["redis-server", "--save", "", "--protected-mode", "no"];
+const RUNS: usize = 5;
+
+fn site() -> Option<Site> {
+    let site = Site::new("criu redis-server redis-cli")?;
+    site.push_tools("redis-server");
+    Some(site)
+}
+
+/// Boards that run redis, and copy it after so many seconds.
+fn running(every: u64) -> Option<Site> {
+    let mut site = site()?;
+    site.start("lan");
+    let file = format!(
+        r#"name = "redis"
+        image = "127.0.0.1:5000/tools"
+        command = {REDIS:?}
+        port = [{{ name = "redis", port = 6379, publish = 6379 }}]
+        keep = "memory"
+        replicate = {{ every = "{every}s" }}"#
+    );
+    fs::write(site.path("redis.toml"), file).unwrap();
+    site.run("redis.toml").json();
+    Some(site)
+}
+
+/// A client at the published port of the standby, which has all values.
+fn filled(site: &Site, megabytes: u64) -> Client<'_> {
+    let client = Client::fill(site, &address(site.protected().1), megabytes);
+    site.boards[0].keeps_all("redis");
+    client
+}
+
+fn spread(seconds: Vec<f64>) -> String {
+    let max = seconds.iter().copied().fold(0.0, f64::max);
+    format!("median {:.2} s, max {max:.2} s", median(seconds))
+}
+
+#[test]
+#[ignore = "measures for two minutes"]
+fn takeover() {
+    let one = |run: usize| {
+        let site = running(5)?;
+        let client = filled(&site, 64);
+        // The board dies at different times between two copies.
+        client.pauses_during(|| sleep(Duration::from_secs(run as u64)));
+        let pauses = client.pauses_during(|| site.cut_power(site.protected().0));
+        Some((pauses[0], client.lost()))
+    };
+    let Some((pauses, lost)) = (0..RUNS).map(one).collect::<Option<(Vec<_>, Vec<_>)>>() else {
+        return;
+    };
+    println!("\ntakeover: {}; at most {} writes lost", spread(pauses), lost.iter().max().unwrap());
+}
+
+#[test]
+#[ignore = "measures for a minute"]
+fn planned_move() {
+    let Some(site) = running(5) else { return };
+    let client = filled(&site, 64);
+    let one = |_| {
+        site.protected();
+        client.pauses_during(|| sleep(Duration::from_secs(2)));
+        client.pauses_during(|| drop(site.boards[0].json(&["failover", "redis"])))[0]
+    };
+    let pauses = (0..RUNS).map(one).collect();
+    assert_eq!(client.lost(), 0);
+    println!("\nmove: {}; no write lost", spread(pauses));
+}
+
+#[test]
+#[ignore = "measures for five minutes"]
+fn copies() {
+    for megabytes in [16, 64, 256] {
+        let Some(plain) = plain_checkpoints(megabytes) else { return };
+        println!("\n{megabytes} MB: {plain}");
+        for every in [1, 5] {
+            let site = running(every).unwrap();
+            println!("{megabytes} MB: every {every} s: {}", own_copies(&site, megabytes));
+        }
+    }
+}
+
+fn own_copies(site: &Site, megabytes: u64) -> String {
+    let client = filled(site, megabytes);
+    let (active, standby) = site.protected();
+    let captures = || -> Vec<f64> {
+        let log = site.boards[active].log();
+        let numbers =
+            log.split("all_us=").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok());
+        numbers.map(|us: f64| us / 1e6).collect()
+    };
+    let copied = |count: usize| {
+        let before = captures().len();
+        wait("the memory is copied", || captures().len() >= before + count);
+    };
+    client.pauses_during(|| copied(1));
+    let began = Instant::now();
+    let pauses = client.pauses_during(|| copied(RUNS));
+    let apart = began.elapsed().as_secs_f64() / RUNS as f64;
+    let events = site.boards[standby].ask(&["events"]).out;
+    let events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let deltas = events
+        .filter(|event| event["event"] == "fetched")
+        .filter_map(|event| event["wire_bytes"].as_f64());
+    format!(
+        "frozen {:.2} s, checkpoint {:.2} s, delta {:.2} MB, {apart:.1} s apart",
+        pauses[RUNS / 2],
+        median(captures().into_iter().rev().take(RUNS)),
+        median(deltas.rev().take(RUNS)) / 1e6
+    )
+}
+
+/// The same container and client with runc alone. The images go to memory, and nobody reads them.
+fn plain_checkpoints(megabytes: u64) -> Option<String> {
+    let mut site = site()?;
+    let path = site.path("tools/bundle/config.json");
+    let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    config["process"]["args"] = json!(REDIS);
+    config["process"]["terminal"] = json!(false);
+    config["process"]["rlimits"] = json!([]);
+    config["annotations"] = json!({ "org.criu.config": site.path("criu.conf") });
+    config["linux"]["namespaces"] =
+        ["pid", "ipc", "uts", "mount"].map(|kind| json!({ "type": kind })).into();
+    fs::write(path, config.to_string()).unwrap();
+    fs::write(site.path("criu.conf"), "tcp-close\nnetwork-lock skip\n").unwrap();
+    let name = format!("hedgerow-plain-{}", std::process::id());
+    site.spawn(
+        0,
+        "runc.log",
+        &["runc", "--root", "notes", "run", "--bundle", "tools/bundle", &name],
+    );
+    let client = Client::fill(&site, &address(0), megabytes);
+    let images = format!("/dev/shm/{name}");
+    let checkpoint =
+        format!("runc --root notes checkpoint --leave-running --image-path {images} {name}");
+    let mut times = Vec::new();
+    let one = |_| {
+        let pauses = client.pauses_during(|| {
+            let began = Instant::now();
+            site.shell(&checkpoint);
+            times.push(began.elapsed().as_secs_f64());
+        });
+        fs::remove_dir_all(&images).unwrap();
+        pauses[0]
+    };
+    let frozen = median((0..RUNS).map(one));
+    site.shell(&format!("runc --root notes delete --force {name}"));
+    Some(format!("`runc checkpoint`: frozen {frozen:.2} s, checkpoint {:.2} s", median(times)))
+}
