@@ -56,7 +56,7 @@ pub enum AuthorError {
     #[error("the repository has no channel or role {0:?}")]
     NoRole(String),
     #[error(
-        "{0:?} is not a valid name; use 1 to {NAME_BYTES_MAX} letters, digits and `._+-~=`, \
+        "{0:?} is not a valid name; use 1 to {NAME_BYTES_MAX} letters, digits and `._-~=`, \
          and begin with a letter or a digit"
     )]
     Name(String),
@@ -273,7 +273,7 @@ impl Repository {
 pub fn check_name(name: &str) -> Result<(), AuthorError> {
     let valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+-~=".contains(c));
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-~=".contains(c));
     if valid { Ok(()) } else { Err(AuthorError::Name(name.into())) }
 }
 

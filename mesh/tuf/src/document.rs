@@ -92,8 +92,9 @@ pub(crate) fn kind(role: &str) -> &str {
 
 /// The file of a role: `VERSION.ROLE.json` or `ROLE.json`. Percent-encoding makes it safe in a path or URL.
 pub fn file_name(role: &str, version: Option<u64>) -> String {
+    // A channel may have `=` in its name, and a web server finds the file only if the `=` is not encoded on disk.
     const RESERVED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'=');
     let role = utf8_percent_encode(role, RESERVED);
     version.map_or_else(|| format!("{role}.json"), |version| format!("{version}.{role}.json"))
 }
