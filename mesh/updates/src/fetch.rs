@@ -55,6 +55,7 @@ struct Source {
     asked: BTreeMap<usize, u64>,
     /// The requests that may be open beside the first one.
     window: usize,
+    index_requests: u64,
     fastest_ms: Option<u64>,
     is_late: bool,
     is_near: bool,
@@ -137,6 +138,9 @@ impl Download {
                 return Vec::new();
             }
             self.index_ms = now_ms + LATE_MS;
+            // In turns, so that a silent neighbour costs its time only once.
+            peers.sort_by_key(|peer| self.sources[peer].index_requests);
+            self.sources.entry(peers[0]).or_default().index_requests += 1;
             return vec![(peers[0], Head::WantIndex { content })];
         };
         let (mut coming, mut requests) = (self.coming(now_ms), Vec::new());
