@@ -125,6 +125,8 @@ enum Command {
     Exam(Exam),
     /// Runs the real program behind real NATs, in network namespaces. Needs root.
     Lab(hedgerow_lab::experiments::Arguments),
+    /// Spreads a signed release, and prints the time and the traffic.
+    Updates(hedgerow_netsim_updates::Arguments),
 }
 
 #[derive(clap::Args)]
@@ -220,6 +222,12 @@ fn execute(command: Command) -> Result<bool> {
         Command::Golden { write } => golden(write),
         Command::Exam(arguments) => examine(arguments),
         Command::Lab(arguments) => arguments.run(),
+        Command::Updates(arguments) => {
+            let result = arguments.run();
+            let (Ok(report) | Err(report)) = &result;
+            say!("{report}");
+            Ok(result.is_ok())
+        }
     }
 }
 
