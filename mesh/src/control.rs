@@ -9,6 +9,7 @@
 //! the `hedgerow` program are clients of this socket, so they also work beside a program that embeds a board.
 
 mod problem;
+mod remote;
 mod routes;
 pub mod schema;
 mod short_path;
@@ -177,7 +178,8 @@ async fn serve(
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_WAIT)
         .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+        .with_upgrades();
     let mut connection = std::pin::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,

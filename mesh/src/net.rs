@@ -21,6 +21,7 @@ mod observe;
 mod planner;
 pub(crate) mod publish;
 mod recorder;
+pub mod remote;
 mod swarm;
 mod workloads;
 
@@ -186,9 +187,11 @@ impl Node {
             publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
         let (stops, home) = (stop.clone(), home.path().into());
         let images = workloads.images().as_ref().map(Arc::downgrade);
+        let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let client = Client {
             efforts: copies.efforts(),
             requests,
+            remote,
             watcher,
             workers,
             stop: stops,
@@ -212,6 +215,7 @@ impl Node {
             observer,
             recorder,
             planner,
+            remote: remote::Remote::new(calls, client.clone()),
             state: driver::State::beginning_with(dates),
         };
         let task = tokio::spawn(driver.run());

@@ -38,6 +38,7 @@ pub mod promises;
 pub mod reason;
 pub mod record;
 pub mod recording;
+pub mod remote;
 pub(crate) mod report;
 pub mod secrets;
 pub mod signed;

@@ -81,7 +81,10 @@ pub(crate) enum Command {
     /// Run this board in the foreground until it is stopped or leaves.
     Up(UpArgs),
     /// Show the mesh as this board sees it.
-    Status,
+    Status {
+        /// Ask this board instead, through the mesh. Needs the operator's key.
+        board: Option<String>,
+    },
     /// List every member with its id, version and addresses.
     Nodes,
     /// Look at this board: what it can do for Hedgerow, what is missing, and the command that mends it.
@@ -212,10 +215,26 @@ pub(crate) enum Command {
         #[arg(long, value_name = "PORT")]
         port: Option<String>,
     },
-    /// Show the output of a service that runs on this board.
+    /// Show the output of a service. The output on another board needs the operator's key.
     Logs {
         /// The service.
         name: ShortName,
+        /// The board whose files are read [default: the board that runs the service].
+        #[arg(long)]
+        board: Option<String>,
+    },
+    /// Run a program on a board, through the mesh. Needs the operator's key.
+    ///
+    /// The output and the exit code are those of the program. It has no terminal, and it ends with this command.
+    Exec {
+        /// Pass the standard input on.
+        #[arg(long, short = 'i')]
+        stdin: bool,
+        /// The name or the id of the board.
+        board: String,
+        /// The program and its arguments. No shell reads them.
+        #[arg(required = true, trailing_var_arg = true)]
+        command: Vec<String>,
     },
     /// Make, list and revoke tickets.
     #[command(subcommand)]

@@ -11,7 +11,9 @@ use hedgerow::control::ShortPath;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::{Method, Request, Response};
+use hyper::http::request;
+use hyper::upgrade::Upgraded;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
@@ -23,6 +25,8 @@ use crate::schema::Problem;
 
 /// The longest time from the connection to the end of the answer.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// Longer than the daemon tries to reach another board.
+const UPGRADE_PATIENCE: Duration = Duration::from_secs(45);
 /// The largest answer, bytes. The largest mesh with the longest names fits.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// The longest line of a stream, bytes.
@@ -104,6 +108,17 @@ impl Client {
         Ok(Lines { body: response.into_body(), kept: Vec::new() })
     }
 
+    /// Turns a connection into a stream in both directions.
+    ///
+    /// # Errors
+    /// As for [`Client::get`].
+    pub(crate) async fn upgrade(&self, path: &str) -> Outcome<TokioIo<Upgraded>> {
+        let head =
+            Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
+        let response = self.within_time(UPGRADE_PATIENCE, self.send(head, Vec::new())).await?;
+        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| broken(&error))
+    }
+
     async fn within<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
         self.within_time(PATIENCE, work).await
     }
@@ -130,21 +145,23 @@ impl Client {
 
     /// The head of the response. An error status becomes a failure.
     async fn open(&self, method: Method, path: &str, body: Vec<u8>) -> Outcome<Response<Incoming>> {
+        self.send(Request::builder().method(method).uri(path), body).await
+    }
+
+    async fn send(&self, head: request::Builder, body: Vec<u8>) -> Outcome<Response<Incoming>> {
         let socket = self.home.join("api.sock");
         let short = ShortPath::of(&socket).map_err(|e| self.unreachable(&e))?;
         let stream = UnixStream::connect(short.path()).await.map_err(|e| self.unreachable(&e))?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
         // The task ends with the connection, and its errors also reach the request.
-        tokio::spawn(connection);
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
+        tokio::spawn(connection.with_upgrades());
+        let request = head
             .header("host", "hedgerow")
             .body(Full::new(Bytes::from(body)))
-            .map_err(|error| Failure::failed(format!("cannot ask for {path}: {error}")))?;
+            .map_err(|error| Failure::failed(format!("cannot make the request: {error}")))?;
         let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
-        if response.status().is_success() {
+        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
         let status = response.status();

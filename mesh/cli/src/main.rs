@@ -27,6 +27,7 @@ mod kv;
 mod names;
 #[cfg(test)]
 mod package;
+mod remote;
 mod schema;
 mod see;
 mod service;
@@ -86,7 +87,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Up(flags) => daemon(context, flags),
         Command::Demo(args) => client(demo::demo(context, args)),
         Command::Trial(args) => client(demo::trial(context, args)),
-        Command::Status => client(see::status(context)),
+        Command::Status { board } => client(see::status(context, board.as_deref())),
         Command::Nodes => client(see::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Why { object } => client(see::why(context, &object)),
@@ -116,7 +117,12 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Resolve { name, port } => {
             client(service::see::resolve(context, &name, port.as_deref()))
         }
-        Command::Logs { name } => client(service::logs::logs(context, &name)),
+        Command::Logs { name, board } => {
+            client(service::logs::logs(context, &name, board.as_deref()))
+        }
+        Command::Exec { board, stdin, command } => {
+            client(remote::exec(context, &board, &command, stdin))
+        }
         Command::Ticket(command) => client(ticket::run(context, command)),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {

@@ -1,6 +1,6 @@
 //! The commands `status`, `nodes`, `why`, `events`, `version` and `leave`.
 //!
-//! They ask only the local daemon, so they also work on an isolated board.
+//! They ask only the local daemon, so they also work on an isolated board. `status BOARD` is the exception.
 
 mod ping;
 mod tables;
@@ -28,8 +28,11 @@ const LEAVE_IS_LONG: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// No daemon answers.
-pub(crate) async fn status(context: &Context) -> Outcome {
-    let status: Status = context.client().get("/v1/status").await?;
+pub(crate) async fn status(context: &Context, board: Option<&str>) -> Outcome {
+    let status: Status = match board {
+        Some(board) => crate::remote::status(context, board).await?,
+        None => context.client().get("/v1/status").await?,
+    };
     context.show(&status, tables::status)
 }
 

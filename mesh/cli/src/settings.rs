@@ -9,6 +9,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::Path;
 
+use hedgerow::net::remote::Access;
 use hedgerow::net::{Home, NatSettings, Settings, write_durably};
 use hedgerow::proto::bounded::List;
 use hedgerow::proto::config::MembershipTiming;
@@ -61,6 +62,10 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # The most states and images that go through relays in a second. "0 B": no limit.
 #relay_limit = "0 B"
 
+# What operators may do here through the mesh: "all" (also `hedgerow exec`),
+# "read" (status and logs) or "off".
+#remote = "all"
+
 # How long leases last: "lan" for fast wired networks, "sd" for boards on SD
 # cards, "wan" for everything else.
 #preset = "wan"
@@ -81,6 +86,7 @@ struct File {
     upnp: Option<bool>,
     metered: Option<bool>,
     relay_limit: Option<Bytes>,
+    remote: Option<Access>,
     labels: Option<BTreeMap<ShortName, ShortName>>,
     preset: Option<PresetName>,
 }
@@ -124,6 +130,14 @@ pub(crate) fn nat(home: &Home) -> Outcome<NatSettings> {
     nat.metered = file.metered.unwrap_or(false);
     nat.relay_limit = file.relay_limit.and_then(|bytes| NonZeroU64::new(bytes.0));
     Ok(nat)
+}
+
+/// The remote commands that this board accepts. Only the file can say that.
+///
+/// # Errors
+/// As for [`resolve`].
+pub(crate) fn remote(home: &Home) -> Outcome<Access> {
+    Ok(read(&home.path().join(FILE))?.remote.unwrap_or(Access::All))
 }
 
 /// Writes the file with all settings as comments, unless it exists.

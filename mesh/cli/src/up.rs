@@ -75,6 +75,7 @@ async fn serve(
     let ticket = folder::pending_ticket(&home)?;
     let settings = settings::resolve(&home, flags, ticket)?;
     let mut node = Node::start_with(settings, settings::nat(&home)?).await?;
+    node.client().allow_remote(settings::remote(&home)?).await;
     let control = Control::start(&home, node.client()).map_err(|error| {
         let fault = || folder::fault("make the socket", &home.socket(), &error);
         folder::refuse_if_unfit(&home).err().unwrap_or_else(fault)

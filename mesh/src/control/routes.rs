@@ -19,6 +19,7 @@
 //! | POST | `/v1/pull` | downloads an image; one JSON line for each step |
 //! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
 //! once; the daemon stops |
+//! | POST | `/v1/remote/{node}` | upgrades the connection to a stream for one remote command |
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
 //! | POST | `/v1/publish/{topic}` | publishes the body to every member |
 //!
@@ -62,6 +63,8 @@ const BODY_BYTES_MAX: usize = PUBLICATION_BYTES_MAX;
 const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 /// The longest time from the header of a request to the start of its answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// The same for `remote`, which may dial the other board first.
+const REACHED_WAIT: Duration = Duration::from_secs(40);
 /// The same for `leave`, which waits until services have moved. The node gives up earlier.
 const LEFT_WAIT: Duration = Duration::from_secs(140);
 /// The same for `image` and `files`: many gigabytes on a slow disk.
@@ -110,6 +113,7 @@ pub(super) fn router(
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
         .route(LEAVE, post(leave))
+        .route("/v1/remote/{node}", post(remote))
         .route("/v1/revoke", post(revoke))
         .route("/v1/publish/{topic}", post(publish))
         .fallback(no_such_path)
@@ -121,6 +125,7 @@ pub(super) fn router(
 
 async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
+        path if path.starts_with("/v1/remote/") => REACHED_WAIT,
         LEAVE => LEFT_WAIT,
         IMAGE | FILES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
@@ -223,6 +228,18 @@ async fn leave(
         board.node.hand_over(HAND_OVER_MAX).await;
     }
     done(ask(&board, Command::Leave { force }).await?)
+}
+
+async fn remote(
+    State(board): State<Board>,
+    Path(node): Path<String>,
+    request: Request,
+) -> Result<Response, Problem> {
+    if board.for_services {
+        let message = "a service may not give commands to boards";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    super::remote::upgrade(&board.node, &node, request).await
 }
 
 async fn revoke(

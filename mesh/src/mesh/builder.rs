@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::founding::{OperatorKey, found};
 use super::{Mesh, MeshError};
 use crate::net::hosted::{Hosts, Overrun};
+use crate::net::remote::Access;
 use crate::net::{Home, NatSettings, Node, Settings, write_durably};
 use crate::proto::bounded::List;
 use crate::proto::config::MembershipTiming;
@@ -42,6 +43,7 @@ pub struct Builder {
     labels: Vec<(String, String)>,
     preset: Option<Preset>,
     class: Option<Class>,
+    remote: Option<Access>,
     shim: PathBuf,
     may_overrun: bool,
     wait_for_folder: Duration,
@@ -94,6 +96,12 @@ impl Builder {
     /// declared.
     pub fn operator_key(mut self, key: OperatorKey) -> Self {
         self.operator = Some(key);
+        self
+    }
+
+    /// The remote commands that this board accepts from operators. The default is [`Access::Read`]: status and logs.
+    pub fn remote(mut self, access: Access) -> Self {
+        self.remote = Some(access);
         self
     }
 
@@ -237,6 +245,7 @@ impl Builder {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.
                     keep_port(&settings.home, port);
+                    node.client().allow_remote(self.remote.unwrap_or(Access::Read)).await;
                     return Ok((node, hosts));
                 }
                 Err(error) if tokio::time::Instant::now() >= deadline => return Err(error.into()),

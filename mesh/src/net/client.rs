@@ -23,6 +23,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) requests: mpsc::Sender<Request>,
+    pub(super) remote: mpsc::Sender<super::remote::Call>,
     pub(super) watcher: Watcher,
     pub(super) workers: Workers,
     pub(super) efforts: Efforts,

@@ -18,6 +18,7 @@ use super::disk::Worker;
 use super::observe::{Kind, Observer};
 use super::planner::Planner;
 use super::recorder::Recorder;
+use super::remote::Remote;
 use super::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
 use super::workloads::{Reported, Start, Workloads};
 use crate::clock;
@@ -57,6 +58,7 @@ pub(crate) struct Driver {
     /// Records every call of the node, if that is wanted.
     pub(crate) recorder: Option<Recorder>,
     pub(crate) planner: Planner,
+    pub(crate) remote: Remote,
     pub(crate) state: State,
 }
 
@@ -132,6 +134,9 @@ impl Driver {
                     Some(event) => self.on_swarm(event).await,
                     None => self.restart_swarm("its task ended").await,
                 },
+                Some(call) = self.remote.calls.recv() => {
+                    self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
+                }
             }
         }
     }
@@ -329,6 +334,7 @@ impl Driver {
             SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
+            SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
             SwarmEvent::Parts { peer, stream } => {
                 if let Some(images) = self.workloads.images() {
                     let find = move |digest: &str| images.find(digest, &peer);

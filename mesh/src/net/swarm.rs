@@ -26,6 +26,7 @@
 //! peers are dialled, and when a failed dial is repeated.
 
 mod bulk;
+mod compat;
 mod frame;
 mod gate;
 mod handler;
@@ -77,6 +78,8 @@ const SUBSTREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const BULK_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Inbound bulk substreams open at once, per peer.
 const BULK_INBOUND_MAX: usize = 2;
+/// Inbound remote commands at once, per peer.
+const REMOTE_INBOUND_MAX: usize = 8;
 /// Inbound substreams for parts of images open at once, per peer.
 const PARTS_INBOUND_MAX: usize = 4;
 /// Questions about paths that are answered at once, per peer.
@@ -157,6 +160,8 @@ pub(crate) enum SwarmEvent {
     Control { peer: NodeId, frame: Vec<u8> },
     /// An admitted peer opened a bulk stream.
     Bulk { peer: NodeId, stream: BulkStream },
+    /// An admitted peer opened a stream for a remote command.
+    Remote { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for a part of an image.
     Parts { peer: NodeId, stream: BulkStream },
     /// A peer broke a rule; the connection is being closed.
@@ -251,6 +256,12 @@ impl Swarm {
     /// Opens a bulk stream to an admitted peer, within 10 s.
     pub(crate) async fn open_bulk(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
         self.open(peer, Goods::States).await
+    }
+
+    /// Opens a stream for a remote command to a member.
+    pub(crate) async fn open_remote(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.reach(peer).await?;
+        self.open(peer, Goods::Remote).await
     }
 
     /// Opens a stream for a part of an image to an admitted peer, within 10 s. A board that does not know this

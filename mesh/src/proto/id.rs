@@ -130,6 +130,8 @@ pub enum Domain {
     Serving,
     /// A table that is durable, signed by a voter.
     Table,
+    /// A command for one board, signed by an operator's key.
+    Remote,
 }
 
 impl Domain {
@@ -143,6 +145,7 @@ impl Domain {
             Self::Admission => b"hedgerow/admission/1\0",
             Self::Revocation => b"hedgerow/revocation/1\0",
             Self::Command => b"hedgerow/command/1\0",
+            Self::Remote => b"hedgerow/remote/1\0",
             Self::Leave => b"hedgerow/leave/1\0",
             Self::Serving => b"hedgerow/serving/1\0",
             Self::Table => b"hedgerow/table/1\0",

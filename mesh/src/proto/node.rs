@@ -8,6 +8,7 @@ mod departure;
 mod door;
 mod paths;
 mod recover;
+mod remote;
 mod services;
 mod stalls;
 mod states;

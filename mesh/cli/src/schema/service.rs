@@ -23,7 +23,7 @@ pub(crate) struct Moved {
 pub(crate) struct Logs {
     /// The instance.
     pub(crate) instance: String,
-    /// The path of its newest log file.
+    /// The path of its newest log file. For another board: its name, a colon, and the path in its data folder.
     pub(crate) file: String,
     /// Its output, oldest first: time of day, `out` or `err`, and the line.
     pub(crate) lines: Vec<String>,

@@ -1,91 +1,108 @@
-//! `logs`: the output of a service on this board.
+//! `logs`: the output of a service.
 //!
-//! The shim of the service writes the files into the data folder, so this command reads them without the
-//! daemon. The logs of other boards stay on those boards.
+//! The shim of the service writes the files into the data folder, so this command reads those of this board without
+//! the daemon. An operator gets the files of another board with a remote command.
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use hedgerow::workload::instance::Files;
+use hedgerow::net::remote::log_files;
+use hedgerow::proto::io::ResolvedView;
+use hedgerow::proto::remote::Task;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
 use crate::names::ShortName;
-use crate::schema::{Logs, Status};
-use crate::text;
+use crate::schema::{Logs, Node, Status};
+use crate::{folder, remote, text, which};
 
-/// How many older files are read at most. A shim keeps three.
-const OLDER_FILES_MAX: u32 = 9;
-
-/// Shows the output of a service.
+/// Shows the output of a service on the given board, or else on the board that runs it.
 ///
 /// # Errors
-/// The service is unknown or runs on another board, or its files cannot be read.
-pub(crate) async fn logs(context: &Context, name: &ShortName) -> Outcome {
-    let name = name.to_string();
-    let newest = context.home.join("run").join(format!("{name}.0")).join(Files::LOG);
-    let status: Option<Status> = match context.client().get("/v1/status").await {
-        Ok(status) => Some(status),
-        Err(failure) if failure.exit == Exit::NoDaemon && newest.exists() => None,
-        Err(failure) => return Err(failure),
+/// The service is unknown, or its files cannot be read or fetched.
+pub(crate) async fn logs(context: &Context, name: &ShortName, board: Option<&str>) -> Outcome {
+    let instance = name.to_string();
+    let files = log_files(&context.home, &instance);
+    let newest = files.last().cloned().unwrap_or_default();
+    let board = match board {
+        Some(board) => Some(which::board(context, board).await?),
+        None => active(context, &instance, newest.exists()).await?,
     };
-    match status {
-        Some(status) => look_here(context, &status, &name, newest.exists())?,
-        None => {
-            context.note("No daemon answers; this is the last output of the service on this board.")
+    let (place, file, bytes) = match board.filter(|board| !board.me) {
+        None => ("this board".to_owned(), newest.display().to_string(), read(&files)?),
+        Some(board) => {
+            let inner = newest.strip_prefix(&context.home).unwrap_or(&newest).display();
+            (
+                board.name.clone(),
+                format!("{}:{inner}", board.name),
+                fetch(context, name, &board).await?,
+            )
         }
-    }
-    let logs = Logs {
-        instance: name,
-        file: newest.display().to_string(),
-        lines: read(&newest)?.lines().map(|line| text::clean(&line.replace('\t', " "))).collect(),
     };
-    if logs.lines.is_empty() {
-        context.note(&format!("{} has written nothing on this board yet.", logs.instance));
-    }
+    let lines = String::from_utf8_lossy(&bytes)
+        .lines()
+        .map(|line| text::clean(&line.replace('\t', " ")))
+        .collect();
+    let logs = Logs { instance, file, lines };
     if logs.lines.is_empty() && !context.json {
+        context.note(&format!("{name} has written nothing on {place} yet."));
         return Ok(());
     }
     context.show(&logs, |logs| logs.lines.join("\n"))
 }
 
-/// Explains when the newest output is on another board.
-fn look_here(context: &Context, status: &Status, name: &str, left_here: bool) -> Outcome {
+/// The board that has the newest output. None stands for this board.
+async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Option<Node>> {
+    let status: Status = match context.client().get("/v1/status").await {
+        Err(failure) if failure.exit == Exit::NoDaemon && left_here => {
+            context
+                .note("No daemon answers; this is the last output of the service on this board.");
+            return Ok(None);
+        }
+        status => status?,
+    };
     let Some(instance) = status.workloads.iter().find(|known| known.instance == name) else {
         if left_here {
             context.note(&format!(
                 "{name} is not in the mesh any more; this is its output on this board."
             ));
-            return Ok(());
+            return Ok(None);
         }
         let message = format!("no service has the name `{name}`; `hedgerow ps` lists the services");
         return Err(Failure::new(Exit::NotFound, "not-found", message));
     };
-    if instance.active == status.name {
-        return Ok(());
-    }
-    let message = format!(
-        "`{name}` runs on {}, and its log is there: use `hedgerow logs {name}` on that board",
-        instance.active
-    );
-    Err(Failure::new(Exit::NotFound, "elsewhere", message))
+    // Boards may have the same name. Only a service that runs tells the id of its board.
+    let board = match context.client().get::<ResolvedView>(&format!("/v1/resolve/{name}")).await {
+        Ok(resolved) => resolved.node.to_string(),
+        Err(_) if instance.active == status.name => return Ok(None),
+        Err(_) => instance.active.clone(),
+    };
+    which::board(context, &board).await.map(Some)
 }
 
-/// All files of a log, oldest first. They have a limited size, because the shim limits them.
-fn read(newest: &Path) -> Outcome<String> {
-    let older = (1..=OLDER_FILES_MAX).rev().map(|number| {
-        let mut path = newest.as_os_str().to_owned();
-        path.push(format!(".{number}"));
-        PathBuf::from(path)
-    });
-    let mut all = String::new();
-    for path in older.chain([newest.to_owned()]) {
-        match fs::read(&path) {
-            Ok(bytes) => all.push_str(&String::from_utf8_lossy(&bytes)),
+async fn fetch(context: &Context, name: &ShortName, board: &Node) -> Outcome<Vec<u8>> {
+    remote::fetch(context, board, Task::Logs(name.to_name())).await.map_err(|failure| {
+        let why = match &*failure.code {
+            "no-operator" => "only an operator's board can fetch it",
+            _ => &failure.message,
+        };
+        let message = format!(
+            "the log of `{name}` is on {} ({why}): use `hedgerow logs {name}` on that board",
+            board.name
+        );
+        Failure::new(Exit::NotFound, "elsewhere", message)
+    })
+}
+
+/// The files have a limited size, because the shim limits them.
+fn read(files: &[PathBuf]) -> Outcome<Vec<u8>> {
+    let mut all = Vec::new();
+    for path in files {
+        match fs::read(path) {
+            Ok(bytes) => all.extend(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(folder::fault("read", &path, &error)),
+            Err(error) => return Err(folder::fault("read", path, &error)),
         }
     }
     Ok(all)

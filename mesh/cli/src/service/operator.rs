@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow::net::{Home, HomeError, KeyFile, random_seed, write_durably};
 use hedgerow::proto::bounded::List;
-use hedgerow::proto::id::{CellId, Keypair};
+use hedgerow::proto::id::{CellId, Keypair, MeshId};
 use hedgerow::proto::order::{Action, Order, SignedOrder};
 use hedgerow::proto::record::Name;
 use hedgerow::proto::ticket::{Credential, Role, Ticket, TicketRequest};
@@ -35,35 +35,53 @@ const TRY_AGAIN: Duration = Duration::from_millis(250);
 /// How long an order is valid, seconds.
 const VALID_SECONDS: u64 = 60;
 
+/// The operator of a data folder.
+pub(crate) struct Operator {
+    pub(crate) key: Keypair,
+    pub(crate) credential: Credential,
+    mesh: MeshId,
+}
+
+impl Operator {
+    /// Reads the key and the credential.
+    ///
+    /// # Errors
+    /// This folder has no operator's key for its mesh, or no daemon answers.
+    pub(crate) async fn of(context: &Context) -> Outcome<Self> {
+        let key = operator_key(context)?;
+        let status: Status = context.client().get("/v1/status").await?;
+        let home = Home::open(&context.home)?;
+        let credential = match read_credential(&home)? {
+            Some(credential) => credential,
+            None => make_credential(context, &home, &key, &status)?,
+        };
+        let of = credential.ticket.peek().map_err(|_| damaged(&path(&home)))?.mesh;
+        if of != status.mesh {
+            let message = format!(
+                "the operator's key in {} is for the mesh {of}, but the board that runs here belongs to \
+             {} ({}): copy operator.key and {FILE} of that mesh here",
+                context.home.display(),
+                status.mesh_name,
+                status.mesh
+            );
+            return Err(Failure::new(Exit::Failed, "other-mesh", message));
+        }
+        Ok(Self { key, credential, mesh: of })
+    }
+}
+
 /// Signs an order and gives it to the daemon.
 ///
 /// # Errors
 /// This folder has no operator's key, no daemon answers, or the order is refused.
 pub(crate) async fn order(context: &Context, action: Action) -> Outcome {
-    let key = operator_key(context)?;
+    let Operator { key, credential, mesh } = Operator::of(context).await?;
     let client = context.client();
-    let status: Status = client.get("/v1/status").await?;
-    let home = Home::open(&context.home)?;
-    let credential = match read_credential(&home)? {
-        Some(credential) => credential,
-        None => make_credential(context, &home, &key, &status)?,
-    };
-    let of = credential.ticket.peek().map_err(|_| damaged(&path(&home)))?.mesh;
-    if of != status.mesh {
-        let message = format!(
-            "the operator's key in {} is for the mesh {of}, but the board that runs here belongs to \
-             {} ({}): copy operator.key and {FILE} of that mesh here",
-            context.home.display(),
-            status.mesh_name,
-            status.mesh
-        );
-        return Err(Failure::new(Exit::Failed, "other-mesh", message));
-    }
     let issued = now();
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&random_seed()[..16]);
     let order = Order {
-        mesh: status.mesh,
+        mesh,
         cell: CellId::default(),
         operator: key.public(),
         nonce,

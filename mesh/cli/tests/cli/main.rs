@@ -35,6 +35,7 @@ mod publish;
 mod reach;
 mod releases;
 mod secrets;
+mod remote;
 mod services;
 mod stacks;
 mod trials;

@@ -17,6 +17,7 @@ command = ["/bin/sh", "-c", """
     run=$(dirname $HEDGEROW_CONTROL)
     echo run: $(ls $run) of $(ls $(dirname $run))
     echo other: $($HEDGEROW --home $BOARD resolve other)
+    curl -s -X POST --unix-socket $BOARD/api.sock http://board/v1/remote/any; echo
     $HEDGEROW --home $BOARD leave --force
     exec sleep 1000
 """]
@@ -50,6 +51,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     run(&founder, &format!("{CURIOUS}{env}\n"));
     let log = || founder.text(&["logs", "curious"]).out;
     until("it has tried everything", || log().contains("may not make its board leave"));
+    assert!(log().contains("a service may not give commands to boards"), "{}", log());
     let address = founder.text(&["resolve", "other"]).out;
     let address = format!("other: {}", address.trim());
     let run = "run: control.sock lease of curious.0";

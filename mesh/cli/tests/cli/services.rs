@@ -134,11 +134,6 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     guest.ask(&["rm", "talks"]).failure(7, "no-operator");
     until("both know it", || guest.json(&["ps"])[0]["state"] == "running");
 
-    let active = guest.json(&["ps"])[0]["active"].as_str().unwrap().to_owned();
-    let other = if active == "guest" { &founder } else { &guest };
-    let told = other.ask(&["logs", "talks"]).failure(4, "elsewhere");
-    assert!(told.contains(&active), "{told}");
-
     // With both files, any board can.
     for secret in ["operator.key", "operator.credential"] {
         fs::copy(founder.home.join(secret), guest.home.join(secret)).unwrap();

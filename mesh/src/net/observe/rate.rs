@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     RefusedBy,
     /// Messages broke the protocol.
     Misbehaved,
+    /// This board refused remote commands.
+    Remote,
     /// This member is up, or down.
     Changes(NodeId),
     /// The link to this member is too slow.

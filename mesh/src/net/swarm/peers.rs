@@ -31,7 +31,7 @@ use super::throttle::Bucket;
 use super::{
     BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
     CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
-    QUESTIONS_INBOUND_MAX, TUNNELS_INBOUND_MAX,
+    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TUNNELS_INBOUND_MAX,
 };
 use crate::proto::id::NodeId;
 
@@ -413,6 +413,7 @@ impl State {
     fn inbound(&mut self, goods: Goods) -> (&mut usize, usize) {
         let most = match goods {
             Goods::States => BULK_INBOUND_MAX,
+            Goods::Remote => REMOTE_INBOUND_MAX,
             Goods::Parts => PARTS_INBOUND_MAX,
             Goods::Paths => QUESTIONS_INBOUND_MAX,
             Goods::Tunnel => TUNNELS_INBOUND_MAX,

@@ -26,6 +26,8 @@ pub(super) enum Protocol {
 pub(super) enum Goods {
     /// States of services.
     States,
+    /// One remote command.
+    Remote,
     /// Parts of container images.
     Parts,
     /// A question about paths.
@@ -40,6 +42,7 @@ impl AsRef<str> for Protocol {
             Self::Hello => "/hedgerow/hello/1",
             Self::Control => "/hedgerow/control/1",
             Self::Bulk(Goods::States) => "/hedgerow/bulk/1",
+            Self::Bulk(Goods::Remote) => "/hedgerow/remote/1",
             Self::Bulk(Goods::Parts) => "/hedgerow/parts/1",
             Self::Bulk(Goods::Paths) => "/hedgerow/paths/1",
             Self::Bulk(Goods::Tunnel) => "/hedgerow/tunnel/1",
@@ -64,6 +67,7 @@ impl UpgradeInfo for Offer {
         let mut offered = vec![Protocol::Hello, Protocol::Control];
         if self.admitted {
             offered.extend([Goods::States, Goods::Paths, Goods::Tunnel].map(Protocol::Bulk));
+            offered.push(Protocol::Bulk(Goods::Remote));
             if cfg!(feature = "containers") {
                 offered.push(Protocol::Bulk(Goods::Parts));
             }
