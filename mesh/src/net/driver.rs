@@ -346,17 +346,18 @@ impl Driver {
     }
 
     fn on_frame(&mut self, from: NodeId, frame: &[u8], hello_lane: bool) {
-        match wire::decode(frame) {
+        let what = match wire::decode(frame) {
             Ok(message) if is_hello(&message) == hello_lane => {
-                self.input(Input::Received { from, message });
+                return self.input(Input::Received { from, message });
             }
-            Ok(message) => {
-                let what = format!("{} on the wrong protocol", message.name());
-                self.input(Input::Garbled { from, what });
-            }
-            Err(FrameError::Unknown(kind)) => self.observer.skipped(from, kind),
-            Err(error) => self.input(Input::Garbled { from, what: error.to_string() }),
+            Ok(message) => format!("{} on the wrong protocol", message.name()),
+            Err(FrameError::Unknown(kind)) => return self.observer.skipped(from, kind),
+            Err(error) => error.to_string(),
+        };
+        if !hello_lane {
+            self.swarm.note_garbled(from);
         }
+        self.input(Input::Garbled { from, what });
     }
 
     /// Starts a new swarm: a bug in a library must not stop the node.

@@ -31,6 +31,7 @@ mod frame;
 mod gate;
 mod handler;
 mod key;
+mod limits;
 mod paths;
 mod peers;
 mod protocol;
@@ -92,8 +93,8 @@ const BULK_REQUESTS_MAX: usize = 8;
 const UNADMITTED_MAX: usize = 32;
 /// Outgoing connections in their handshake. A peer behind a NAT takes three: a direct dial, a relay and a punch.
 const DIALS_MAX: usize = 128;
-/// Incoming connections in their handshake.
-const HANDSHAKES_MAX: usize = 32;
+/// Incoming connections that are not admitted and have a parked control substream.
+const PARKED_MAX: usize = 4;
 /// Established connections altogether.
 const ESTABLISHED_MAX: usize = 512;
 /// Established connections to one peer: each side may dial one through a relay, and each of these may lead to two
@@ -239,6 +240,11 @@ impl Swarm {
     pub(crate) fn admit(&self, peer: NodeId) -> bool {
         let connected = self.hub.peer(&peer);
         connected.as_deref().map(peers::Peer::admit).is_some()
+    }
+
+    /// Counts a control frame of this peer that cannot be read. Too many lead to a ban.
+    pub(crate) fn note_garbled(&self, peer: NodeId) {
+        self.hub.conduct().note_garbled(peer, std::time::Instant::now());
     }
 
     /// Queues a hello frame. False if it is too long, if it is the fifth one, or if the peer is not

@@ -81,6 +81,14 @@ macro_rules! messages {
             Ok(frame)
         }
 
+        /// The [name](Message::name) of a frame's kind, if this version knows the kind.
+        pub fn name_of(frame: &[u8]) -> Option<&'static str> {
+            match u16::from_le_bytes(*frame.first_chunk()?) {
+                $($kind => Some(stringify!($name)),)*
+                _ => None,
+            }
+        }
+
         /// Turns `kind + body` into a message.
         ///
         /// # Errors

@@ -17,24 +17,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use libp2p::core::transport::PortUse;
 use libp2p::core::{ConnectedPoint, Endpoint};
 use libp2p::swarm::behaviour::ConnectionEstablished;
 use libp2p::swarm::{
     CloseConnection, ConnectionClosed, ConnectionDenied, ConnectionId, DialError, DialFailure,
-    FromSwarm, ListenFailure, NetworkBehaviour, ToSwarm,
+    FromSwarm, NetworkBehaviour, ToSwarm,
 };
 use libp2p::{Multiaddr, PeerId};
+use tokio::sync::Semaphore;
 
 use super::handler::{Handler, Report};
+use super::limits::{BAN, Source, Verdict};
 use super::peers::{Hub, Peer};
 use super::protocol::Goods;
 use super::{
-    DIALS_MAX, ESTABLISHED_MAX, ESTABLISHED_PER_PEER_MAX, HANDSHAKES_MAX, SwarmEvent,
-    UNADMITTED_MAX, key,
+    DIALS_MAX, ESTABLISHED_MAX, ESTABLISHED_PER_PEER_MAX, PARKED_MAX, SwarmEvent, UNADMITTED_MAX,
+    key,
 };
+use crate::proto::id::NodeId;
 
 /// The gate; see the module.
 pub(super) struct Gate {
@@ -42,8 +45,7 @@ pub(super) struct Gate {
     /// How long a connection may stay unadmitted.
     patience: Duration,
     connections: BTreeMap<ConnectionId, Connection>,
-    /// Incoming connections in their handshake, at most [`HANDSHAKES_MAX`].
-    incoming: BTreeSet<ConnectionId>,
+    parking: Arc<Semaphore>,
     /// Outgoing connections in their handshake, at most [`DIALS_MAX`].
     outgoing: BTreeSet<ConnectionId>,
     /// At most a few per connection: libp2p drains it before it polls the connections again.
@@ -54,15 +56,16 @@ pub(super) struct Gate {
 struct Connection {
     peer_id: PeerId,
     peer: Arc<Peer>,
-    dialled: bool,
+    /// None if this node has dialled.
+    source: Option<Source>,
     /// Set when we decided to close the connection.
     closing: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
 enum Denied {
-    #[error("at most {HANDSHAKES_MAX} connections are established at the same time")]
-    Handshakes,
+    #[error("the peer is banned, because it has misbehaved")]
+    Banned,
     #[error("at most {DIALS_MAX} dials are under way at the same time")]
     Dials,
     #[error("at most {ESTABLISHED_MAX} connections are open at the same time")]
@@ -84,7 +87,7 @@ impl Gate {
             hub,
             patience,
             connections: BTreeMap::new(),
-            incoming: BTreeSet::new(),
+            parking: Arc::new(Semaphore::new(PARKED_MAX)),
             outgoing: BTreeSet::new(),
             queue: VecDeque::new(),
             waker: None,
@@ -117,9 +120,12 @@ impl Gate {
         &mut self,
         connection: ConnectionId,
         peer_id: PeerId,
-        dialled: bool,
+        source: Option<Source>,
     ) -> Result<Handler, Denied> {
         let node = key::node_id(&peer_id).ok_or(Denied::Key)?;
+        if self.hub.conduct().is_banned(&node, Instant::now()) {
+            return Err(Denied::Banned);
+        }
         let known = self.hub.peer(&node).map(|peer| peer.standing());
         if known.is_some_and(|standing| standing.leaving) {
             return Err(Denied::Leaving);
@@ -136,23 +142,47 @@ impl Gate {
         }
 
         let peer = self.hub.attach(node, connection);
-        let entry = Connection { peer_id, peer: peer.clone(), dialled, closing: None };
+        let entry = Connection { peer_id, peer: peer.clone(), source, closing: None };
         self.connections.insert(connection, entry);
-        Ok(Handler::new(peer, connection, self.patience))
+        Ok(Handler::new(peer, connection, self.patience, source.map(|_| self.parking.clone())))
     }
 
-    /// Makes room for one more unadmitted connection, by closing the oldest incoming one. If the newest were
-    /// refused, strangers that hold all places could keep new peers out.
+    /// Makes room for one more unadmitted connection, by closing the oldest one of the busiest source. If the newest
+    /// were refused, strangers that hold all places could keep new peers out.
     fn make_room(&mut self) -> Result<(), Denied> {
         let unadmitted =
             |known: &Connection| known.closing.is_none() && !known.peer.standing().admitted;
         if self.connections.values().filter(|known| unadmitted(known)).count() < UNADMITTED_MAX {
             return Ok(());
         }
-        let oldest = self.connections.iter().find(|(_, known)| !known.dialled && unadmitted(known));
-        let oldest = *oldest.ok_or(Denied::Unadmitted)?.0;
+        let strangers = self.connections.iter().filter(|(_, known)| unadmitted(known));
+        let incoming: Vec<_> =
+            strangers.filter_map(|(id, known)| Some((known.source?, *id))).collect();
+        let oldest = incoming[Source::first_of_busiest(&incoming).ok_or(Denied::Unadmitted)?].1;
         self.close(oldest, Denied::Unadmitted.to_string());
         Ok(())
+    }
+
+    fn on_control(&mut self, peer: NodeId, frame: Vec<u8>) {
+        let verdict = self.hub.conduct().judge(peer, &frame, Instant::now());
+        match verdict {
+            Verdict::Pass => self.emit(SwarmEvent::Control { peer, frame }),
+            Verdict::Drop => {
+                tracing::trace!(peer = %peer.short(), "a message above the rate is dropped")
+            }
+            Verdict::Offence(what) => self.ban(peer, what),
+        }
+    }
+
+    /// Closes all connections of a member, and refuses new ones for a while.
+    fn ban(&mut self, peer: NodeId, offence: &str) {
+        self.hub.conduct().ban(peer, Instant::now());
+        let what = format!("{offence}; banned for {} s", BAN.as_secs());
+        let its = self.connections.iter().filter(|(_, known)| known.peer.id == peer);
+        for connection in its.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(connection, format!("misbehaved: {what}"));
+        }
+        self.emit(SwarmEvent::Misbehaved { peer, what });
     }
 
     fn on_established(&mut self, established: &ConnectionEstablished<'_>) {
@@ -199,19 +229,6 @@ impl NetworkBehaviour for Gate {
     type ConnectionHandler = Handler;
     type ToSwarm = SwarmEvent;
 
-    fn handle_pending_inbound_connection(
-        &mut self,
-        connection: ConnectionId,
-        _: &Multiaddr,
-        _: &Multiaddr,
-    ) -> Result<(), ConnectionDenied> {
-        if self.incoming.len() >= HANDSHAKES_MAX {
-            return Err(ConnectionDenied::new(Denied::Handshakes));
-        }
-        self.incoming.insert(connection);
-        Ok(())
-    }
-
     fn handle_pending_outbound_connection(
         &mut self,
         connection: ConnectionId,
@@ -232,10 +249,9 @@ impl NetworkBehaviour for Gate {
         connection: ConnectionId,
         peer: PeerId,
         _: &Multiaddr,
-        _: &Multiaddr,
+        remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
-        self.incoming.remove(&connection);
-        self.establish(connection, peer, false).map_err(ConnectionDenied::new)
+        self.establish(connection, peer, Some(Source::of(remote))).map_err(ConnectionDenied::new)
     }
 
     fn handle_established_outbound_connection(
@@ -247,7 +263,7 @@ impl NetworkBehaviour for Gate {
         _: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
         self.outgoing.remove(&connection);
-        self.establish(connection, peer, true).map_err(ConnectionDenied::new)
+        self.establish(connection, peer, None).map_err(ConnectionDenied::new)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -255,9 +271,6 @@ impl NetworkBehaviour for Gate {
             FromSwarm::ConnectionEstablished(established) => self.on_established(&established),
             FromSwarm::ConnectionClosed(closed) => self.on_closed(&closed),
             FromSwarm::DialFailure(failure) => self.on_dial_failure(&failure),
-            FromSwarm::ListenFailure(ListenFailure { connection_id, .. }) => {
-                self.incoming.remove(&connection_id);
-            }
             _ => {}
         }
     }
@@ -275,6 +288,7 @@ impl NetworkBehaviour for Gate {
                 self.close(connection, reason);
             }
             Report::Drained => self.close(connection, "disconnected by this node".into()),
+            Report::Misbehaved(what) if standing.admitted => self.ban(peer, &what),
             Report::Misbehaved(what) => {
                 self.close(connection, format!("misbehaved: {what}"));
                 self.emit(SwarmEvent::Misbehaved { peer, what });
@@ -282,7 +296,7 @@ impl NetworkBehaviour for Gate {
             // The peer was told to leave. Its frames are read, so that it can finish, but ignored.
             _ if standing.leaving => {}
             Report::Hello(frame) => self.emit(SwarmEvent::Hello { peer, frame }),
-            Report::Control(frame) => self.emit(SwarmEvent::Control { peer, frame }),
+            Report::Control(frame) => self.on_control(peer, frame),
             Report::Bulk(Goods::States, stream) => self.emit(SwarmEvent::Bulk { peer, stream }),
             Report::Bulk(Goods::Remote, stream) => self.emit(SwarmEvent::Remote { peer, stream }),
             Report::Bulk(Goods::Parts, stream) => self.emit(SwarmEvent::Parts { peer, stream }),

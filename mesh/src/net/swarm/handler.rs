@@ -7,7 +7,8 @@
 //! The two sides admit each other at slightly different moments. So a control substream may arrive while its
 //! sender is not admitted here yet. It is *parked*: one such substream is kept but not read, so it uses no
 //! more memory than the muxer's window for one stream. After admission it is read. So nothing is lost, and
-//! nothing is delivered early. Bulk substreams are not parked: before admission the protocol is not offered.
+//! nothing is delivered early. Only a few incoming connections may park one at a time; the others' are reset.
+//! Bulk substreams are not parked: before admission the protocol is not offered.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,6 +23,7 @@ use libp2p::swarm::handler::{
     StreamUpgradeError,
 };
 use libp2p::swarm::{ConnectionHandler, ConnectionHandlerEvent, ConnectionId, SubstreamProtocol};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
 use super::bulk::{BulkError, BulkStream};
@@ -71,7 +73,9 @@ pub(super) struct Handler {
     control_out: Sender,
     hello_in: Option<Inbound>,
     control_in: Option<Inbound>,
-    parked: Option<Stream>,
+    parked: Option<(Stream, Option<OwnedSemaphorePermit>)>,
+    /// The places for parked substreams that all incoming connections share. None if this node has dialled.
+    parking: Option<Arc<Semaphore>>,
     hellos_read: usize,
     bulk_in: VecDeque<(Goods, BulkStream)>,
     misbehaved: bool,
@@ -83,7 +87,12 @@ type Event = ConnectionHandlerEvent<Ask, Purpose, Report>;
 
 impl Handler {
     /// For a connection that was just established and may stay unadmitted for `patience`.
-    pub(super) fn new(peer: Arc<Peer>, connection: ConnectionId, patience: Duration) -> Self {
+    pub(super) fn new(
+        peer: Arc<Peer>,
+        connection: ConnectionId,
+        patience: Duration,
+        parking: Option<Arc<Semaphore>>,
+    ) -> Self {
         Self {
             peer,
             connection,
@@ -94,6 +103,7 @@ impl Handler {
             hello_in: None,
             control_in: None,
             parked: None,
+            parking,
             hellos_read: 0,
             bulk_in: VecDeque::new(),
             misbehaved: false,
@@ -180,7 +190,7 @@ impl Handler {
         if !admitted {
             return Poll::Pending;
         }
-        if let Some(stream) = self.parked.take() {
+        if let Some((stream, _place)) = self.parked.take() {
             self.control_in = Some(Inbound::new(stream, FRAME_BYTES_MAX));
         }
         if let Some(control) = &mut self.control_in
@@ -212,7 +222,12 @@ impl Handler {
         match protocol {
             _ if self.misbehaved => {}
             Protocol::Hello => self.hello_in = Some(Inbound::new(stream, HELLO_BYTES_MAX)),
-            Protocol::Control => self.parked = Some(stream),
+            Protocol::Control => {
+                self.parked = None;
+                let parking = self.parking.clone().filter(|_| !self.peer.standing().admitted);
+                let place = parking.map(Semaphore::try_acquire_owned).transpose();
+                self.parked = place.ok().map(|place| (stream, place));
+            }
             Protocol::Bulk(goods) => {
                 if self.peer.standing().admitted
                     && let Some(slot) = self.peer.enter_bulk(goods)

@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout};
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
 use super::frame::PREFIX_BYTES;
+use super::limits::{Conduct, Traffic};
 use super::paths::{Plan, Seen};
 use super::protocol::Goods;
 use super::throttle::Bucket;
@@ -63,6 +64,7 @@ pub(super) struct Standing {
 #[derive(Default)]
 pub(super) struct Hub {
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    conduct: Mutex<Conduct>,
     listening: Mutex<Vec<String>>,
     dropped: Arc<Notify>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
@@ -119,6 +121,11 @@ impl Hub {
     /// The peer, if it is connected.
     pub(super) fn peer(&self, id: &NodeId) -> Option<Arc<Peer>> {
         lock(&self.peers).get(id).cloned()
+    }
+
+    /// The rates and the bans of members.
+    pub(super) fn conduct(&self) -> MutexGuard<'_, Conduct> {
+        lock(&self.conduct)
     }
 
     /// All connected peers.
@@ -388,11 +395,13 @@ impl State {
 
     fn push_control(&mut self, frame: Vec<u8>) -> bool {
         let bytes = self.control_bytes + cost(&frame);
+        // Topics leave room for leases.
+        let quarters = if Traffic::of(&frame) == Traffic::Topic { 3 } else { 4 };
         if !self.admitted
             || self.leaving
             || frame.len() > FRAME_BYTES_MAX
-            || self.control.len() >= CONTROL_QUEUE_FRAMES
-            || bytes > CONTROL_QUEUE_BYTES
+            || self.control.len() >= CONTROL_QUEUE_FRAMES / 4 * quarters
+            || bytes > CONTROL_QUEUE_BYTES / 4 * quarters
         {
             return false;
         }
@@ -453,6 +462,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_queue_that_is_full_of_topics_has_room_for_a_heartbeat() {
+        let peer = Hub::default()
+            .attach(crate::proto::id::PublicKey([7; 32]), ConnectionId::new_unchecked(1));
+        peer.admit();
+        let (publication, heartbeat) = ([32, 0], [52, 0]);
+        while peer.push(Lane::Control, publication.to_vec()) {}
+        assert!(peer.push(Lane::Control, heartbeat.to_vec()));
+    }
 
     #[test]
     fn when_the_carrier_closes_the_newest_other_connection_takes_over() {

@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::gate::{Gate, chain, without_peer};
+use super::limits::guard;
 use super::paths::punch::Punch;
 use super::paths::{Paths, relays};
 use super::peers::Hub;
@@ -153,6 +154,7 @@ impl Task {
         let swarm_config = libp2p::swarm::Config::with_executor(watched(panicked.clone()))
             .with_max_negotiating_inbound_streams(NEGOTIATING_MAX)
             .with_per_connection_event_buffer_size(CONNECTION_EVENTS_MAX);
+        let transport = guard(transport, hub.clone());
         let swarm = libp2p::Swarm::new(transport, behaviour, me, swarm_config);
         Ok(Self {
             swarm,

@@ -1,0 +1,240 @@
+//! Strangers and misbehaving members. Each one meets a mesh of its own on loopback.
+
+#[path = "../../../tests/mesh/raw.rs"]
+mod raw;
+mod scene;
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use futures::{AsyncWriteExt as _, StreamExt as _, stream};
+use hedgerow::proto::bounded::Text;
+use hedgerow::proto::id::Keypair;
+use hedgerow::proto::ticket::Ticket;
+use hedgerow::proto::wire::Message;
+use hedgerow::proto::wire::gossip::{Probe, Publication};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use crate::board::{Board, PATIENCE};
+use raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
+use scene::{Scene, size, withstands};
+
+const FLOOD: &str = "a flood of messages";
+
+/// Strangers with new keys send these bytes as their hello, over TCP and QUIC. None may get in.
+async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Dice, &Keypair) -> Vec<u8>) {
+    let one = async |number: usize| {
+        let mut dice = Dice((number as u64) << 32);
+        let key = dice.key();
+        let Ok(mut line) = Line::dial(&key, scene.address(number)).await else { return false };
+        let _open = line.write(HELLO, &bytes(&mut dice, &key)).await;
+        while let Some(message) = timeout(PATIENCE, line.hear()).await.unwrap() {
+            assert!(matches!(message, Message::Refused(_)), "{message:?}");
+        }
+        true
+    };
+    let connected: Vec<bool> = stream::iter(0..count).map(one).buffer_unordered(24).collect().await;
+    let connected = connected.iter().filter(|it| **it).count();
+    print!("{connected} of {count} connected, ");
+    assert!(connected >= count.min(500) / 2);
+    assert_eq!(scene.boards[0].json(&["nodes"]).as_array().unwrap().len(), 3);
+}
+
+/// Says a valid hello. None if the board does not admit this key.
+async fn member(scene: &Scene, key: &Keypair, address: &str) -> Option<Line> {
+    let mut line = Line::dial(key, address).await.ok()?;
+    let _open = line.write(HELLO, &framed(&encoded(hello(&scene.ticket, key, key)))).await.ok()?;
+    loop {
+        if let Message::Hello(_) = line.hear().await? {
+            return Some(line);
+        }
+    }
+}
+
+async fn is_closed(mut line: Line) {
+    timeout(PATIENCE, async { while line.hear().await.is_some() {} }).await.unwrap();
+}
+
+/// A member repeats these bytes until the target bans it.
+async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
+    for number in 0..2 {
+        let key = Dice((number + bytes.len()) as u64).key();
+        let line = member(scene, &key, scene.address(number)).await.unwrap();
+        let mut control = line.write(CONTROL, &[]).await.unwrap();
+        let mut sent = 0;
+        let flood = async {
+            while control.write_all(bytes).await.is_ok() {
+                sent += bytes.len();
+            }
+        };
+        if timeout(Duration::from_secs(20), flood).await.is_err() {
+            // A member may send 96 MiB in this time, and buffers hold some more.
+            assert!(why == FLOOD && sent < 110 << 20, "no ban after {sent} bytes");
+            eprintln!("SKIPPED: this computer is too busy to exceed the rate; no ban was tested");
+            continue;
+        }
+        is_closed(line).await;
+        assert!(member(scene, &key, scene.address(number + 1)).await.is_none());
+        let events = scene.boards[0].text(&["events"]).prose();
+        assert!(events.contains(&format!("{why}; banned for 60 s")), "{events}");
+    }
+}
+
+/// A TCP connection to the target, from another address of loopback than that of the boards.
+async fn socket(scene: &Scene) -> TcpStream {
+    let port = scene.tcp.rsplit('/').next().unwrap().parse().unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+    socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.unwrap()
+}
+
+#[test]
+fn no_ticket() {
+    // These strangers say no hello. They fill a control stream, which the target must not read.
+    withstands(async |scene| {
+        let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
+        let mut lines = Vec::new();
+        for number in 0..size(40, 200) {
+            let line = Line::dial(&Dice(number as u64).key(), scene.address(number)).await.unwrap();
+            let mut control = line.write(CONTROL, &[]).await.unwrap();
+            let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
+            lines.push((line, control));
+        }
+        assert_eq!(timeout(PATIENCE, lines[0].0.hear()).await, Ok(None));
+    });
+}
+
+#[test]
+fn many_streams() {
+    // The first streams never finish their negotiation. The others would wait behind them, full and unread.
+    withstands(async |scene| {
+        let (bytes, mut held) = (vec![0; 200_000], Vec::new());
+        for number in 0..size(8, 64) {
+            let line = Line::dial(&Dice(number as u64).key(), scene.address(number)).await.unwrap();
+            let mut streams = Vec::new();
+            for at in 0..32 {
+                let opened = line.write("/unknown", if at < 16 { &[] } else { &bytes });
+                streams.push(timeout(Duration::from_millis(50), opened).await);
+            }
+            held.push((line, streams));
+        }
+    });
+}
+
+#[test]
+fn foreign_ticket() {
+    let foreign = Ticket::parse(&Board::founder().ticket()).unwrap();
+    withstands(async |scene| {
+        strangers(scene, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key)))).await
+    });
+}
+
+#[test]
+fn replayed_hello() {
+    withstands(async |scene| {
+        let key = Dice(1).key();
+        let recorded = framed(&encoded(hello(&scene.ticket, &key, &key)));
+        strangers(scene, size(50, 500), |_, _| recorded.clone()).await;
+    });
+}
+
+#[test]
+fn garbage() {
+    withstands(async |scene| {
+        for number in 0..size(50, 500) {
+            let _ = socket(scene).await.write_all(&Dice(number).bytes(2000)).await;
+        }
+        strangers(scene, size(50, 400), |dice, _| framed(&[vec![1, 0], dice.bytes(600)].concat()))
+            .await;
+        is_banned_for(scene, "cannot be read", &framed(&[0])).await;
+    });
+}
+
+#[test]
+fn slow_openers() {
+    withstands(async |scene| {
+        for round in 0..size(2, 10) {
+            let mut held = Vec::new();
+            for _ in 0..100 {
+                let mut socket = socket(scene).await;
+                let _ = socket.write_all(b"\x13/multi").await;
+                held.push(socket);
+            }
+            sleep(Duration::from_millis(size(200, 2000))).await;
+            let newcomer = member(scene, &Dice(1).key(), scene.address(round)).await;
+            assert!(newcomer.is_some(), "the first attempt of a board must succeed");
+        }
+    });
+}
+
+#[test]
+fn many_connections() {
+    withstands(async |scene| {
+        let hello = |dice: &mut Dice, key: &Keypair| {
+            framed(&dice.flipped(&encoded(hello(&scene.ticket, key, key))))
+        };
+        strangers(scene, size(100, 10_000), hello).await;
+    });
+}
+
+#[test]
+fn oversized_frames() {
+    withstands(async |scene| {
+        strangers(scene, size(50, 400), |_, _| vec![0xff; 20_000]).await;
+        is_banned_for(scene, "allowed", &[0xff; 20_000]).await;
+    });
+}
+
+#[test]
+fn flooding_member() {
+    withstands(async |scene| {
+        let probe = encoded(Probe { seq: 1, view: 2 });
+        // A board passes over the bytes behind the fields that it knows.
+        for padding in size(vec![250_000], vec![0, 250_000]) {
+            let frame = framed(&[probe.clone(), vec![0; padding]].concat());
+            is_banned_for(scene, FLOOD, &frame.repeat(16)).await;
+        }
+    });
+}
+
+#[test]
+fn flooded_topic() {
+    withstands(async |scene| {
+        let (key, start) = (Dice(1).key(), Instant::now());
+        let line = member(scene, &key, &scene.tcp).await.unwrap();
+        let mut control = line.write(CONTROL, &[]).await.unwrap();
+        // Longer than a lease.
+        for seq in (0..).take_while(|_| start.elapsed().as_secs() < size(6, 20)) {
+            let body = vec![0; 4000].try_into().unwrap();
+            let message =
+                Publication { from: key.public(), seq, topic: Text::capped("noise"), body };
+            control.write_all(&framed(&encoded(message))).await.unwrap();
+        }
+        for board in &scene.boards {
+            let events = board.text(&["events", "-o", "json"]).out;
+            assert!(events.contains("noise") && !events.contains("banned"), "{}", board.log());
+        }
+    });
+}
+
+#[test]
+fn revoked_board() {
+    // Unlike the real program, this board ignores its revocation.
+    withstands(async |scene| {
+        let (key, mut lines) = (Dice(1).key(), Vec::new());
+        for (board, part) in scene.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
+            let address = scene::address(board, part);
+            lines.push((member(scene, &key, &address).await.unwrap(), address));
+        }
+        let start = Instant::now();
+        scene.boards[0].json(&["ticket", "revoke", "--node", "stranger"]);
+        let (lines, addresses): (Vec<_>, Vec<_>) = lines.into_iter().unzip();
+        futures::future::join_all(lines.into_iter().map(is_closed)).await;
+        print!("all connections cut after {:.0?}, ", start.elapsed());
+        for address in addresses.iter().cycle().take(size(9, 300)) {
+            assert!(member(scene, &key, address).await.is_none());
+        }
+    });
+}

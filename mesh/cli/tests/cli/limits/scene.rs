@@ -1,0 +1,137 @@
+//! Three boards on loopback with one service. The target is the board that runs the service.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hedgerow::proto::ticket::Ticket;
+use serde_json::Value;
+
+use crate::board::{Board, until};
+
+const GROWTH_KIB_MAX: u64 = 8 * 1024;
+
+pub(super) struct Scene {
+    /// The target comes first. It has the root key.
+    pub(super) boards: Vec<Board>,
+    pub(super) ticket: Ticket,
+    pub(super) tcp: String,
+    pub(super) quic: String,
+}
+
+/// The full size if `HEDGEROW_MEASURE` names a program to measure, and else the size for a quick test.
+pub(super) fn size<T>(quick: T, full: T) -> T {
+    if std::env::var_os("HEDGEROW_MEASURE").is_some() { full } else { quick }
+}
+
+/// Checks that the mesh withstands this peer: the service keeps its lease and answers, and the memory stays bounded.
+pub(super) fn withstands(peer: impl AsyncFnOnce(&Scene)) {
+    // Several floods at once would starve each other's boards.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let scene = Scene::new();
+    let target = &scene.boards[0];
+    let service: SocketAddr = target.text(&["resolve", "kv"]).out.trim().parse().unwrap();
+    until("the service answers", || ask(service).is_ok());
+    let (lease, memory, start) = (scene.lease(), scene.memory_kib(), Instant::now());
+    let (mut peak, mut answers) = (memory, 0);
+    std::thread::scope(|scope| {
+        let (running, ended) = mpsc::channel::<()>();
+        scope.spawn(|| {
+            let ended = ended;
+            while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+                ask(service).unwrap();
+                (peak, answers) = (peak.max(scene.memory_kib()), answers + 1);
+            }
+        });
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(peer(&scene));
+        drop(running);
+    });
+    let growth = peak.max(scene.memory_kib()) - memory;
+    println!("{:.1?}, memory {memory} + {growth} KiB, {answers} answers", start.elapsed());
+    ask(service).unwrap();
+    assert_eq!(scene.lease(), lease, "{}", target.log());
+    assert!(growth <= GROWTH_KIB_MAX);
+    for board in &scene.boards {
+        let nodes = board.json(&["nodes"]);
+        let honest = nodes.as_array().unwrap().iter().filter(|node| node["name"] != "stranger");
+        assert!(honest.into_iter().all(|node| node["state"] != "down"), "{nodes}");
+    }
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut boards: Vec<Board> = Vec::new();
+        for name in ["target", "second", "third"] {
+            let mut board = Board::new();
+            if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
+                board.program = program.into();
+            }
+            match boards.first() {
+                None => board.json(&["init", "home"]),
+                Some(first) => board.joins(&first.ticket()).json(),
+            };
+            let mut up = board.up_command(name);
+            up.args(["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &format!("is={name}")]);
+            board.up_as(up);
+            boards.push(board);
+        }
+        let target = &boards[0];
+        until("three boards vote", || target.status().unwrap()["master"]["voters_up"] == 3);
+        let file = target.home.join("kv.toml");
+        let command = format!(
+            "command = [{:?}, 'kv', '--data=state', '--port=${{PORT_HTTP}}']",
+            target.program
+        );
+        let rest =
+            "name = 'kv'\nstate = 'state'\nport = [{ name = 'http' }]\nplace.labels.is = 'target'";
+        fs::write(&file, format!("{command}\n{rest}")).unwrap();
+        until("the service runs", || target.ask(&["run", file.to_str().unwrap()]).code == Some(0));
+        let (tcp, quic) = (address(target, "/tcp/"), address(target, "/quic"));
+        Self { ticket: Ticket::parse(&target.ticket()).unwrap(), tcp, quic, boards }
+    }
+
+    /// The target's addresses in turn.
+    pub(super) fn address(&self, number: usize) -> &str {
+        [&self.tcp, &self.quic][number % 2]
+    }
+
+    fn lease(&self) -> [Value; 3] {
+        let rows = self.boards[0].json(&["ps"]);
+        ["state", "epoch", "starts"].map(|key| rows[0][key].clone())
+    }
+
+    /// The target's resident memory, without the pages of its program file.
+    fn memory_kib(&self) -> u64 {
+        let status = fs::read_to_string(format!(
+            "/proc/{}/status",
+            self.boards[0].daemon.as_ref().unwrap().id()
+        ))
+        .unwrap();
+        status.split_once("RssAnon:").unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+    }
+}
+
+pub(super) fn address(board: &Board, part: &str) -> String {
+    let nodes = board.json(&["nodes"]);
+    let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
+    let mut all = me["addresses"].as_array().unwrap().iter().filter_map(Value::as_str);
+    all.find(|it| it.starts_with("/ip4/127.0.0.1/") && it.contains(part)).unwrap().to_owned()
+}
+
+/// `hedgerow kv` answers with 200 only while it has a lease.
+fn ask(service: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect(service)?;
+    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    stream.write_all(b"GET /epoch HTTP/1.0\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    if answer.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(answer)) }
+}
