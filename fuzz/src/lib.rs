@@ -24,6 +24,7 @@ mod records;
 mod restore;
 mod scene;
 mod state;
+mod updates;
 mod wire;
 
 pub use delta::{delta, pack};
@@ -31,6 +32,7 @@ pub use node::node;
 pub use records::records;
 pub use restore::restore;
 pub use state::{manifest, transfer};
+pub use updates::updates;
 pub use wire::{frame, journal, ticket};
 
 /// An input to start with, and its name.
@@ -50,7 +52,7 @@ pub struct Target {
 }
 
 /// Every target.
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
     Target { name: "delta", run: delta, seeds: delta::delta_seeds, mutations: 20_000 },
     Target { name: "frame", run: frame, seeds: wire::frame_seeds, mutations: 100_000 },
     Target { name: "journal", run: journal, seeds: wire::journal_seeds, mutations: 10_000 },
@@ -61,6 +63,7 @@ pub const TARGETS: [Target; 10] = [
     Target { name: "restore", run: restore, seeds: restore::seeds, mutations: 20_000 },
     Target { name: "ticket", run: ticket, seeds: wire::ticket_seeds, mutations: 20_000 },
     Target { name: "transfer", run: transfer, seeds: state::transfer_seeds, mutations: 20_000 },
+    Target { name: "updates", run: updates, seeds: updates::seeds, mutations: 1_000 },
 ];
 
 /// The target with this name.
