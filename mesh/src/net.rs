@@ -23,6 +23,7 @@ pub(crate) mod publish;
 mod recorder;
 pub mod remote;
 mod swarm;
+pub mod updates;
 mod workloads;
 
 use std::io;
@@ -71,6 +72,7 @@ use planner::Planner;
 use publish::Publisher;
 use recorder::Recorder;
 use swarm::{SwarmConfig, SwarmError};
+use updates::{Program, Updates};
 use workloads::Workloads;
 
 /// Commands that wait for the node.
@@ -134,15 +136,20 @@ impl Node {
     /// The data folder, the journal, the ticket or a listening address cannot be used; each has its
     /// own sentence.
     pub async fn start(settings: Settings) -> Result<Self, StartError> {
-        Self::start_with(settings, NatSettings::default()).await
+        Self::start_with(settings, NatSettings::default(), None).await
     }
 
-    /// As [`Node::start`], with settings for a board behind a NAT.
+    /// As [`Node::start`], with settings for a board behind a NAT. `installed` is the file of the program `hedgerow`, if the
+    /// caller is that program: only then the board installs [`updates`].
     ///
     /// # Errors
     /// As [`Node::start`].
-    pub async fn start_with(settings: Settings, nat: NatSettings) -> Result<Self, StartError> {
-        Self::start_hosting(settings, nat, Hosts::new(Overrun::Abort), None).await
+    pub async fn start_with(
+        settings: Settings,
+        nat: NatSettings,
+        installed: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        Self::start_hosting(settings, nat, Hosts::new(Overrun::Abort), None, installed).await
     }
 
     /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer.
@@ -151,6 +158,7 @@ impl Node {
         nat: NatSettings,
         hosts: Hosts,
         class: Option<Class>,
+        installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_soon(&home).await?);
@@ -166,7 +174,7 @@ impl Node {
         };
         let recorder = settings.record.map(begin).transpose()?;
         let fronts = publish::hosts_of(&settings.listen);
-        let swarm_config = swarm_config(identity, settings.listen, settings.mdns);
+        let swarm_config = swarm_config(identity.clone(), settings.listen, settings.mdns);
         let (swarm, swarm_events) =
             swarm::start(swarm_config()).await.map_err(ListenError::from)?;
         let journal = journal
@@ -174,29 +182,28 @@ impl Node {
             .map_err(|source| StartError::System { what: "a thread", source })?;
         let (workloads, reported) =
             Workloads::open(&settings.shim, home.path(), id, store_workers.clone(), hosts.clone())?;
+        let program = installed.map(|installed| Program { installed, running: settings.shim });
+        let updates = Updates::start((home.path(), &lock), identity, program, &workloads)?;
         let (copies, copied) = Copies::new(store_workers);
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
-        let stop = Arc::new(Notify::new());
-        let observer = Observer::new();
-        let (watcher, workers) = (observer.watcher(), workloads.workers());
+        let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
         let published = publish::Faults::default();
         let names = settings.mdns.then(|| names::start(fronts.clone(), observer.places()));
         let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
         let tunnels = planner.tunnels.clone();
         let publisher =
             publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
-        let (stops, home) = (stop.clone(), home.path().into());
-        let images = workloads.images().as_ref().map(Arc::downgrade);
         let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let client = Client {
             efforts: copies.efforts(),
             requests,
+            updates: updates.handle.clone(),
             remote,
-            watcher,
-            workers,
-            stop: stops,
-            home,
-            images,
+            watcher: observer.watcher(),
+            workers: workloads.workers(),
+            stop: stop.clone(),
+            home: home.path().into(),
+            images: workloads.images().as_ref().map(Arc::downgrade),
             published,
             tunnels,
         };
@@ -216,6 +223,7 @@ impl Node {
             recorder,
             planner,
             remote: remote::Remote::new(calls, client.clone()),
+            updates,
             state: driver::State::beginning_with(dates),
         };
         let task = tokio::spawn(driver.run());

@@ -52,6 +52,9 @@ pub(crate) enum Output {
 pub(crate) enum Command {
     /// Show a whole mesh on this computer, with real processes and faults.
     Demo(DemoArgs),
+    /// The service of `demo --update`.
+    #[command(hide = true)]
+    DemoPage { port: u16 },
     /// Measure times and losses on this computer, with real processes.
     #[command(hide = true)]
     Trial(TrialArgs),
@@ -460,6 +463,12 @@ pub(crate) struct DemoArgs {
     /// Run the service in a container; with its memory, if CRIU is installed. Needs root, runc and nftables.
     #[arg(long, conflicts_with = "commit")]
     pub(crate) oci: bool,
+    /// Show signed updates: waves, a rollback, and a new program.
+    #[arg(long, conflicts_with = "oci")]
+    pub(crate) update: bool,
+    /// With --update: only measure how a release of this size spreads.
+    #[arg(long, requires = "update", value_name = "MB")]
+    pub(crate) size: Option<u32>,
     #[command(flatten)]
     pub(crate) mesh: MeshArgs,
 }

@@ -38,8 +38,11 @@ impl Context {
     pub(crate) fn new(args: &Args) -> Outcome<Self> {
         let default = default_home();
         // These commands use no data folder, and a service may have no HOME.
-        let unused =
-            matches!(args.command, Command::Kv { .. } | Command::Delta(_)).then(PathBuf::new);
+        let unused = matches!(
+            args.command,
+            Command::Kv { .. } | Command::Delta(_) | Command::DemoPage { .. }
+        )
+        .then(PathBuf::new);
         let home = args.home.clone().or_else(|| default.clone()).or(unused).ok_or_else(|| {
             Failure::new(
                 Exit::Usage,

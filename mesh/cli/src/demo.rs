@@ -30,6 +30,7 @@ mod script;
 mod service;
 mod stage;
 mod trial;
+mod update;
 
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ use crate::args::{CommitArg, DemoArgs, TrialArgs};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use play::{Load, Play};
+pub(crate) use update::page::serve_page;
 
 /// The writes of the demo's clients.
 const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
@@ -49,7 +51,7 @@ const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };
 /// # Errors
 /// A step did not hold, or could not be tried.
 pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
-    let DemoArgs { oci, mesh: mut args } = args;
+    let DemoArgs { oci, update, size, mesh: mut args } = args;
     if oci {
         oci::enter_own_network()?;
         args.commit = CommitArg::Async;
@@ -65,8 +67,15 @@ pub(crate) async fn demo(context: &Context, args: DemoArgs) -> Outcome {
     let fate =
         if args.keep { "" } else { " They are removed at the end, unless a step does not hold." };
     play.timeline.tell(&format!("Each board's core is recorded in {recordings}.{fate}"))?;
-    let script =
-        async { if oci { oci::play(&mut play).await } else { script::play(&mut play).await } };
+    let script = async {
+        if oci {
+            oci::play(&mut play).await
+        } else if update {
+            update::play(&mut play, size).await
+        } else {
+            script::play(&mut play).await
+        }
+    };
     let played = tokio::select! {
         played = script => played,
         interrupted = interrupted() => interrupted,

@@ -24,6 +24,7 @@ mod folder;
 mod init;
 mod join;
 mod kv;
+mod launcher;
 mod names;
 #[cfg(test)]
 mod package;
@@ -74,6 +75,9 @@ fn main() -> ExitCode {
 
 fn run(context: &Context, command: Command) -> Outcome {
     match command {
+        Command::Init { flags, .. } | Command::Join { flags, .. } if launcher::is_repeated() => {
+            daemon(context, flags)
+        }
         Command::Init { mesh, up: then_up, flags } => {
             let starter = Starter::of(context, then_up, &flags)?;
             init::init(context, &mesh, starter)?;
@@ -86,6 +90,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Up(flags) => daemon(context, flags),
         Command::Demo(args) => client(demo::demo(context, args)),
+        Command::DemoPage { port } => client(demo::serve_page(port)),
         Command::Trial(args) => client(demo::trial(context, args)),
         Command::Status { board } => client(see::status(context, board.as_deref())),
         Command::Nodes => client(see::nodes(context)),

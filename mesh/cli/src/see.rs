@@ -50,7 +50,14 @@ pub(crate) async fn nodes(context: &Context) -> Outcome {
 /// # Errors
 /// No daemon answers, or there is no such object.
 pub(crate) async fn why(context: &Context, object: &str) -> Outcome {
-    let why: Why = context.client().get(&format!("/v1/why/{}", segment(object))).await?;
+    let updates = crate::update::findings(context, object).await;
+    let mut why = match context.client().get(&format!("/v1/why/{}", segment(object))).await {
+        Err(failure) if failure.exit == crate::exit::Exit::NotFound && !updates.is_empty() => {
+            Why { object: format!("package {object}"), findings: Vec::new() }
+        }
+        why => why?,
+    };
+    why.findings.extend(updates);
     context.show(&why, |why| {
         let mut lines = vec![text::wrap(&why.object, 2)];
         lines.extend(why.findings.iter().map(|finding| text::wrap(&format!("- {finding}"), 2)));

@@ -12,6 +12,7 @@
 pub(crate) mod amount;
 mod choices;
 mod containers;
+pub(crate) mod everywhere;
 mod file;
 mod images;
 mod imports;
@@ -82,8 +83,12 @@ pub(crate) async fn run(
         Some(path) => {
             let (shown, text) = read(path)?;
             let spec = file::parse(&shown, &text)?;
+            let spec = containers::with_images(context, spec, path, &image.imports).await?;
+            if file::is_everywhere(&text) {
+                return everywhere::run(context, spec).await;
+            }
             secrets = Secrets::of(&text);
-            containers::with_images(context, spec, path, &image.imports).await?
+            spec
         }
     };
     let spec = secrets.encrypt(context, choices.apply(spec)?, path).await?;
@@ -97,6 +102,7 @@ pub(crate) async fn run(
     let name = spec.name.to_string();
     let digest = spec.digest();
     daemon_can_read(context, &spec).await?;
+    everywhere::refuse_conflicts(context, &spec, false).await?;
     trial::order(context, spec).await?;
     let (begun, mut looks) = (Instant::now(), 0);
     let spinner = progress::spinner(context, &format!("{name} is ordered"));
@@ -152,6 +158,9 @@ async fn daemon_can_read(context: &Context, spec: &ServiceSpec) -> Outcome {
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
 pub(crate) async fn stop(context: &Context, name: &ShortName) -> Outcome {
+    if everywhere::stop(context, &name.to_string(), "stopping").await? {
+        return Ok(());
+    }
     operator::order(context, Action::Stop(name.to_name())).await?;
     // Its board may not be reachable. The service then ends there together with its lease.
     let (_, stopped) =
@@ -174,6 +183,9 @@ pub(crate) async fn stop(context: &Context, name: &ShortName) -> Outcome {
 /// # Errors
 /// As for [`stop`]; or the service is not gone after some seconds, with the reason.
 pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> Outcome {
+    if everywhere::stop(context, &name.to_string(), "removed").await? {
+        return Ok(());
+    }
     operator::order(context, Action::Remove { service: name.to_name(), force }).await?;
     let begun = Instant::now();
     let (done, why) = loop {

@@ -20,6 +20,7 @@ use crate::args::UpArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
+use crate::launcher;
 use crate::schema::Running;
 use crate::settings;
 use crate::systemd;
@@ -35,13 +36,18 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The board does not start, or it halted. Each reason has its own exit code.
-pub(crate) async fn up(context: &Context, flags: UpArgs) -> Outcome {
+pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     // Other users must not read the files of this process.
     umask(Mode::RWXG | Mode::RWXO);
-    end_with_parent(flags.parent)?;
+    end_with_parent(launcher::parent().or(flags.parent))?;
     log_to_stderr(context.verbose)?;
     // Before the node starts, so that every signal has a handler.
     let mut signals = Signals::new()?;
+    if launcher::is_needed(&context.home) {
+        return launcher::run(&context.home, &mut signals).await;
+    }
+    // A recording holds one life, and an earlier agent has used the file.
+    flags.record.take_if(|file| launcher::is_repeated() && file.exists());
     let mut files = TicketFiles::new(flags.ticket_files.clone());
     loop {
         if files.can_wait() {
@@ -74,7 +80,8 @@ async fn serve(
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
     let settings = settings::resolve(&home, flags, ticket)?;
-    let mut node = Node::start_with(settings, settings::nat(&home)?).await?;
+    let mut node =
+        Node::start_with(settings, settings::nat(&home)?, Some(launcher::installed())).await?;
     node.client().allow_remote(settings::remote(&home)?).await;
     let control = Control::start(&home, node.client()).map_err(|error| {
         let fault = || folder::fault("make the socket", &home.socket(), &error);
@@ -139,6 +146,8 @@ async fn run(
                     tracing::info!("there is another ticket to join with: starting again");
                     return Ok(End::Again);
                 }
+                // No goodbye to the peers: the next agent must renew the leases in time.
+                () = client.updates().wants_restart() => return Err(launcher::restart()),
                 stopped = node.stopped() => return Ok(End::Halted(match stopped {
                     Ok(()) => Failure::failed("the node stopped without saying why"),
                     Err(error) => error.into(),
@@ -170,7 +179,7 @@ async fn run(
 }
 
 /// The signals that stop a daemon.
-struct Signals {
+pub(crate) struct Signals {
     terminate: unix::Signal,
     interrupt: unix::Signal,
 }
@@ -187,7 +196,7 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> &'static str {
+    pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

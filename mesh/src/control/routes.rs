@@ -17,6 +17,7 @@
 //! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
 //! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
 //! | POST | `/v1/pull` | downloads an image; one JSON line for each step |
+//! | GET, POST | `/v1/updates` | the rollouts; the body of a POST is an `updates::Request` as JSON |
 //! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
 //! once; the daemon stops |
 //! | POST | `/v1/remote/{node}` | upgrades the connection to a stream for one remote command |
@@ -47,6 +48,7 @@ use tokio::time::timeout;
 use super::problem::Problem;
 use super::schema::{EventLine, Version};
 use super::told_to_stop;
+use crate::net::updates;
 use crate::net::{Client as NodeClient, Events, Observed, Stamped};
 use crate::proto::bounded::{Blob, Text};
 use crate::proto::containers::CONTAINERS_BYTES_MAX;
@@ -77,6 +79,9 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(6);
 const LEAVE: &str = "/v1/leave";
 const IMAGE: &str = "/v1/image";
 const FILES: &str = "/v1/files";
+const UPDATES: &str = "/v1/updates";
+/// The largest request about updates, bytes: all metadata, quoted as JSON.
+const UPDATE_BYTES_MAX: usize = 3 * hedgerow_updates::METADATA_BYTES_MAX;
 /// The most streams of events at once, so that streams cannot use up all connections.
 const FOLLOWERS_MAX: usize = 16;
 
@@ -112,6 +117,7 @@ pub(super) fn router(
         .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
+        .route(UPDATES, get(rollouts).post(update).layer(DefaultBodyLimit::max(UPDATE_BYTES_MAX)))
         .route(LEAVE, post(leave))
         .route("/v1/remote/{node}", post(remote))
         .route("/v1/revoke", post(revoke))
@@ -127,7 +133,7 @@ async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
         path if path.starts_with("/v1/remote/") => REACHED_WAIT,
         LEAVE => LEFT_WAIT,
-        IMAGE | FILES => IMPORTED_WAIT,
+        IMAGE | FILES | UPDATES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
     };
     timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
@@ -207,6 +213,28 @@ async fn revocations(State(board): State<Board>) -> Result<Response, Problem> {
 
 async fn version() -> Result<Response, Problem> {
     answer(&Version::of_this())
+}
+
+async fn rollouts(State(board): State<Board>) -> Result<Response, Problem> {
+    ask_updater(&board, updates::Request::Status).await
+}
+
+async fn update(
+    State(board): State<Board>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let request = serde_json::from_slice(&whole(body, UPDATE_BYTES_MAX)?)
+        .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
+    if board.for_services && matches!(request, updates::Request::Import { .. }) {
+        let message = "a service may not make its board read files: run the command yourself";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    ask_updater(&board, request).await
+}
+
+async fn ask_updater(board: &Board, request: updates::Request) -> Result<Response, Problem> {
+    let status = board.node.updates().ask(request).await;
+    answer(&status.map_err(|why| Problem::new(StatusCode::CONFLICT, "update", why))?)
 }
 
 #[derive(Deserialize)]

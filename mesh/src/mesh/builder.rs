@@ -241,7 +241,9 @@ impl Builder {
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
             let hosts = Hosts::new(overrun);
-            match Node::start_hosting(settings.clone(), self.nat, hosts.clone(), self.class).await {
+            match Node::start_hosting(settings.clone(), self.nat, hosts.clone(), self.class, None)
+                .await
+            {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.
                     keep_port(&settings.home, port);

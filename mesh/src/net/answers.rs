@@ -146,6 +146,7 @@ impl Client {
         let Reply::Instances(mut views) = self.answer(Command::Instances).await? else {
             return Err(AskError::bug());
         };
+        views.extend(self.updates.everywhere.instances());
         let locked_out = self.locked_out_soon().await;
         for view in &mut views {
             let known = Some(std::mem::take(&mut view.why)).filter(|why| !why.is_empty());

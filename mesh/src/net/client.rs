@@ -34,6 +34,7 @@ pub struct Client {
     pub(super) images: Option<Weak<Images>>,
     /// The published ports on which this board does not answer.
     pub(super) published: publish::Faults,
+    pub(super) updates: super::updates::Handle,
     pub(super) tunnels: Arc<publish::Tunnels>,
 }
 
@@ -51,6 +52,11 @@ pub(crate) enum TryTellError {
 }
 
 impl Client {
+    /// The way to the signed updates of this board.
+    pub fn updates(&self) -> &super::updates::Handle {
+        &self.updates
+    }
+
     /// Gives a command and waits for the reply.
     ///
     /// # Errors

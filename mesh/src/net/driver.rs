@@ -20,6 +20,7 @@ use super::planner::Planner;
 use super::recorder::Recorder;
 use super::remote::Remote;
 use super::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
+use super::updates::Updates;
 use super::workloads::{Reported, Start, Workloads};
 use crate::clock;
 use crate::error::RunError;
@@ -59,6 +60,7 @@ pub(crate) struct Driver {
     pub(crate) recorder: Option<Recorder>,
     pub(crate) planner: Planner,
     pub(crate) remote: Remote,
+    pub(crate) updates: Updates,
     pub(crate) state: State,
 }
 
@@ -118,6 +120,9 @@ impl Driver {
                     self.input(Input::Workload { instance, report });
                 }
                 Some(outcome) = self.copied.recv() => self.input(outcome),
+                Some(call) = self.updates.call() => {
+                    self.state.members_changed |= call.answer(&self.node, &self.swarm);
+                }
                 Some((command, answer)) = self.requests.recv() => self.on_request(command, answer),
                 _ = look.tick() => {
                     self.input(Input::WallClock(unix_now()));
@@ -152,7 +157,8 @@ impl Driver {
                 if std::mem::take(&mut self.state.members_changed)
                     | self.observer.moved(self.node.moves())
                 {
-                    self.observer.published_ports(self.node.published());
+                    let everywhere = self.workloads.everywhere.published();
+                    self.observer.published_ports([self.node.published(), everywhere].concat());
                     self.planner.on_moved(&self.node);
                 }
                 self.planner.plan(&self.node);
@@ -244,6 +250,9 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
+        if matches!(event, Event::Left) {
+            self.workloads.everywhere.stop();
+        }
         if let Event::Halted { why } = &event {
             self.state.halted = Some(why.clone());
         }
@@ -335,6 +344,7 @@ impl Driver {
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
+            SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
             SwarmEvent::Parts { peer, stream } => {
                 if let Some(images) = self.workloads.images() {
                     let find = move |digest: &str| images.find(digest, &peer);

@@ -47,7 +47,8 @@ pub(crate) const HOSTED: &str = "hosted";
 /// The folder with the logs of services. If there is no tmpfs, their sockets are here, too.
 pub(crate) const RUN: &str = "run";
 /// The folders of the node. Services must not see them, except for their own part.
-pub(crate) const FOLDERS: [&str; 5] = [SERVICES, COPIES, HOSTED, RUN, IMAGES];
+pub(crate) const FOLDERS: [&str; 6] =
+    [SERVICES, COPIES, HOSTED, RUN, IMAGES, super::updates::FOLDER];
 /// The files of the node and of the `hedgerow` program.
 const FILES: [&str; 9] = [
     "identity.key",

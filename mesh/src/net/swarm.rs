@@ -165,6 +165,8 @@ pub(crate) enum SwarmEvent {
     Remote { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for a part of an image.
     Parts { peer: NodeId, stream: BulkStream },
+    /// An admitted peer opened a stream for messages about updates.
+    Updates { peer: NodeId, stream: BulkStream },
     /// A peer broke a rule; the connection is being closed.
     Misbehaved { peer: NodeId, what: String },
     /// The number of control frames to this peer that were dropped since the last such event.
@@ -262,6 +264,11 @@ impl Swarm {
     /// Opens a bulk stream to an admitted peer, within 10 s.
     pub(crate) async fn open_bulk(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
         self.open(peer, Goods::States).await
+    }
+
+    /// Opens a stream for messages about updates to an admitted peer, within 10 s.
+    pub(crate) async fn open_updates(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.open(peer, Goods::Updates).await
     }
 
     /// Opens a stream for a remote command to a member.

@@ -8,6 +8,7 @@ mod checks;
 #[cfg(feature = "containers")]
 mod containers;
 mod drills;
+pub(crate) mod everywhere;
 mod freezer;
 mod gate;
 mod handover;
@@ -38,6 +39,7 @@ use self::checks::Checks;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::Images;
 use self::drills::Drills;
+use self::everywhere::Everywhere;
 use self::gate::Gate;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
@@ -81,6 +83,7 @@ pub(crate) struct Workloads {
     store_workers: StoreWorkers,
     workers: Workers,
     checks: Checks,
+    pub(super) everywhere: Everywhere,
     drills: Arc<Drills>,
 }
 
@@ -132,8 +135,16 @@ impl Workloads {
             images: Images::at(home, node),
         };
         let drills = Drills::new(home, &runtimes, workers.clone());
-        let workloads =
-            Self { runtimes, services, store_workers, workers, checks: Checks::default(), drills };
+        let everywhere = Everywhere::start(runtimes.clone(), services.clone());
+        let workloads = Self {
+            runtimes,
+            everywhere,
+            services,
+            store_workers,
+            workers,
+            checks: Checks::default(),
+            drills,
+        };
         for found in workloads.runtimes.shims.launcher.adopt()? {
             workloads.go_on(found);
         }
@@ -168,12 +179,14 @@ impl Workloads {
                 let epoch = Epoch(what.epoch);
                 let spec = Digest16::parse(&what.spec);
                 let found = Found { epoch, spec, ports: ports_of(&what) };
+                let is_everywhere = everywhere::ORDINALS.contains(&key.ordinal);
+                let workers = if is_everywhere { &self.everywhere.workers } else { &self.workers };
                 // The driver reads only after all were found. An instance without room in the queue is not
                 // reported.
-                if self.workers.report(&key, Report::Found(found)) {
+                if workers.report(&key, Report::Found(found)) {
                     let _ = handle.status();
                     let runtime = self.runtimes.of_shim(&what);
-                    self.workers.spawn((key, epoch), true, move |thread| {
+                    workers.spawn((key, epoch), true, move |thread| {
                         Ok(runtime.adopt(thread, &what, *handle))
                     });
                 }
@@ -237,7 +250,7 @@ impl Workloads {
     /// Removes images that none of these containers needs, now and then.
     pub(crate) fn tidy(&self, containers: Vec<String>) {
         if let Some(images) = &self.runtimes.images {
-            images.tidy(containers);
+            images.tidy([containers, self.everywhere.containers()].concat());
         }
     }
 

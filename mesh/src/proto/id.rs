@@ -132,6 +132,8 @@ pub enum Domain {
     Table,
     /// A command for one board, signed by an operator's key.
     Remote,
+    /// A note about updates, signed by a board or an operator.
+    UpdateNote,
 }
 
 impl Domain {
@@ -145,6 +147,7 @@ impl Domain {
             Self::Admission => b"hedgerow/admission/1\0",
             Self::Revocation => b"hedgerow/revocation/1\0",
             Self::Command => b"hedgerow/command/1\0",
+            Self::UpdateNote => b"hedgerow/update-note/1\0",
             Self::Remote => b"hedgerow/remote/1\0",
             Self::Leave => b"hedgerow/leave/1\0",
             Self::Serving => b"hedgerow/serving/1\0",

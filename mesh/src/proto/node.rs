@@ -6,6 +6,7 @@
 mod commands;
 mod departure;
 mod door;
+mod facts;
 mod paths;
 mod recover;
 mod remote;

@@ -130,7 +130,7 @@ pub struct NodeView<W = String> {
 }
 
 /// One instance as seen from one node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
@@ -188,6 +188,13 @@ pub struct InstanceView<W = String> {
     /// The state of an update by a planned move. None: there is none, or it is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Update>,
+}
+
+impl<W> InstanceView<W> {
+    /// Whether the service runs on every board that fits. This is then the instance of the asked board, and it has no epoch.
+    pub fn is_everywhere(&self) -> bool {
+        self.epoch == 0 && self.active == "everywhere"
+    }
 }
 
 /// Where a service can be reached, as far as one node knows.

@@ -39,6 +39,8 @@ pub(super) struct Board {
     pub(super) home: PathBuf,
     /// Its address on this computer.
     pub(super) host: Ipv4Addr,
+    /// A label `key=value`.
+    pub(super) label: Option<&'static str>,
     preset: &'static str,
     /// The folder for recordings, if the board is recorded, and the number of its starts.
     recordings: Option<PathBuf>,
@@ -50,7 +52,17 @@ impl Board {
     /// A board that does not run yet, with its data folder in `stage`.
     pub(super) fn new(stage: &Path, name: String, host: Ipv4Addr, preset: &'static str) -> Self {
         let home = stage.join(&name);
-        Self { home, host, name, id: None, preset, recordings: None, starts: 0, process: None }
+        Self {
+            home,
+            host,
+            name,
+            id: None,
+            label: None,
+            preset,
+            recordings: None,
+            starts: 0,
+            process: None,
+        }
     }
 
     /// Records every later start of the board in that folder.
@@ -100,6 +112,7 @@ impl Board {
             .args(["--parent", &std::process::id().to_string()])
             .args(["--listen", &format!("/ip4/{}/udp/0/quic-v1", self.host)])
             .args(["--listen", &format!("/ip4/{}/tcp/0", self.host)])
+            .args(self.label.iter().flat_map(|label| ["--label", label]))
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(out)

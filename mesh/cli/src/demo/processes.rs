@@ -55,6 +55,13 @@ pub(super) fn with_services(folder: &Path) -> Vec<Pid> {
     found.into_iter().filter_map(Pid::from_raw).collect()
 }
 
+/// Whether a process runs this program.
+pub(super) fn is_run(program: &Path) -> bool {
+    let runs =
+        |id, file: &Path| fs::read_link(format!("/proc/{id}/exe")).is_ok_and(|it| it == file);
+    program.canonicalize().is_ok_and(|file| all().any(|id| runs(id, &file)))
+}
+
 /// Sends `signal` to each process. Ignores those that have ended.
 pub(super) fn signal(processes: &[Pid], signal: Signal) {
     for process in processes {

@@ -40,6 +40,7 @@ struct File {
     #[serde(default)]
     keep: Keep,
     state: Option<Spanned<Text<255>>>,
+    everywhere: Option<Spanned<bool>>,
     #[serde(default)]
     on_isolation: Isolation,
     #[serde(default)]
@@ -217,7 +218,7 @@ fn parsed(text: &str) -> Result<ServiceSpec, String> {
         return Err(at(command, told));
     }
     let image = file.image.clone();
-    if let Some((span, told)) = wrong_kind(&file) {
+    if let Some((span, told)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file)) {
         return Err(at(span, told));
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
@@ -368,6 +369,32 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
         }
         _ => None,
     }
+}
+
+/// Whether a file that [`parse`] accepts says `everywhere = true`.
+pub(super) fn is_everywhere(text: &str) -> bool {
+    toml::from_str::<File>(text).is_ok_and(|file| file.everywhere.is_some_and(Spanned::into_inner))
+}
+
+fn wrong_everywhere(file: &File) -> Option<(Range<usize>, String)> {
+    let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref())?;
+    let keys = [
+        ("`state`", file.state.is_some()),
+        (
+            "`volumes` but paths of the board",
+            file.volumes.iter().any(|it| !it.starts_with('/') || !it.contains(':')),
+        ),
+        ("`keep`", file.keep != Keep::default()),
+        ("`replicate`", file.replicate.is_some()),
+        ("`drill`", file.drill.is_some()),
+        ("`address`", file.address.is_some()),
+        ("`secrets`", file.secrets.is_some()),
+    ];
+    let (key, _) = keys.iter().find(|(_, is_given)| *is_given)?;
+    Some((
+        everywhere.span(),
+        format!("a service that runs everywhere has no {key}: remove one of the two keys"),
+    ))
 }
 
 fn wrong_port(file: &File) -> Option<(Range<usize>, String)> {

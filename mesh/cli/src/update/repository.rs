@@ -1,5 +1,4 @@
 //! One change of a repository: open, edit, sign, store, and say what is still missing.
-#![expect(dead_code, reason = "the commands for releases use the rest")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

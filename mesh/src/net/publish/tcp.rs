@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::tunnel::{pieces, session};
 use super::{Way, addresses};
+use crate::net::workloads::everywhere::NO_EPOCH;
 use crate::proto::io::Target;
 
 /// How long a client waits while another board takes over.
@@ -67,8 +68,8 @@ async fn forward(mut client: TcpStream, mut way: Way) {
     };
     let is_whole = tokio::select! {
         is_whole = copy => is_whole,
-        // A board that lost power closes nothing.
-        () = way.lost(&target) => false,
+        // A board that lost power closes nothing. The old version of a service that runs everywhere finishes its answers.
+        () = way.lost(&target), if target.epoch != NO_EPOCH => false,
     };
     if !is_whole {
         // The client must not take half an answer for a whole one.

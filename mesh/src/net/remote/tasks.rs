@@ -12,6 +12,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use super::session::Failure;
 use super::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::net::Client;
+use crate::net::workloads::everywhere::ORDINALS;
 use crate::proto::bounded::Blob;
 use crate::proto::remote::Task;
 use crate::workload::instance::Files;
@@ -37,7 +38,11 @@ pub(super) async fn run(task: Task, client: &Client, channel: &Channel) -> Resul
 
 /// The files in a data folder that may hold output of a service, oldest first.
 pub fn log_files(home: &Path, service: &str) -> Vec<PathBuf> {
-    let folder = home.join("run").join(format!("{service}.0"));
+    let folder = |ordinal: u16| home.join("run").join(format!("{service}.{ordinal}"));
+    // A service that runs everywhere has two instances, which take turns.
+    let written = |it: &PathBuf| it.join(Files::LOG).metadata().and_then(|it| it.modified()).ok();
+    let folder =
+        ORDINALS.into_iter().chain([0]).map(folder).max_by_key(written).unwrap_or_default();
     let older = (1..=OLDER_LOGS_MAX).rev().map(|number| format!("{}.{number}", Files::LOG));
     older.chain([Files::LOG.to_owned()]).map(|name| folder.join(name)).collect()
 }

@@ -299,6 +299,7 @@ impl NetworkBehaviour for Gate {
             Report::Control(frame) => self.on_control(peer, frame),
             Report::Bulk(Goods::States, stream) => self.emit(SwarmEvent::Bulk { peer, stream }),
             Report::Bulk(Goods::Remote, stream) => self.emit(SwarmEvent::Remote { peer, stream }),
+            Report::Bulk(Goods::Updates, stream) => self.emit(SwarmEvent::Updates { peer, stream }),
             Report::Bulk(Goods::Parts, stream) => self.emit(SwarmEvent::Parts { peer, stream }),
             Report::Bulk(Goods::Paths, stream) => self.emit(SwarmEvent::Asked { peer, stream }),
             Report::Bulk(Goods::Tunnel, stream) => self.emit(SwarmEvent::Tunnel { stream }),

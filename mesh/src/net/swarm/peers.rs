@@ -421,7 +421,7 @@ impl State {
     /// The inbound bulk substreams for these goods, and their maximum.
     fn inbound(&mut self, goods: Goods) -> (&mut usize, usize) {
         let most = match goods {
-            Goods::States => BULK_INBOUND_MAX,
+            Goods::States | Goods::Updates => BULK_INBOUND_MAX,
             Goods::Remote => REMOTE_INBOUND_MAX,
             Goods::Parts => PARTS_INBOUND_MAX,
             Goods::Paths => QUESTIONS_INBOUND_MAX,

@@ -30,6 +30,8 @@ pub(super) enum Goods {
     Remote,
     /// Parts of container images.
     Parts,
+    /// Messages about updates.
+    Updates,
     /// A question about paths.
     Paths,
     /// Clients of services.
@@ -43,6 +45,7 @@ impl AsRef<str> for Protocol {
             Self::Control => "/hedgerow/control/1",
             Self::Bulk(Goods::States) => "/hedgerow/bulk/1",
             Self::Bulk(Goods::Remote) => "/hedgerow/remote/1",
+            Self::Bulk(Goods::Updates) => "/hedgerow/updates/1",
             Self::Bulk(Goods::Parts) => "/hedgerow/parts/1",
             Self::Bulk(Goods::Paths) => "/hedgerow/paths/1",
             Self::Bulk(Goods::Tunnel) => "/hedgerow/tunnel/1",
@@ -67,7 +70,7 @@ impl UpgradeInfo for Offer {
         let mut offered = vec![Protocol::Hello, Protocol::Control];
         if self.admitted {
             offered.extend([Goods::States, Goods::Paths, Goods::Tunnel].map(Protocol::Bulk));
-            offered.push(Protocol::Bulk(Goods::Remote));
+            offered.extend([Goods::Remote, Goods::Updates].map(Protocol::Bulk));
             if cfg!(feature = "containers") {
                 offered.push(Protocol::Bulk(Goods::Parts));
             }

@@ -149,7 +149,9 @@ impl Updater {
             // The way back from a revoked version has no waves.
             return None;
         }
-        let has_listened = self.gossip.has_compared || self.now.ms >= self.opened_ms + LISTEN_MS;
+        let has_listened = self.gossip.has_compared
+            || self.fleet.members.len() == 1
+            || self.now.ms >= self.opened_ms + LISTEN_MS;
         if !has_listened || !self.fleet.is_known && !rollout.waves.is_empty() {
             return Some("waits for news from other boards".to_owned());
         }

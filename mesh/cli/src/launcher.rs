@@ -1,0 +1,141 @@
+//! Runs the version of the program that an update has brought, and ends its trial if it fails.
+//!
+//! A board that has no such version runs without a launcher. Otherwise the installed program stays as the parent of the agent, so
+//! systemd keeps its main process. The environment variables and the exit code below are a contract with all later versions.
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{self, Command, ExitStatus};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use hedgerow_updates::steps::{Launch, Programs};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{sleep, timeout};
+
+use crate::exit::{Failure, Outcome};
+use crate::systemd;
+use crate::up::Signals;
+
+/// The process id of the launcher, and its file.
+const PID: &str = "HEDGEROW_LAUNCHER_PID";
+const FILE: &str = "HEDGEROW_LAUNCHER";
+/// The exit code by which an agent asks for the program that is due.
+const AGAIN: i32 = 75;
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const STOP_WAIT: Duration = Duration::from_secs(20);
+
+/// It is read once, since the kernel changes the name when a package replaces the file.
+static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
+    let given = parent().and_then(|_| env::var_os(FILE)).map(PathBuf::from);
+    given.or_else(|| env::current_exe().ok()).unwrap_or_default()
+});
+
+/// The file of the program that was started first.
+pub(crate) fn installed() -> PathBuf {
+    INSTALLED.clone()
+}
+
+/// The launcher, if it has started this process. Services and hooks inherit its variables.
+pub(crate) fn parent() -> Option<u32> {
+    named().filter(|id| *id == std::os::unix::process::parent_id())
+}
+
+/// Whether an earlier process has carried out `init` or `join` of this command line.
+pub(crate) fn is_repeated() -> bool {
+    parent().is_some() || named() == Some(process::id())
+}
+
+/// Whether this process must be the launcher.
+pub(crate) fn is_needed(home: &Path) -> bool {
+    parent().is_none() && Programs::new(home, installed()).due().program != installed()
+}
+
+/// Makes way for the program that is due. It returns only if that fails.
+pub(crate) fn restart() -> Failure {
+    if parent().is_some() {
+        process::exit(AGAIN);
+    }
+    let error = command(&installed()).exec();
+    Failure::failed(format!("cannot start {} again: {error}", installed().display()))
+}
+
+/// Runs agents until one ends for good, and ends as that one did.
+pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
+    let programs = Programs::new(home, installed());
+    let fault = |error| crate::folder::fault("launch the program in", home, &error);
+    // A second launcher would take the refusal of its agent for a failed trial.
+    let lock = std::fs::File::open(home.join("program")).map_err(fault)?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
+        .map_err(|_| hedgerow::net::HomeError::Locked(home.to_owned()))?;
+    loop {
+        let launch = programs.launch().map_err(fault)?;
+        tracing::info!(trial = launch.trial.is_some(), "launching {}", launch.program.display());
+        let why = match watch(&programs, &launch, signals).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(status)) if status.code() == Some(AGAIN) && programs.due() != launch => {
+                continue;
+            }
+            Ok(Some(status)) if !is_on_trial(&programs, &launch) => {
+                process::exit(status.code().unwrap_or(1))
+            }
+            Ok(Some(status)) => format!("the new program ended ({status})"),
+            Err(error) if is_on_trial(&programs, &launch) => format!("the new program: {error}"),
+            Err(error) => return Err(fault(error)),
+        };
+        tracing::warn!("{why}; going back to the committed version");
+        programs.fail(&why).map_err(fault)?;
+    }
+}
+
+/// None: a signal has stopped the board.
+async fn watch(
+    programs: &Programs,
+    launch: &Launch,
+    signals: &mut Signals,
+) -> std::io::Result<Option<ExitStatus>> {
+    let mut agent =
+        tokio::process::Command::from(command(&launch.program)).kill_on_drop(true).spawn()?;
+    let began = std::time::Instant::now();
+    let is_late = async {
+        while is_on_trial(programs, launch) {
+            if launch.trial.is_some_and(|limit| began.elapsed() > limit) {
+                return true;
+            }
+            systemd::alive("a new version is on trial");
+            sleep(LOOK_AGAIN).await;
+        }
+        false
+    };
+    tokio::select! {
+        biased;
+        _ = signals.next() => {
+            if let Some(id) = agent.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+                kill_process(id, Signal::TERM)?;
+            }
+            let _ = timeout(STOP_WAIT, agent.wait()).await;
+            Ok(None)
+        }
+        status = agent.wait() => status.map(Some),
+        true = is_late => {
+            agent.kill().await?;
+            Err(std::io::Error::other(format!("it has not committed after {} s", began.elapsed().as_secs())))
+        }
+    }
+}
+
+fn is_on_trial(programs: &Programs, launch: &Launch) -> bool {
+    launch.trial.is_some() && programs.due() == *launch
+}
+
+fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg0(installed()).args(env::args_os().skip(1));
+    command.env(PID, process::id().to_string()).env(FILE, installed());
+    command
+}
+
+fn named() -> Option<u32> {
+    env::var(PID).ok()?.parse().ok()
+}

@@ -1,0 +1,148 @@
+//! `update push`, `export` and `import`: a repository on its way to a first board.
+//!
+//! An exported file is a tar archive with `metadata/NAME` and `content/ID`. The board verifies all of it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hedgerow::net::updates::{FOLDER, Request};
+use hedgerow::net::{Home, KeyFile};
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_tuf::{Files, Trusted};
+use hedgerow_updates::{Id, METADATA_BYTES_MAX, Release, Statement, read_content, read_metadata};
+
+use super::fleet::{ask, order};
+use super::release::Scratch;
+use super::repository::Location;
+use super::store::fault;
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::schema::Done;
+
+const FIRST_ROOT: &str = "1.root.json";
+const ENTRIES_MAX: usize = 8192;
+
+/// For each content: its file, and where it begins there.
+type Contents = BTreeMap<Id, (PathBuf, u64)>;
+
+pub(super) async fn push(context: &Context, location: &Location) -> Outcome {
+    let (files, contents) = read_repository(location)?;
+    let root = String::from_utf8_lossy(files.get(FIRST_ROOT).map_or(&[], |it| it)).into_owned();
+    let is_first = ask(context, &Request::Status).await?.metadata.root == 0;
+    if is_first {
+        order(context, Statement::Anchor(root.clone())).await?;
+        context.note("From now on, the boards of this mesh trust only this repository.");
+    }
+    give(context, files, contents).await?;
+    // New boards take the root only from a present operator, and the first one may be revoked by now.
+    let is_anchor =
+        fs::read_to_string(context.home.join(FOLDER).join("root.json")).is_ok_and(|it| it == root);
+    if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
+        order(context, Statement::Anchor(root)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn import(context: &Context, file: &Path) -> Outcome {
+    let (files, contents) = read_archive(file).map_err(fault("import", file))?;
+    give(context, files, contents).await
+}
+
+/// Without a `location`, it exports the releases of this board.
+pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path) -> Outcome {
+    if file.exists() {
+        return Err(Failure::new(
+            Exit::Failed,
+            "file-exists",
+            format!("{} exists: choose another name", file.display()),
+        ));
+    }
+    let draft = Scratch(file.with_extension(format!("{}.part", std::process::id())));
+    let mut archive = tar::Builder::new(File::create_new(&draft.0).map_err(fault("write", file))?);
+    let mut append = |name: String, write: &dyn Fn(&mut dyn Write) -> io::Result<()>| {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o644);
+        let entry = archive.append_writer(&mut header, name);
+        entry
+            .and_then(|mut entry| write(&mut entry).and_then(|()| entry.finish()))
+            .map_err(fault("export to", file))
+    };
+    let files = if let Some(location) = location {
+        let (files, contents) = read_repository(location)?;
+        for (id, (path, _)) in contents {
+            append(format!("content/{id}"), &|to| io::copy(&mut File::open(&path)?, to).map(drop))?;
+        }
+        files
+    } else {
+        let folder = context.home.join(FOLDER);
+        let disk =
+            Arc::new(folder.canonicalize().and_then(OsVfs::new).map_err(fault("read", &folder))?);
+        let (files, releases) =
+            read_metadata(disk.clone()).map_err(|error| Failure::failed(error.to_string()))?;
+        // A board has only the contents that it needed or passed on.
+        for id in releases
+            .iter()
+            .map(|it| it.content)
+            .filter(|id| read_content(&*disk, *id, &mut io::sink()).is_ok())
+        {
+            append(format!("content/{id}"), &|to| read_content(&*disk, id, to))?;
+        }
+        files
+    };
+    files.iter().try_for_each(|(name, bytes)| {
+        append(format!("metadata/{name}"), &|to| to.write_all(bytes))
+    })?;
+    archive
+        .into_inner()
+        .and_then(|it| it.sync_all())
+        .and_then(|()| fs::rename(&draft.0, file))
+        .map_err(fault("write", file))?;
+    let done = Done { done: "exported".to_owned(), object: file.display().to_string() };
+    context.show(&done, |_| {
+        "Exported. `hedgerow update import FILE` gives it to any board.".to_owned()
+    })
+}
+
+async fn give(context: &Context, files: Files, contents: Contents) -> Outcome {
+    let files = files
+        .into_iter()
+        .map(|(name, bytes)| (name, String::from_utf8_lossy(&bytes).into_owned()))
+        .collect();
+    ask(context, &Request::Import { files, contents }).await.map(drop)
+}
+
+fn read_repository(location: &Location) -> Outcome<(Files, Contents)> {
+    let (files, mut contents) = (location.files()?, Contents::new());
+    let trusted =
+        Trusted::restore(&files, [&[], &[]]).map_err(|error| Failure::failed(error.to_string()))?;
+    for (path, target) in trusted.targets() {
+        if let Ok(Release { content, safe: None, .. }) =
+            Release::of_target(path, target.length, &target.custom)
+        {
+            let file = location.content(path, target);
+            contents.insert(content, (file.canonicalize().map_err(fault("read", &file))?, 0));
+        }
+    }
+    Ok((files, contents))
+}
+
+fn read_archive(file: &Path) -> io::Result<(Files, Contents)> {
+    let file = file.canonicalize()?;
+    let wrong = || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
+    let (mut files, mut contents, mut room) =
+        (Files::new(), Contents::new(), METADATA_BYTES_MAX as u64);
+    for entry in tar::Archive::new(File::open(&file)?).entries_with_seek()?.take(ENTRIES_MAX) {
+        let mut entry = entry.map_err(|_| wrong())?;
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        if let Some(id) = name.strip_prefix("content/").and_then(Id::parse) {
+            contents.insert(id, (file.clone(), entry.raw_file_position()));
+        } else if let Some(name) = name.strip_prefix("metadata/") {
+            room = room.checked_sub(entry.size()).ok_or_else(wrong)?;
+            entry.read_to_end(files.entry(name.to_owned()).or_default())?;
+        }
+    }
+    files.contains_key("timestamp.json").then_some((files, contents)).ok_or_else(wrong)
+}

@@ -1,0 +1,306 @@
+//! `update add`, `revoke` and `resume`: the changes to the releases in a repository.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use hedgerow_tuf::Target;
+use hedgerow_updates::steps::pack;
+use hedgerow_updates::{Hooks, Index, Kind, Release};
+
+use super::plan::Plan;
+use super::repository::Location;
+use super::store::fault;
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::service::amount::Millis;
+use crate::service::everywhere;
+
+/// The versions of one package that a repository lists, beside the revoked ones.
+const VERSIONS_LISTED: usize = 6;
+const SERVICE_FILE: &str = "service.toml";
+
+/// The options of `update add`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Add {
+    /// A service file, or a folder with a service.toml. With --to: any file or folder.
+    source: PathBuf,
+    /// Install it at this path. A relative path begins in `files` in the data folder.
+    #[arg(long, value_name = "PATH")]
+    to: Option<String>,
+    /// It is a version of the program `hedgerow`.
+    #[arg(long, conflicts_with = "to")]
+    program: bool,
+    /// The name of the package [default: the last part of --to].
+    #[arg(long, requires = "to")]
+    name: Option<String>,
+    /// The version [default: the next number].
+    #[arg(long, value_name = "N")]
+    number: Option<u64>,
+    /// Only for boards with the label channel=NAME.
+    #[arg(long, default_value = "all", value_name = "NAME")]
+    channel: String,
+    /// Only for boards with this processor, such as aarch64 [default: any, or that of the program].
+    #[arg(long)]
+    arch: Option<String>,
+    /// A shell command that checks the new version before the switch.
+    #[arg(long, value_name = "COMMAND")]
+    preflight: Option<String>,
+    /// A shell command that runs after the switch, and after a switch back.
+    #[arg(long, value_name = "COMMAND")]
+    activate: Option<String>,
+    /// A shell command that succeeds if the new version works.
+    #[arg(long, value_name = "COMMAND")]
+    health: Option<String>,
+    /// The time for each command, and for becoming healthy [default: 1m; 10m for a service].
+    #[arg(long, value_name = "TIME")]
+    deadline: Option<Millis>,
+    #[command(flatten)]
+    plan: Plan,
+    #[command(flatten)]
+    location: Location,
+}
+
+pub(super) fn add(context: &Context, add: &Add) -> Outcome {
+    let mut draft = add.location.edit()?;
+    let source = add.source.canonicalize().map_err(fault("read", &add.source))?;
+    // Every board gets every file of a release. By default, the keys are beside the repository.
+    let mut secrets = [&add.location.repo, &context.home].into_iter().chain(&add.location.keys);
+    if let Some(inner) =
+        secrets.find(|it| it.canonicalize().is_ok_and(|it| it.starts_with(&source)))
+    {
+        return Err(wrong(format!(
+            "{} contains {}: put the release into a folder of its own",
+            source.display(),
+            inner.display()
+        )));
+    }
+    let mut release = add.describe(&source)?;
+    let mut older = releases(draft.targets());
+    older.retain(|it| {
+        it.name == release.name
+            && (it.arch == release.arch || it.arch.is_empty() || release.arch.is_empty())
+    });
+    release.version =
+        add.number.unwrap_or(older.last().map_or(1, |it| it.version.saturating_add(1)));
+    release.check().map_err(wrong)?;
+    older.retain(|it| it.channel == release.channel);
+    if older.iter().any(|it| {
+        it.version == release.version || it.version > release.version && it.safe.is_none()
+    }) {
+        return Err(wrong(format!(
+            "{} has version {} or a higher one already: leave --number out",
+            release.name, release.version
+        )));
+    }
+    let archive = Scratch(add.location.repo.join("adding.tar"));
+    let content = match release.kind {
+        Kind::File | Kind::Program => &source,
+        _ => {
+            File::create(&archive.0)
+                .and_then(|to| pack(&source, BufWriter::new(to)))
+                .map_err(fault("pack", &source))?;
+            &archive.0
+        }
+    };
+    let index = File::open(content).and_then(Index::of).map_err(fault("read", content))?;
+    (release.content, release.bytes) = (index.id(), index.len_bytes());
+    draft.add(&release.target(), content, release.custom())?;
+    for old in older
+        .iter()
+        .rev()
+        .filter(|it| it.safe.is_none() && it.arch == release.arch)
+        .skip(VERSIONS_LISTED - 1)
+    {
+        draft.remove(&old.target())?;
+    }
+    draft.finish(context)?;
+    context.note(&format!(
+        "Added {}. `{}` sends it to the boards.",
+        release.target(),
+        context.command("update push")
+    ));
+    Ok(())
+}
+
+/// Boards leave a version for `safe`, or for the version before it.
+pub(super) fn revoke(
+    context: &Context,
+    location: &Location,
+    name: &str,
+    version: u64,
+    safe: Option<u64>,
+) -> Outcome {
+    let mut draft = location.edit()?;
+    let all = releases(draft.targets());
+    for release in found(
+        all.iter().filter(|it| it.name == name && it.version == version),
+        &format!("{name} {version}"),
+    )? {
+        let is_safe = |it: &&Release| {
+            it.safe.is_none()
+                && safe.map_or(it.version < version, |safe| safe == it.version && safe != version)
+        };
+        let is_alike = |it: &&Release| {
+            it.name == name
+                && it.arch == release.arch
+                && (it.channel == release.channel || it.channel == "all")
+        };
+        let Some(safe) = all.iter().filter(is_alike).rfind(is_safe) else {
+            return Err(wrong(format!(
+                "{} has no such version to go to: add a good one, and name it with --to",
+                release.target()
+            )));
+        };
+        draft.set_custom(
+            &release.target(),
+            Release { safe: Some(safe.version), ..release }.custom(),
+        )?;
+    }
+    draft.finish(context)
+}
+
+/// Begins a new round of the newest releases of a package.
+pub(super) fn resume(context: &Context, location: &Location, name: &str, channel: &str) -> Outcome {
+    let mut draft = location.edit()?;
+    let mut all = releases(draft.targets());
+    all.retain(|it| it.name == name && it.channel == channel && it.safe.is_none());
+    let newest = all
+        .iter()
+        .filter(|it| !all.iter().any(|other| other.arch == it.arch && other.version > it.version));
+    for release in found(newest, &format!("{name} in the channel {channel}"))? {
+        draft.set_custom(
+            &release.target(),
+            Release { round: release.round.saturating_add(1), ..release }.custom(),
+        )?;
+    }
+    draft.finish(context)
+}
+
+impl Add {
+    fn describe(&self, source: &Path) -> Outcome<Release> {
+        let text = |given: &Option<String>| given.clone().unwrap_or_default();
+        let mut release = match &self.to {
+            Some(to) => {
+                let (path, found) = (
+                    to.trim_end_matches('/').to_owned(),
+                    source.metadata().map_err(fault("read", source))?,
+                );
+                Release {
+                    name: self.name.clone().unwrap_or_else(|| {
+                        path.rsplit('/').next().unwrap_or_default().to_lowercase()
+                    }),
+                    kind: if found.is_dir() { Kind::Folder } else { Kind::File },
+                    executable: found.is_file() && found.permissions().mode() & 0o100 != 0,
+                    path,
+                    ..Release::default()
+                }
+            }
+            None if self.program => Release {
+                name: Release::PROGRAM.to_owned(),
+                kind: Kind::Program,
+                executable: true,
+                ..Release::default()
+            },
+            None => service(source)?,
+        };
+        release.arch = match &self.arch {
+            None if self.program => arch_of(source).map_err(fault("read", source))?.to_owned(),
+            given => text(given),
+        };
+        // A service may have to fetch its images.
+        let minutes = if matches!(release.kind, Kind::Everywhere | Kind::Service) { 10 } else { 1 };
+        Ok(Release {
+            channel: self.channel.clone(),
+            hooks: Hooks {
+                preflight: text(&self.preflight),
+                activate: text(&self.activate),
+                health: text(&self.health),
+            },
+            deadline_ms: self.deadline.map_or(minutes * 60_000, |time| time.0),
+            rollout: self.plan.rollout(release.kind),
+            ..release
+        })
+    }
+}
+
+fn service(source: &Path) -> Outcome<Release> {
+    let file = if source.is_dir() { source.join(SERVICE_FILE) } else { source.to_owned() };
+    if !file.is_file() || file.extension().is_none_or(|it| it != "toml") {
+        return Err(wrong(format!(
+            "{} is no service file: give --to PATH for other files, or --program",
+            file.display()
+        )));
+    }
+    let (spec, is_everywhere) = everywhere::read_file(&file)?;
+    for container in spec.containers().iter().flat_map(|all| &all.containers) {
+        let image = &container.image.name;
+        let is_inside = image.starts_with("./")
+            && source.join(image).canonicalize().is_ok_and(|it| it.starts_with(source));
+        if !is_inside && !image.contains("@sha256:") {
+            return Err(wrong(format!(
+                "the signature would not cover the image {image}: name it with @sha256:…, or add a folder with {SERVICE_FILE} and image = \"./ARCHIVE\""
+            )));
+        }
+    }
+    let path = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut release =
+        Release { name: spec.name.to_string(), kind: Kind::Service, path, ..Release::default() };
+    if is_everywhere {
+        release.kind = Kind::Everywhere;
+        release.labels = spec.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        release.classes =
+            spec.classes.iter().map(|class| format!("{class:?}").to_lowercase()).collect();
+    }
+    Ok(release)
+}
+
+/// The processor in the header of an ELF file, as boards name theirs.
+fn arch_of(program: &Path) -> io::Result<&'static str> {
+    let mut head = Vec::new();
+    File::open(program)?.take(20).read_to_end(&mut head)?;
+    match head.strip_prefix(b"\x7fELF").and_then(|rest| rest.get(14..)) {
+        Some([0x03, 0]) => Ok("x86"),
+        Some([0x28, 0]) => Ok("arm"),
+        Some([0x3e, 0]) => Ok("x86_64"),
+        Some([0xb7, 0]) => Ok("aarch64"),
+        Some([0xf3, 0]) => Ok("riscv64"),
+        _ => Err(io::Error::other(
+            "it is no program for a known processor; give the program itself, or --arch",
+        )),
+    }
+}
+
+/// The releases among these targets, by version.
+fn releases<'a>(targets: impl IntoIterator<Item = (&'a str, &'a Target)>) -> Vec<Release> {
+    let mut all: Vec<Release> = targets
+        .into_iter()
+        .filter_map(|(path, it)| Release::of_target(path, it.length, &it.custom).ok())
+        .collect();
+    all.sort_by_key(|it| it.version);
+    all
+}
+
+pub(super) fn found<'a>(
+    releases: impl Iterator<Item = &'a Release>,
+    what: &str,
+) -> Outcome<Vec<Release>> {
+    let all = Some(releases.cloned().collect::<Vec<_>>()).filter(|all| !all.is_empty());
+    all.ok_or_else(|| {
+        Failure::new(Exit::NotFound, "no-release", format!("there is no release of {what}"))
+    })
+}
+
+fn wrong(message: String) -> Failure {
+    Failure::new(Exit::Config, "release", message)
+}
+
+/// A file that is removed at the end, unless it was renamed.
+pub(super) struct Scratch(pub(super) PathBuf);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}

@@ -1,0 +1,148 @@
+//! `update status`, and the part of `why` that is about releases.
+
+use std::time::Duration;
+
+use hedgerow::net::updates::Request;
+use hedgerow_tuf::date;
+use hedgerow_updates::{BoardStatus, Phase, ReleaseStatus, Status};
+
+use super::fleet::ask;
+use super::release::found;
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::text::{Table, wrap};
+
+const BAR_WIDTH: usize = 20;
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// So many looks in a row may fail, since the program of this board restarts when it is updated.
+const MISSES_MAX: u32 = 400;
+
+pub(super) async fn show(context: &Context, name: Option<&str>, wait: bool) -> Outcome {
+    let look = async || {
+        let mut status = ask(context, &Request::Status).await?;
+        status.releases.retain(|it| name.is_none_or(|name| it.release.name == name));
+        Ok::<_, Failure>(status)
+    };
+    let (mut status, mut shown, mut misses) = (look().await?, Vec::new(), 0);
+    if let Some(name) = name {
+        found(status.releases.iter().map(|it| &it.release), &format!("{name} on this board"))?;
+    }
+    while wait && status.releases.iter().any(|it| it.state == "spreading") {
+        let lines: Vec<String> =
+            status.releases.iter().filter(|it| it.state == "spreading").map(progress).collect();
+        lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| context.note(line));
+        shown = lines;
+        tokio::time::sleep(LOOK_AGAIN).await;
+        match look().await {
+            Ok(next) => (status, misses) = (next, 0),
+            Err(_) if misses < MISSES_MAX => misses += 1,
+            Err(failure) => return Err(failure),
+        }
+    }
+    context.show(&status, for_people)?;
+    let is_bad = |it: &&ReleaseStatus| {
+        it.state != "done" || count(it, Phase::Failed) > 0 || count(it, Phase::Committed) == 0
+    };
+    match status.releases.iter().find(is_bad).filter(|_| wait) {
+        Some(it) => Err(Failure::new(
+            Exit::Failed,
+            "not-installed",
+            format!("{} is not installed on all boards", it.release.target()),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Sentences about the package or the board with this name.
+pub(crate) async fn findings(context: &Context, name: &str) -> Vec<String> {
+    let mut findings = Vec::new();
+    // An older daemon knows no updates.
+    let status: Status = context.client().get("/v1/updates").await.unwrap_or_default();
+    if let Some(runs) = status.decrees.get(name) {
+        let order = if *runs { "run" } else { "stop" };
+        findings.push(format!("an operator has ordered it to {order} on every board; a newer release replaces this order"));
+    }
+    for it in status.releases {
+        let is_package = it.release.name == name;
+        if is_package {
+            findings.extend([progress(&it)].into_iter().chain(reasons(&it)));
+        }
+        for board in it
+            .boards
+            .iter()
+            .filter(|board| board.name == name || is_package && board.phase != Phase::Committed)
+        {
+            let why = if board.why.is_empty() { String::new() } else { format!(": {}", board.why) };
+            findings.push(format!(
+                "{} on {}: {}{why}",
+                it.release.target(),
+                board.name,
+                phase(board)
+            ));
+        }
+    }
+    findings
+}
+
+fn for_people(status: &Status) -> String {
+    let mut lines = Vec::new();
+    for it in &status.releases {
+        lines.extend([progress(it)].into_iter().chain(reasons(it)).map(|line| wrap(&line, 2)));
+        if count(it, Phase::Committed) < it.boards.len() {
+            let mut table =
+                Table::new(&[("BOARD", 16), ("WAVE", 4), ("HAS", 10), ("STATE", 10), ("WHY", 0)]);
+            for board in &it.boards {
+                let has =
+                    if board.committed == 0 { "-".to_owned() } else { board.committed.to_string() };
+                table.row(vec![
+                    board.name.clone(),
+                    board.wave.to_string(),
+                    has,
+                    phase(board),
+                    board.why.clone(),
+                ]);
+            }
+            lines.push(table.render());
+        }
+    }
+    if lines.is_empty() {
+        lines.push("This board knows no release; `hedgerow update push` brings them.".to_owned());
+    }
+    lines.extend(status.warnings.iter().map(|warning| wrap(&format!("Warning: {warning}"), 2)));
+    lines.join("\n")
+}
+
+pub(crate) fn progress(it: &ReleaseStatus) -> String {
+    let marks = [(Phase::Committed, '#'), (Phase::Failed, 'x'), (Phase::Installing, '>')];
+    let marks: Vec<char> =
+        marks.iter().flat_map(|(phase, mark)| vec![*mark; count(it, *phase)]).collect();
+    let bar: String = (0..BAR_WIDTH)
+        .map(|at| marks.get(at * it.boards.len() / BAR_WIDTH).unwrap_or(&'.'))
+        .collect();
+    format!(
+        "{} [{bar}] {} of {} boards, {}",
+        it.release.target(),
+        count(it, Phase::Committed),
+        it.boards.len(),
+        it.state
+    )
+}
+
+fn reasons(it: &ReleaseStatus) -> impl Iterator<Item = String> {
+    let stale = it.stale_since.map(|since| {
+        format!("stale since {}: no board begins until it is signed and pushed again", date(since))
+    });
+    let unfit = it
+        .boards
+        .is_empty()
+        .then(|| "it fits no board: check its channel, labels and processor".to_owned());
+    Some(it.why.clone()).filter(|why| !why.is_empty()).into_iter().chain(stale).chain(unfit)
+}
+
+fn count(it: &ReleaseStatus, phase: Phase) -> usize {
+    it.boards.iter().filter(|board| board.phase == phase).count()
+}
+
+fn phase(board: &BoardStatus) -> String {
+    format!("{:?}", board.phase).to_lowercase()
+}
