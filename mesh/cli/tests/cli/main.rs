@@ -36,6 +36,7 @@ mod publish;
 mod reach;
 mod releases;
 mod remote;
+mod rollout;
 mod secrets;
 mod services;
 mod stacks;

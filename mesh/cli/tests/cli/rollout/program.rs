@@ -1,0 +1,43 @@
+//! The program replaces itself, and the old one ends a trial that fails.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::Publisher;
+use crate::board::{Place, children, finish_within, hedgerow, lives, until};
+
+#[test]
+fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
+    let mut publisher = Publisher::new();
+    let first = publisher.board.daemon.as_ref().unwrap().id();
+    for (script, reason) in
+        [("exit 3", "ended (exit status: 3)"), ("exec sleep 600", "has not committed")]
+    {
+        publisher.write("bad", &format!("#!/bin/sh\n[ \"$1\" = --version ] || {script}\n"));
+        publisher
+            .update(&["add", "bad", "--program", "--arch", "", "--soak", "0s", "--deadline", "3s"])
+            .json();
+        publisher.halts(reason);
+    }
+    let agents = children(first);
+    assert_eq!(agents.len(), 1, "the first process is the launcher now");
+    publisher.board.signal(Signal::TERM);
+    assert_eq!(publisher.board.ends(), Some(0));
+    until("its agent has ended", || !lives(agents[0]));
+}
+
+#[test]
+fn every_step_of_the_demo_holds() {
+    let (place, mut demo) = (Place::new(), hedgerow());
+    // A debug build on a busy machine may need longer for a restart than a lease of the default preset lasts.
+    demo.env("TMPDIR", &place.0)
+        .args(["demo", "--update", "--nodes", "3", "--preset", "wan", "-o", "json"]);
+    let report = finish_within(demo, "", Duration::from_secs(600)).json();
+    for step in ["everywhere", "waves", "rollback", "program", "no-restart", "halt", "requests"] {
+        assert!(
+            report["steps"].as_array().unwrap().iter().any(|it| it["step"] == step),
+            "{report:#}"
+        );
+    }
+}

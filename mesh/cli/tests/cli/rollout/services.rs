@@ -1,0 +1,92 @@
+//! Services that run everywhere, and releases of services.
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use super::Publisher;
+use crate::board::{Board, children, until};
+
+/// The words with which the service `job` has started on this board.
+fn starts(board: &Board) -> String {
+    board.text(&["logs", "job"]).out.lines().filter_map(|line| line.rsplit(' ').next()).collect()
+}
+
+fn stop_all(publisher: &Publisher, boards: &[&Board]) {
+    publisher.board.json(&["rm", "job"]);
+    for board in boards {
+        until("it has ended", || {
+            board.json(&["ps"])[0].is_null()
+                && children(board.daemon.as_ref().unwrap().id()).is_empty()
+        });
+    }
+}
+
+#[test]
+fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
+    let mut publisher = Publisher::new();
+    let file = |word: &str, more: &str| {
+        format!(
+            "name = 'job'\neverywhere = true\ncommand = ['sh', '-c', 'echo {word}; exec sleep 600']\n{more}"
+        )
+    };
+    let path = publisher.write("job.toml", &file("one", ""));
+    let run = ["run", path.to_str().unwrap()];
+    assert_eq!(publisher.board.json(&run)["active"], "everywhere");
+    let late = publisher.guest("late");
+    until("a new board runs it", || starts(&late) == "one");
+
+    publisher.board.signal(Signal::KILL);
+    publisher.board.ends();
+    publisher.board.up("founder");
+    until("the new agent has it", || publisher.board.json(&["ps"])[0]["state"] == "running");
+    assert_eq!(starts(&publisher.board), "one");
+
+    publisher.write("job.toml", "name = 'job'\ncommand = ['true']");
+    publisher.board.ask(&run).failure(1, "conflict");
+    publisher.write("job.toml", &file("two", "place = { labels = { ring = 'late' } }"));
+    publisher.board.json(&run);
+    until("only the board that fits runs it", || {
+        starts(&late) == "two" && publisher.board.json(&["ps"])[0].is_null()
+    });
+
+    publisher.write("job.toml", &file("three", ""));
+    publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
+    publisher.installs();
+    until("a release replaces the order", || {
+        [&publisher.board, &late].iter().all(|it| starts(it).ends_with("three"))
+    });
+    stop_all(&publisher, &[&publisher.board, &late]);
+}
+
+#[test]
+fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
+    let publisher = Publisher::new();
+    let guest = publisher.guest("guest");
+    let add = |word: &str, health: bool| {
+        let command = format!("command = ['sh', '-c', 'echo {word} >> s/all; exec sleep 600']");
+        let health =
+            format!("health = {{ command = ['{health}'], every = '200ms', grace = '1s' }}");
+        publisher.write("job.toml", &format!("name = 'job'\nstate = 's'\n{command}\n{health}"));
+        publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
+    };
+    let has = |state: &str| {
+        until(state, || {
+            let job = &publisher.board.json(&["ps"])[0];
+            let active = if job["active"] == "guest" { &guest } else { &publisher.board };
+            job["ready"] == true
+                && fs::read_to_string(active.home.join("services/job/s/all"))
+                    .is_ok_and(|it| it.starts_with(state))
+        });
+    };
+    add("one", true);
+    publisher.installs();
+    has("one\n");
+    add("two", true);
+    publisher.installs();
+    has("one\ntwo\n");
+    add("bad", false);
+    publisher.halts("hedgerow run");
+    has("one\ntwo\ntwo\n");
+    stop_all(&publisher, &[&publisher.board, &guest]);
+}
