@@ -288,7 +288,7 @@ impl NetworkBehaviour for Gate {
                 self.close(connection, reason);
             }
             Report::Drained => self.close(connection, "disconnected by this node".into()),
-            Report::Misbehaved(what) if standing.admitted => self.ban(peer, &what),
+            Report::Oversize(what) => self.ban(peer, &what),
             Report::Misbehaved(what) => {
                 self.close(connection, format!("misbehaved: {what}"));
                 self.emit(SwarmEvent::Misbehaved { peer, what });

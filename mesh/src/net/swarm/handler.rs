@@ -47,6 +47,9 @@ pub(super) enum Report {
     Bulk(Goods, BulkStream),
     /// The peer broke a rule; nothing more is read from it.
     Misbehaved(String),
+    /// A control frame is too long. No honest board sends one. But an honest board may send too many hellos: those
+    /// of several connections end up on one when its path changes.
+    Oversize(String),
     /// Not admitted in time.
     Late,
     /// Leaving, and everything is flushed or the time for it is over.
@@ -202,8 +205,8 @@ impl Handler {
                     return Poll::Ready(Report::Control(frame));
                 }
                 Arrival::Oversize(oversize) => {
-                    let what = format!("control frame: {oversize}");
-                    return Poll::Ready(self.misbehave(what));
+                    self.stop_reading();
+                    return Poll::Ready(Report::Oversize(format!("control frame: {oversize}")));
                 }
                 Arrival::End => self.control_in = None,
             }
@@ -212,9 +215,13 @@ impl Handler {
     }
 
     fn misbehave(&mut self, what: String) -> Report {
+        self.stop_reading();
+        Report::Misbehaved(what)
+    }
+
+    fn stop_reading(&mut self) {
         self.misbehaved = true;
         (self.hello_in, self.control_in, self.parked) = (None, None, None);
-        Report::Misbehaved(what)
     }
 
     /// A newer inbound substream replaces an older one: its sender no longer uses the older one.

@@ -341,6 +341,14 @@ impl Peer {
         self.wake_all(state);
     }
 
+    /// Queues hello frames as if they were left over from other connections.
+    #[cfg(test)]
+    pub(super) fn inherit_hellos(&self, count: usize) {
+        let mut state = self.lock();
+        state.hello.extend(vec![vec![1]; count]);
+        self.wake_all(state);
+    }
+
     /// Control frames that no substream has accepted yet.
     #[cfg(test)]
     pub(super) fn unwritten(&self) -> usize {

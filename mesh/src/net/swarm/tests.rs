@@ -286,6 +286,20 @@ async fn a_full_queue_drops_the_newest_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_oversize_frame_bans_a_member_and_surplus_hellos_do_not() {
+    for is_oversize in [false, true] {
+        let (a, mut b) = members(TCP).await;
+        let peer = a.swarm.hub.peer(&b.id).unwrap();
+        match is_oversize {
+            true => peer.push_unchecked(vec![0; FRAME_BYTES_MAX + 1]),
+            false => peer.inherit_hellos(HELLO_FRAMES_MAX + 1),
+        }
+        b.disconnected().await;
+        assert_eq!(b.swarm.hub.conduct().is_banned(&a.id, std::time::Instant::now()), is_oversize);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_oversize_frame_ends_the_connection() {
     let (a, mut b) = members(QUIC).await;
     let peer = a.swarm.hub.peer(&b.id).expect("connected");
