@@ -77,6 +77,7 @@ impl Planner {
         }
         self.planned = Instant::now();
         self.plan.relays = node.relays();
+        self.plan.master = node.directory().newest().map(|newest| newest.master);
         self.plan.contacts = node.linked().map(|record| (record.node, contact(record))).collect();
         self.swarm.borrow().set_plan(&self.plan);
     }

@@ -33,7 +33,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(8);
 pub(super) enum Motive {
     /// The core wants a link.
     Link,
-    /// The connection is silent. It goes through this relay, or through none.
+    /// The connection is silent or badly placed. It goes through this relay, or through none.
     Replace(Option<NodeId>),
     /// The connection is relayed, and a direct dial may succeed by now.
     Improve,

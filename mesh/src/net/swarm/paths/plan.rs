@@ -30,6 +30,9 @@ pub(crate) struct Plan {
     pub(crate) is_public: bool,
     /// The members that can relay, the best one first. This board may be one of them.
     pub(crate) relays: Vec<NodeId>,
+    /// An active gets its lease from the master or from its standby. If the master also relays between the two, its death
+    /// stops both grants. So relayed connections avoid the master.
+    pub(crate) master: Option<NodeId>,
     /// The members to which this board has a link.
     pub(crate) contacts: BTreeMap<NodeId, Contact>,
     /// The addresses that this board listens on, or that its operator announces. The best one comes first.

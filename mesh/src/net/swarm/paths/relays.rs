@@ -158,6 +158,7 @@ impl Relays {
         if ready.iter().any(|relay| !self.ready.contains(relay)) {
             turn.tell(PathNews::Changed);
         }
+        ready.sort_by_key(|relay| Some(*relay) == turn.plan.master);
         self.ready.clone_from(&ready);
         ready
     }

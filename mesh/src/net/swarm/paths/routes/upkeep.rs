@@ -133,7 +133,12 @@ impl Bundle {
     /// Returns a motive now and then if a better path may exist, and soon after the peer has got new addresses.
     pub(super) fn improve(&mut self, turn: &Turn<'_>) -> Option<Motive> {
         let (_, it) = self.carrier().filter(|(_, it)| turn.now >= it.since + SETTLED)?;
+        let is_other = |relay: &_| Some(*relay) != it.relay && *relay != self.peer.id;
+        let leaves_master = it.relay == turn.plan.master
+            && turn.me < self.peer.id
+            && turn.hub.seen.borrow().relays.iter().any(is_other);
         let motive = match it.grade(turn.plan) {
+            Grade::Relayed if leaves_master => Motive::Replace(it.relay),
             Grade::Relayed => Motive::Improve,
             Grade::Tcp if turn.plan.relays.contains(&self.peer.id) => Motive::Quic,
             Grade::Near | Grade::Quic | Grade::Tcp => return None,
