@@ -219,9 +219,10 @@ fn end_with_parent(parent: Option<u32>) -> Outcome {
 }
 
 fn log_to_stderr(verbose: u8) -> Outcome {
+    // The relay warns about each request that it drops while it is busy. The asking board tries again.
     let default = match verbose {
-        0 => "info,libp2p=warn",
-        1 => "info,hedgerow=debug,libp2p=warn",
+        0 => "info,libp2p=warn,libp2p_relay=error",
+        1 => "info,hedgerow=debug,libp2p=warn,libp2p_relay=error",
         _ => "info,hedgerow=trace,libp2p=debug",
     };
     let filter = match std::env::var("HEDGEROW_LOG") {
