@@ -1,7 +1,7 @@
 //! Strangers and misbehaving members. Each one meets a mesh of its own on loopback.
 
 #[path = "../../../tests/mesh/raw.rs"]
-mod raw;
+pub(crate) mod raw;
 mod scene;
 
 use std::net::SocketAddr;

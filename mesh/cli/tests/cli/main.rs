@@ -5,6 +5,7 @@
 
 mod alone;
 mod api;
+mod attacks;
 mod board;
 mod clock;
 mod containers;
@@ -39,6 +40,7 @@ mod remote;
 mod rollout;
 mod secrets;
 mod services;
+mod signing;
 mod stacks;
 mod trials;
 mod unattended;

@@ -1,0 +1,239 @@
+//! Ten attacks on signed updates, by a member of the mesh, against each of three real boards on loopback.
+//!
+//! A hook records each installation. At the end, all boards have installed the honest versions and nothing else.
+
+mod member;
+
+use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
+
+use data_encoding::HEXLOWER;
+use futures::future::join_all;
+use hedgerow::proto::ticket::Ticket;
+use hedgerow_tuf::author::{Key, Repository, Signer as _};
+use hedgerow_tuf::{Files, Target, canonical};
+use hedgerow_updates::message::{Head, Versions};
+use hedgerow_updates::{Hooks, Id, Index, Release, encode_files};
+use serde_json::{Value, json};
+
+use self::member::{Member, frame};
+use crate::board::{Board, Place, until};
+
+/// The positions of the keys. The channel needs two signatures.
+const OFFLINE: usize = 0;
+const ONLINE: usize = 1;
+const CHANNEL: [usize; 2] = [2, 3];
+const NEW_ONLINE: usize = 4;
+
+struct Scene {
+    boards: [Board; 3],
+    ticket: Ticket,
+    repository: Repository,
+    keys: [Key; 5],
+    place: Place,
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn ten_attacks_install_nothing_and_block_no_honest_release() {
+    let mut scene = Scene::new();
+    let first = scene.sign(1, "1");
+    scene.installs("1");
+    let before = scene.repository.clone();
+    scene.sign(2, "2");
+    scene.installs("12");
+
+    println!("replay: an old release, unchanged");
+    scene.offer(&first, "version 1 of `timestamp` is older").await;
+
+    println!("rollback: the stolen online key presents the old release as new");
+    let mut files = first.clone();
+    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = 3.into());
+    scene.offer(&files, "version 1 of `snapshot` is older").await;
+
+    println!("mix-and-match: a new snapshot with the channel of another signed release");
+    let mut files = scene.fork(scene.repository.clone(), 3, "y");
+    files.extend(scene.fork(scene.repository.clone(), 3, "x").remove_entry("3.all.json"));
+    scene.offer(&files, "`all` is not the expected document").await;
+
+    println!("key compromise: the online key, and one of the two keys of the channel");
+    let pin = json!({ "version": 3 });
+    scene.forge(&mut files, "3.all.json", CHANNEL[0], |_| {});
+    scene.forge(&mut files, "3.snapshot.json", ONLINE, |it| it["meta"]["all.json"] = pin.clone());
+    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["meta"]["snapshot.json"] = pin);
+    scene.offer(&files, "has 1 of the 2 valid signatures").await;
+
+    println!("equivocation: a second release with the present timestamp version");
+    let files = scene.fork(before, 3, "x");
+    scene.offer(&files, "two different timestamps").await;
+    let proof =
+        |board: &Board| fs::read(board.home.join("updates/equivocation.second.json")).unwrap();
+    assert!(scene.boards.iter().all(|board| proof(board) == files["timestamp.json"]));
+
+    endless_data(&scene).await;
+    wrong_target_and_slow_retrieval(&mut scene).await;
+    freeze(&mut scene).await;
+    fast_forward(&mut scene).await;
+}
+
+async fn endless_data(scene: &Scene) {
+    println!("endless data: in a document, and in a message");
+    let files = [("timestamp.json".into(), vec![b' '; 20_000])].into();
+    for mut member in scene.offer(&files, "exceeds the limit").await {
+        let mut sent = 0;
+        while member.write(&[0xff; 1 << 16]).await {
+            sent += 1 << 16;
+            assert!(sent < 8 << 20, "the board takes a message of 4 GiB");
+        }
+    }
+}
+
+async fn wrong_target_and_slow_retrieval(scene: &mut Scene) {
+    println!("wrong target: honest metadata, and other bytes");
+    let files = scene.sign(3, "3");
+    scene.offer(&files, r#""timestamp":3"#).await;
+    let index = [&1_u32.to_le_bytes()[..], &Id::of(b"3").0].concat();
+    let content = Id::of(&index);
+    let chunk = |bytes| frame(Head::Chunk { content, chunk: 0 }, bytes);
+    let bytes = [frame(Head::Index { content }, &index), chunk(b"x")].concat();
+    scene.insist(&bytes, "a false chunk").await;
+
+    println!("slow retrieval: the first source of a chunk never ends its message");
+    let mut slow =
+        join_all(scene.boards.iter().map(|board| Member::join(board, &scene.ticket))).await;
+    let have = frame(Head::Have { content, asks: false, starves: false }, &[1]);
+    for bytes in [&have[..]; 5].into_iter().chain(chunk(b"3").chunks(2).take(5)) {
+        join_all(slow.iter_mut().map(|member| member.write(bytes))).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    scene.installs("123");
+}
+
+async fn freeze(scene: &mut Scene) {
+    println!("freeze: a release is withheld until it has expired, and arrives with its content");
+    scene.add(4, "x");
+    scene.repository.sign_for(&scene.keys, now() - 60, Some(30)).unwrap();
+    scene.offer(&scene.repository.files(), r#""state":"stale""#).await;
+    scene.push();
+    until("all boards have the content and refuse it", || {
+        let status = scene.boards[0].json(&["update", "status"]);
+        status["releases"][0]["boards"].to_string().matches("has expired").count() == 3
+    });
+    scene.sign(5, "5");
+    scene.installs("1235");
+}
+
+async fn fast_forward(scene: &mut Scene) {
+    println!("fast-forward: the stolen online key takes the highest version, until a rotation");
+    let mut files = scene.repository.files();
+    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = u64::MAX.into());
+    scene.offer(&files, &format!(r#""timestamp":{}"#, u64::MAX)).await;
+    scene.repository.set_keys("timestamp", &[scene.keys[NEW_ONLINE].public()], 1).unwrap();
+    scene.sign(6, "6");
+    scene.installs("12356");
+    scene.offer(&files, "has 0 of the 1 valid signatures").await;
+}
+
+impl Scene {
+    fn new() -> Self {
+        let mut boards = [Board::founder(), Board::new(), Board::new()];
+        let ticket = boards[0].ticket();
+        for (board, name) in boards[1..].iter_mut().zip(["second", "third"]) {
+            board.joins(&ticket);
+            board.up(name);
+        }
+        let keys = [0, 1, 2, 3, 4].map(|seed| Key::from_seed([seed; 32]));
+        let mut repository = Repository::single(&keys[OFFLINE], &[]);
+        repository.set_keys("all", &CHANNEL.map(|at| keys[at].public()), 2).unwrap();
+        for role in ["snapshot", "timestamp"] {
+            repository.set_keys(role, &[keys[ONLINE].public()], 1).unwrap();
+        }
+        Self {
+            boards,
+            ticket: Ticket::parse(&ticket).unwrap(),
+            repository,
+            keys,
+            place: Place::new(),
+        }
+    }
+
+    fn add(&mut self, version: u64, text: &str) {
+        let activate = r#"cd "$HEDGEROW_HOME" && cat files/app >> installed"#.into();
+        let release = Release {
+            channel: "all".into(),
+            name: "app".into(),
+            path: "app".into(),
+            version,
+            content: Index::of(text.as_bytes()).unwrap().id(),
+            bytes: text.len() as u64,
+            hooks: Hooks { activate, ..Hooks::default() },
+            deadline_ms: 60_000,
+            ..Release::default()
+        };
+        let target = Target::of(text.as_bytes(), release.custom()).unwrap();
+        self.write(&format!("targets/{}", target.location(&release.target())), text.as_bytes());
+        self.repository.add(&release.target(), target).unwrap();
+    }
+
+    fn sign(&mut self, version: u64, text: &str) -> Files {
+        self.add(version, text);
+        assert_eq!(self.repository.sign_for(&self.keys, now(), Some(3_600)).unwrap(), []);
+        self.repository.files()
+    }
+
+    /// A signed release that the honest repository does not continue from.
+    fn fork(&mut self, from: Repository, version: u64, text: &str) -> Files {
+        let honest = std::mem::replace(&mut self.repository, from);
+        let files = self.sign(version, text);
+        self.repository = honest;
+        files
+    }
+
+    /// Changes a document, and signs it with one stolen key.
+    fn forge(&self, files: &mut Files, name: &str, key: usize, change: impl FnOnce(&mut Value)) {
+        let mut document: Value = serde_json::from_slice(&files[name]).unwrap();
+        change(&mut document["signed"]);
+        let sig = HEXLOWER.encode(&self.keys[key].sign(&canonical(&document["signed"])).unwrap());
+        document["signatures"] = json!([{ "keyid": self.keys[key].public().id(), "sig": sig }]);
+        files.insert(name.into(), document.to_string().into());
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) {
+        let path = self.place.0.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+
+    fn push(&self) {
+        self.repository
+            .files()
+            .iter()
+            .for_each(|(name, raw)| self.write(&format!("metadata/{name}"), raw));
+        self.boards[0].json(&["update", "push", "--repo", self.place.0.to_str().unwrap()]);
+    }
+
+    /// Pushes, and checks all contents that each board has ever installed.
+    fn installs(&self, all: &str) {
+        self.push();
+        for board in &self.boards {
+            let installed = || fs::read_to_string(board.home.join("installed")).unwrap_or_default();
+            until("the board installs", || installed().len() >= all.len());
+            assert_eq!(installed(), all);
+        }
+    }
+
+    /// Boasts of newer metadata, and answers with these files.
+    async fn offer(&self, files: &Files, sign: &str) -> Vec<Member> {
+        let versions = Versions { root: u64::MAX, ..Versions::default() };
+        let summary = frame(Head::Summary { versions, notes: 0, asks: false }, &[]);
+        self.insist(&[summary, frame(Head::Metadata, &encode_files(files))].concat(), sign).await
+    }
+
+    async fn insist(&self, bytes: &[u8], sign: &str) -> Vec<Member> {
+        join_all(self.boards.iter().map(|board| Member::insist(board, &self.ticket, bytes, sign)))
+            .await
+    }
+}
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
