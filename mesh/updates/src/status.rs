@@ -32,7 +32,7 @@ pub struct Status {
 pub struct ReleaseStatus {
     /// The release.
     pub release: Release,
-    /// `spreading`, `done`, `halted`, `paused` or `stale`. Boards that are down do not keep it from being done.
+    /// `spreading`, `done`, `halted`, `paused` or `stale`. It can be done without a board that is down and has not begun.
     pub state: String,
     /// The reason of a halt or pause.
     pub why: String,
@@ -100,9 +100,11 @@ impl Updater {
             BoardStatus { name, wave, committed: report.committed, phase: seat.phase, why }
         };
         let (stop, stale_since) = (plan.stop(), self.metadata.stale_since(release, self.now.unix));
+        // A board may count as down while its program restarts, or because the release broke it.
+        let is_open = |seat: &Seat<'_>| seat.is_awaited() || seat.phase == Phase::Installing;
         let state = match stop {
             Some(Hold::Halted { .. }) => "halted",
-            _ if !plan.waves.iter().flatten().any(Seat::is_awaited) => "done",
+            _ if !plan.waves.iter().flatten().any(is_open) => "done",
             Some(_) => "paused",
             None if stale_since.is_some() => "stale",
             None => "spreading",
