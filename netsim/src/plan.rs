@@ -38,8 +38,7 @@ pub struct Plan {
     pub late: BTreeSet<BoardIndex>,
     /// Boards with an invalid ticket.
     pub strangers: BTreeSet<BoardIndex>,
-    /// Boards that relay messages to boards behind a NAT. Random schedules have none, because the real driver
-    /// has no relay client.
+    /// Boards that relay messages to boards behind a NAT.
     pub relays: BTreeSet<BoardIndex>,
     /// Boards that run an older release, which speaks the oldest wire version only.
     pub older: BTreeSet<BoardIndex>,

@@ -10,12 +10,15 @@
 //! Delays, queues, flapping links, sleeping boards, damaged disks and processes that send nonsense also have
 //! a stream of their own (`rough`). Half of the seeds have some of them.
 //!
+//! About one of seven seeds has most boards behind NATs, and relays (`relays`).
+//!
 //! Two of five seeds have faults that begin when a board does something (`cued`).
 //!
 //! [`Schedule::Chaos`] has ten minutes with all kinds of faults, one every 0.1 to 12 s, with services in
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
 
 mod cued;
+mod relays;
 mod rough;
 mod services;
 
@@ -137,6 +140,9 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     join_storm(&mut plan, heal_at);
     cued::add(&mut plan, heal_at, family);
     cued::add_duels(&mut plan, heal_at, family);
+    if family == Schedule::Swarm {
+        relays::add(&mut plan, heal_at);
+    }
     plan
 }
 
