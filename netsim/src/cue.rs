@@ -163,12 +163,12 @@ macro_rules! names {
 names! { RECORDS, record_name, Record:
     Belongs, Admission, Incarnations, Member, Forget, Revocation, Left,
     Term, Table, Identity, Spec, Assigned, Unassigned, Began,
-    Released, Switching, LastTableActedOn, Pinned, Grants, Voters,
+    Released, Switching, LastTableActedOn, Pinned, Grants, Voters, Key,
 }
 
 names! { CLAIMS, claim_name, Claimed:
     Take, NeedStandby, AbortFill, Filled, Ready, Release, Stopped, Lost, Restore,
-    Recover, Able, Begins, NeedAnother,
+    Recover, Able, Begins, NeedAnother, Revert,
 }
 
 #[cfg(test)]
