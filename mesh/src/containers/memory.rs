@@ -47,6 +47,7 @@ const STILL: &[u8] = b"still\n";
 const NOTES: [&str; 4] = ["dump.log", "stats-dump", "restore.log", "stats-restore"];
 /// The longest time in which all processes must stop.
 const DUMP_MAX: Duration = Duration::from_secs(30);
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// Connections are closed, since the next board has another address. Databases hold locks and removed files. runc puts the
 /// restored processes into their new control group.
 const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
@@ -141,8 +142,12 @@ impl Memory {
             let answer = written.as_ref().map_or_else(String::as_bytes, |()| STILL);
             if agent.write_all(answer).await.is_ok() && written.is_ok() {
                 // The agent hangs up when it has read the files, or when it dies.
-                let _ = agent.read(&mut [0; 1]).await;
+                while timeout(LOOK_AGAIN, agent.read(&mut [0; 1])).await.is_err()
+                    && all_hold(&mut dumps)
+                {}
             }
+            // An agent that still reads learns from this that its files are not of one moment.
+            drop(agent);
             self.go_on(dumps).await;
         }
     }
@@ -155,6 +160,9 @@ impl Memory {
         fs::write(self.hold(), "").map_err(|error| error.to_string())?;
         let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
         written.into_iter().collect::<Result<(), _>>()?;
+        if !all_hold(dumps) {
+            return Err("CRIU was killed: the board may lack memory".to_owned());
+        }
         let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
         fs::write(folder(&self.service).join(WHOLE), whole).map_err(|error| error.to_string())
     }
@@ -202,6 +210,12 @@ impl Memory {
 
 /// A container, and the runc that holds it still.
 type Dump = (Runc, Option<Child>);
+
+/// Whether all containers still stand still. The processes go on if their CRIU dies.
+fn all_hold(dumps: &mut [Dump]) -> bool {
+    let mut commands = dumps.iter_mut().filter_map(|(_, child)| child.as_mut());
+    commands.all(|runc| matches!(runc.try_wait(), Ok(None)))
+}
 
 /// Makes the next start of a service one without its memory.
 pub(crate) fn discard(service: &Path) -> io::Result<()> {

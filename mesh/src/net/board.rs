@@ -17,7 +17,7 @@ const RAMFS_MAGIC: u64 = 0x8584_58f6;
 /// Reads the facts. A fact that cannot be read keeps its default, which is the most modest value. `class` is the one that the
 /// program wants, if it does not leave that to this computer.
 pub(crate) fn read(home: &Home, class: Option<Class>) -> Board {
-    let memory_bytes = memory_bytes();
+    let memory_bytes = memory_bytes("MemTotal");
     let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
     let cores = u16::try_from(cores).unwrap_or(u16::MAX);
     Board {
@@ -52,9 +52,10 @@ fn containers_keep(home: &Home) -> Fidelity {
     Fidelity::DiskOnly
 }
 
-fn memory_bytes() -> u64 {
+/// A line of `/proc/meminfo`, such as `MemTotal`.
+pub(super) fn memory_bytes(name: &str) -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
     kib.unwrap_or_default() * 1024
 }

@@ -212,8 +212,18 @@ impl Driver {
                 Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
                     let (digest, spec) = (spec.digest(), self.node.decrypt(&instance, &spec));
                     let on_trial = self.node.is_on_trial(&instance);
-                    let start =
-                        Start { on_trial, instance, epoch, until, kill_bound, digest, spec, begin };
+                    let taken_over = self.node.was_taken_over(&instance);
+                    let start = Start {
+                        on_trial,
+                        taken_over,
+                        instance,
+                        epoch,
+                        until,
+                        kill_bound,
+                        digest,
+                        spec,
+                        begin,
+                    };
                     self.workloads.start(start, &self.swarm);
                 }
                 Effect::Check { instance, order, spec } => {

@@ -100,6 +100,8 @@ pub(crate) struct Start {
     pub(crate) begin: Begin,
     /// Whether this is a new version that must show that it works.
     pub(crate) on_trial: bool,
+    /// Whether the former active has failed.
+    pub(crate) taken_over: bool,
 }
 
 impl Workloads {
@@ -199,13 +201,15 @@ impl Workloads {
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
         self.drills.cancel();
-        let Start { instance, epoch, until, kill_bound, digest, spec, begin, on_trial } = start;
-        let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin };
+        let Start { instance, epoch, until, kill_bound, digest, spec, begin, on_trial, taken_over } =
+            start;
+        let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin, taken_over };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.runtimes.shims.tasks.clone());
+        let workers = self.workers.clone();
         self.workers.spawn((instance, epoch), false, move |thread| {
             let (runtime, job) = job?;
             let _gate = (on_trial && !job.spec.later.health.is_given())
-                .then(|| Gate::close(thread, runtime.clone(), job.folder.clone(), &tasks));
+                .then(|| Gate::close(thread, runtime.clone(), &job, workers, &tasks));
             runtime.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state)
         });
     }

@@ -136,6 +136,19 @@ pub enum Record {
     Voters(Box<KnownVoters>),
     /// The keys for the secrets of an instance. An empty list forgets them.
     Key(Instance, KeptKeys),
+    /// This board never starts the instance under the epoch of the trial again (rule `durable-before-sent`).
+    TrialFailed(Instance, FailedTrial),
+}
+
+/// A new version whose writes are dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailedTrial {
+    /// The epoch of the trial.
+    pub epoch: Epoch,
+    /// The order of the new version.
+    pub tried: SpecHash,
+    /// The order of the old version.
+    pub old: SpecHash,
 }
 
 /// Everything that a node remembers across restarts.
@@ -199,12 +212,14 @@ pub struct KnownAssignment {
     pub released: Option<(Epoch, NodeId, CheckpointId)>,
     /// The revision of the row from which on the former standby no longer counts.
     pub switching: Option<u64>,
+    /// The last trial that has failed here.
+    pub failed_trial: Option<FailedTrial>,
 }
 
 impl KnownAssignment {
     /// For a row that this board has just learnt.
     pub fn new(row: Row) -> Self {
-        Self { row, began: None, released: None, switching: None }
+        Self { row, began: None, released: None, switching: None, failed_trial: None }
     }
 
     fn records(&self) -> Vec<Record> {
@@ -214,6 +229,7 @@ impl KnownAssignment {
         if let Some((epoch, to, last)) = self.released {
             records.push(Record::Released { instance: instance.clone(), epoch, to, last });
         }
+        records.extend(self.failed_trial.map(|it| Record::TrialFailed(instance.clone(), it)));
         records.extend(self.switching.map(|revision| Record::Switching { instance, revision }));
         records
     }
@@ -318,6 +334,9 @@ impl Durable {
             }
             Record::Switching { instance, revision } => {
                 self.change(&instance, |known| known.switching = Some(revision));
+            }
+            Record::TrialFailed(instance, trial) => {
+                self.change(&instance, |known| known.failed_trial = Some(trial));
             }
             Record::Pinned { instance, states } if states.is_empty() => {
                 self.pinned.remove(&instance);

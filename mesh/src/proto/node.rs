@@ -152,7 +152,8 @@ impl Node {
             }
             Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
             Input::Workload { instance, report: Report::Commit { ticket } } => {
-                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.before_commit(&ctx, &instance);
                 copies.on_commit(&mut ctx, &instance, ticket);
             }
             Input::Workload { instance, report } => {

@@ -56,6 +56,8 @@ pub enum DurablePromise {
     Released(Instance, Epoch),
     /// From this revision of the row on, this board no longer counts on its former standby.
     Switching(Instance, u64),
+    /// The new version of this epoch has failed its trial.
+    TrialFailed(Instance, Epoch),
 }
 
 impl Ops {

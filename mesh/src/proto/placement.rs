@@ -96,6 +96,23 @@ pub fn choose_standby(
     choose(needs, (members, silent), table, full, taken, rank)
 }
 
+/// Whether the present boards of `row` can keep the memory of a service, if `spec` wants that.
+///
+/// # Errors
+/// The board that cannot, and why.
+pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<(), NoRoom> {
+    let needs = Needs::of(spec, members.get(&row.active).map(|active| &active.record.board));
+    let boards = [Some(row.active), row.standby, row.fill].into_iter().flatten();
+    for member in boards.filter_map(|node| members.get(&node)) {
+        if let Some(why) = needs.loses_memory(&member.record.board) {
+            return Err(NoRoom {
+                reasons: format!("it is on {}, a board {why}", member.record.name),
+            });
+        }
+    }
+    Ok(())
+}
+
 fn choose<R: Ord>(
     needs: Needs<'_>,
     (members, silent): (&Members, &BTreeSet<NodeId>),
@@ -164,6 +181,10 @@ impl<'a> Needs<'a> {
         if spec.state.is_some() && !board.durable {
             return Some("with a data folder that a reboot empties (tmpfs)");
         }
+        self.loses_memory(board)
+    }
+
+    fn loses_memory(self, board: &Board) -> Option<&'static str> {
         if self.memory && board.runtimes.iter().all(|(_, keeps)| *keeps != Fidelity::Memory) {
             return Some(
                 "unable to keep memory (install CRIU 4.1 or newer, and restart the agent as root)",

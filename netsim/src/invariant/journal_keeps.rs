@@ -155,8 +155,8 @@ impl Sum {
             Record::LastTableActedOn(version) => self.saw = self.saw.max(*version),
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(*lease_ms),
             Record::Voters(known) => self.voters = (**known).clone(),
-            // No simulated service has secrets.
-            Record::Key(..) => {}
+            // No simulated service has secrets, or is updated by a move.
+            Record::Key(..) | Record::TrialFailed(..) => {}
         }
     }
 }

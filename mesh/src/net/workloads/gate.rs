@@ -1,6 +1,5 @@
 //! The trial of a new version that has no `health`: its report `Started` waits until all its parts have worked for a moment.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,10 +8,13 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use super::runtime::{Runtime, STEADY};
+use super::runtime::{Job, Runtime, STEADY};
 use super::worker::Thread;
+use super::workers::{Order, Workers};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The trial fails after this time and the `start_period` of each container.
+const TRIAL_MAX: Duration = Duration::from_secs(120);
 
 /// A report that waits is lost when this is dropped.
 pub(super) struct Gate(AbortHandle);
@@ -21,19 +23,26 @@ impl Gate {
     pub(super) fn close(
         thread: &Thread,
         runtime: Arc<dyn Runtime>,
-        folder: PathBuf,
+        job: &Job,
+        workers: Workers,
         tasks: &Handle,
     ) -> Self {
         let (sender, started) = oneshot::channel();
         thread.gate.set(Some(sender));
         let (instance, reports) = (thread.instance.clone(), thread.reports.clone());
+        let (folder, longest) = (job.folder.clone(), longest(job));
         let task = tasks.spawn(async move {
             let Ok(started) = started.await else { return };
-            let mut since = Instant::now();
+            let (began, mut since) = (Instant::now(), Instant::now());
             while since.elapsed() < STEADY {
                 sleep(LOOK_AGAIN).await;
                 if !runtime.works(&folder) {
                     since = Instant::now();
+                }
+                if since - began > longest {
+                    let why = format!("its containers did not all work within {longest:?}");
+                    workers.tell(&instance, Order::Unhealthy(why));
+                    return;
                 }
             }
             // An error means that the driver is gone.
@@ -41,6 +50,12 @@ impl Gate {
         });
         Self(task.abort_handle())
     }
+}
+
+fn longest(job: &Job) -> Duration {
+    let containers = job.spec.containers().unwrap_or_default().containers;
+    let checks = containers.into_iter().filter_map(|container| container.health);
+    checks.map(|it| Duration::from_millis(it.start_ms)).fold(TRIAL_MAX, Duration::saturating_add)
 }
 
 impl Drop for Gate {

@@ -231,6 +231,7 @@ impl Watch<'_> {
                     ending.end(now + grace, Exit::Stopped);
                 }
                 Order::Kill => ending.end(now, Exit::Stopped),
+                Order::Unhealthy(why) => ending.end(now, Exit::Unhealthy { why }),
                 Order::Commit { ticket, outcome } => self.live.committed(ticket, outcome),
             }
         }

@@ -112,7 +112,7 @@ impl Thread {
         let mut stopped = false;
         for order in self.orders.try_iter() {
             match order {
-                Order::Stop | Order::Kill => stopped = true,
+                Order::Stop | Order::Kill | Order::Unhealthy(_) => stopped = true,
                 Order::Freeze(answer) => {
                     let why = "it is being started".to_owned();
                     let _ = answer.try_send(Err(why));
@@ -212,6 +212,10 @@ impl Thread {
                     connection.send(Request::Stop { grace_ms })?;
                 }
                 Order::Kill => drop(connection.send(Request::Kill)?),
+                Order::Unhealthy(why) => {
+                    asked.unhealthy = Some(why);
+                    connection.send(Request::Kill)?;
+                }
                 Order::Commit { ticket, outcome } => {
                     if let Some(id) = commit_of(ticket, self.run_id) {
                         let result = result_of(outcome);

@@ -88,6 +88,8 @@ pub(super) enum Order {
     Stop,
     /// Kill the service.
     Kill,
+    /// Kill the service, because it does not work. The text is for users.
+    Unhealthy(String),
     /// Answer a commit.
     Commit { ticket: u64, outcome: CommitOutcome },
 }

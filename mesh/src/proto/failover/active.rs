@@ -113,6 +113,7 @@ impl Failover {
         assignment.recall_captures(ctx.holdings, &instance);
         assignment.released = known.released;
         assignment.switching = known.switching;
+        assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
         // This board does not remember what a former standby granted to the earlier process.
         assignment.former_until = self.silent_until.max(ctx.now + self.preset.lease);
         self.assignments.insert(instance, assignment);
@@ -137,9 +138,11 @@ impl Failover {
         let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
         let restarts = moved || changed;
-        if restarts {
+        if moved {
             let stood_by = self.abilities.get(&instance).map(|ability| ability.spec);
             assignment.trial = core::mem::take(&mut assignment.trial).next(&row, stood_by);
+        } else if changed {
+            assignment.replace_trial(ctx);
         }
         if changed {
             assignment.forget_failures();
@@ -271,7 +274,8 @@ impl Failover {
         if !goes_on && (bound || (silent && !assignment.row.released)) {
             return;
         }
-        if matches!(assignment.trial, Trial::Failed(..)) || self.keys.wait(ctx, &assignment.row) {
+        if matches!(assignment.trial, Trial::Failed { .. }) || self.keys.wait(ctx, &assignment.row)
+        {
             return;
         }
         let hash = assignment.row.spec;
@@ -428,12 +432,13 @@ impl Failover {
         ports: Option<&List<(Name, u16), PORTS_MAX>>,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        if ports.is_some() && assignment.has_shim() {
-            assignment.end_trial();
-        }
+        let has_passed = ports.is_some() && assignment.has_shim() && assignment.end_trial();
         let is_ready_now = assignment.run == Run::Running && !assignment.serves && ports.is_some();
         if is_ready_now {
             assignment.serves = true;
+            if has_passed {
+                self.tell_copies(instance);
+            }
             return self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
         }
         // If a stop was asked for meanwhile, the next report is about the end.
@@ -467,7 +472,7 @@ impl Failover {
         assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
         if !stopping && exit != Exit::Fenced {
-            assignment.fail_trial(&exit);
+            assignment.fail_trial(ctx, &exit);
         }
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
         assignment.run = match stopping || exit == Exit::Fenced {
@@ -516,7 +521,8 @@ impl Failover {
             successor: row.fill.filter(|_| row.ready && !switches),
             required,
             restoring: assignment.restoring.map(|(at, _)| at),
-            runs: assignment.run == Run::Running,
+            // No board shall get a state with half a migration.
+            runs: assignment.run == Run::Running && !assignment.trial.is_pending(),
             began_is_durable: assignment.began == assignment.began_kept,
             resumed: assignment.resumed,
         };

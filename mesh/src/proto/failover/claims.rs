@@ -6,7 +6,6 @@
 use core::time::Duration;
 
 use super::active::{Assignment, Run};
-use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover};
 use crate::proto::call_context::CallContext;
 use crate::proto::id::NodeId;
@@ -79,8 +78,8 @@ impl Failover {
             // `durable-before-sent`).
             return assignment.handover.is_none().then_some(Claimed::Release { to, last });
         }
-        if let Trial::Failed(old, _) = assignment.trial {
-            return Some(Claimed::Revert(old));
+        if let Some(order) = assignment.trial.goes_back_to(row) {
+            return Some(Claimed::Revert(order));
         }
         if let Some((at, _)) = assignment.restoring.filter(|(_, until)| ctx.now < *until) {
             return Some(Claimed::Restore(at));

@@ -8,7 +8,6 @@
 use core::time::Duration;
 
 use super::active::{Assignment, Run};
-use super::trial::Trial;
 use super::{Failover, Notice};
 use crate::proto::call_context::CallContext;
 use crate::proto::id::NodeId;
@@ -67,7 +66,7 @@ impl Failover {
         if assignment.handover.is_some() || !assignment.should_run() {
             return Err("it is being moved already");
         }
-        if matches!(assignment.trial, Trial::Open(_) | Trial::Failed(..)) {
+        if assignment.trial.is_pending() {
             // The next board would not know the order to go back to.
             return Err("its new version is on trial");
         }
@@ -211,6 +210,7 @@ impl Failover {
         let (DurablePromise::Assigned(instance, _)
         | DurablePromise::Began(instance, _)
         | DurablePromise::Released(instance, _)
+        | DurablePromise::TrialFailed(instance, _)
         | DurablePromise::Switching(instance, _)) = &kept;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         match kept {
@@ -221,6 +221,10 @@ impl Failover {
             DurablePromise::Began(ref instance, epoch) => {
                 assignment.began_kept = assignment.began_kept.max(Some(epoch));
                 self.tell_copies(instance);
+            }
+            DurablePromise::TrialFailed(_, epoch) => {
+                assignment.note_failed_trial_is_durable(epoch);
+                assignment.claim_at = ctx.now;
             }
             DurablePromise::Released(_, epoch) if epoch == assignment.row.epoch => {
                 assignment.handover = None;

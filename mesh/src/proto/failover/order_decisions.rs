@@ -11,7 +11,7 @@ use crate::proto::change::ChangeOf;
 use crate::proto::id::{Epoch, NodeId};
 use crate::proto::judge::is_revoked;
 use crate::proto::order::{Action, Instance};
-use crate::proto::placement::{choose_active, choose_standby};
+use crate::proto::placement::{choose_active, choose_standby, keeps_memory};
 use crate::proto::reason::CommandError;
 use crate::proto::record::Name;
 use crate::proto::spec::ServiceSpec;
@@ -50,6 +50,7 @@ pub(super) fn decide_run(
             let (name, has_state) = (spec.name.to_string(), spec.state.is_some());
             return Err(CommandError::StateChanged(name, has_state));
         }
+        keeps_memory(row, spec, ctx.members).map_err(|it| CommandError::NoRoom(it.reasons))?;
         // The same specification again changes nothing, so the running service is not restarted. But the order
         // of a revoked operator is replaced (rule `operators-end`).
         let revoked = ctx.specs.order(&row.spec).is_some_and(|old| is_revoked(ctx.members, old));

@@ -5,6 +5,7 @@ mod grants;
 mod handing;
 mod operator;
 mod standby;
+mod trials;
 
 use super::*;
 use crate::proto::bounded::{List, Text};

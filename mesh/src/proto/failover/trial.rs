@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Going back drops the writes of the new version. That is safe only if no client was led to it, and only the process that has
-//! started it knows this. So a trial is not in the journal: after a crash, the new specification stays.
+//! started it knows this. So an open trial is not in the journal: after a crash, the new specification stays. A failed trial is
+//! in the journal before the master hears of it (rule `durable-before-sent`).
 
 use super::Failover;
 use super::assignment::Assignment;
@@ -16,8 +17,11 @@ use crate::proto::call_context::CallContext;
 use crate::proto::change::ChangeOf;
 use crate::proto::exit::Exit;
 use crate::proto::id::Epoch;
+use crate::proto::journal::{FailedTrial, Record};
 use crate::proto::noted::noted;
+use crate::proto::ops::{DurablePromise, Purpose};
 use crate::proto::order::{Instance, Order, Update};
+use crate::proto::spec::Commit;
 use crate::proto::specs::SpecHash;
 use crate::proto::table::Row;
 
@@ -28,44 +32,81 @@ pub(super) enum Trial {
     None,
     /// The new specification has not served yet. The hash names the order that it replaces.
     Open(SpecHash),
-    /// It has ended in this way. Nothing starts until the master has taken it back.
-    Failed(SpecHash, Exit),
+    /// Nothing starts until the master has taken the trial back.
+    Failed { trial: FailedTrial, exit: Exit, is_durable: bool },
     /// The old specification runs, because the new one has ended in this way.
     Reverted(Exit),
 }
 
 impl Trial {
-    /// The trial under a row with another epoch or order. `stood_by` is the order for which this board was the standby.
+    /// The trial that an earlier process has written to the journal.
+    pub(super) fn recall(failed: Option<FailedTrial>, row: &Row) -> Self {
+        let exit = Exit::Error { why: "it did not pass its trial".to_owned() };
+        let failed = failed.filter(|trial| trial.epoch == row.epoch);
+        failed.map_or(Self::None, |trial| Self::Failed { trial, exit, is_durable: true })
+    }
+
+    /// The trial under a row with another epoch. `stood_by` is the order for which this board was the standby.
     pub(super) fn next(self, row: &Row, stood_by: Option<SpecHash>) -> Self {
         match (self, stood_by) {
-            (Self::Failed(old, exit), _) if old == row.spec => Self::Reverted(exit),
+            (Self::Failed { trial, exit, .. }, _) if trial.old == row.spec => Self::Reverted(exit),
             (_, Some(old)) if row.released && old != row.spec => Self::Open(old),
             _ => Self::None,
         }
+    }
+
+    /// Whether the writes of this epoch may still be dropped.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(self, Self::Open(_) | Self::Failed { .. })
+    }
+
+    /// The order that shall go on from the state at which the trial began: the old one, unless an operator has given a newer one.
+    pub(super) fn goes_back_to(&self, row: &Row) -> Option<SpecHash> {
+        let Self::Failed { trial, is_durable: true, .. } = self else { return None };
+        Some(if row.spec == trial.tried { trial.old } else { row.spec })
     }
 
     /// The trial as all members learn of it.
     pub(super) fn told(&self) -> Option<Update> {
         match self {
             Self::None => None,
-            Self::Open(_) | Self::Failed(..) => Some(Update::OnTrial),
+            Self::Open(_) | Self::Failed { .. } => Some(Update::OnTrial),
             Self::Reverted(exit) => Some(Update::Reverted(Text::capped(&exit.to_string()))),
         }
     }
 }
 
 impl Assignment {
-    /// The new specification stays, whatever happens to it from now on.
-    pub(super) fn end_trial(&mut self) {
-        if matches!(self.trial, Trial::Open(_)) {
+    /// The new specification stays, whatever happens to it from now on. Returns whether it was on trial.
+    pub(super) fn end_trial(&mut self) -> bool {
+        let is_open = matches!(self.trial, Trial::Open(_));
+        if is_open {
             self.trial = Trial::None;
+        }
+        is_open
+    }
+
+    /// The writes of the new specification are dropped, if it is on trial.
+    pub(super) fn fail_trial(&mut self, ctx: &mut CallContext<'_>, exit: &Exit) {
+        let Trial::Open(old) = self.trial else { return };
+        let (instance, epoch) = (self.row.instance(), self.row.epoch);
+        let trial = FailedTrial { epoch, tried: self.row.spec, old };
+        self.trial = Trial::Failed { trial, exit: exit.clone(), is_durable: false };
+        let promise = DurablePromise::TrialFailed(instance.clone(), epoch);
+        ctx.persist(Record::TrialFailed(instance, trial), Purpose::Promise(promise));
+    }
+
+    /// An operator gives another order. That order must not find half a migration in the state.
+    pub(super) fn replace_trial(&mut self, ctx: &mut CallContext<'_>) {
+        match self.trial {
+            Trial::Reverted(_) => self.trial = Trial::None,
+            _ => self.fail_trial(ctx, &Exit::Stopped),
         }
     }
 
-    /// The instance has ended by its own fault.
-    pub(super) fn fail_trial(&mut self, exit: &Exit) {
-        if let Trial::Open(old) = self.trial {
-            self.trial = Trial::Failed(old, exit.clone());
+    pub(super) fn note_failed_trial_is_durable(&mut self, epoch: Epoch) {
+        if let Trial::Failed { trial, is_durable, .. } = &mut self.trial {
+            *is_durable |= trial.epoch == epoch;
         }
     }
 }
@@ -74,6 +115,20 @@ impl Failover {
     /// Whether the start of this instance is a trial.
     pub(crate) fn is_on_trial(&self, instance: &Instance) -> bool {
         self.assignments.get(instance).is_some_and(|it| matches!(it.trial, Trial::Open(_)))
+    }
+
+    /// Whether an order that no row names may be needed again.
+    pub(crate) fn may_revert(&self) -> bool {
+        self.assignments.values().any(|it| it.trial.is_pending())
+    }
+
+    /// An acknowledged write is never dropped, so a commit ends the trial.
+    pub(crate) fn before_commit(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let spec = ctx.specs.get(&assignment.row.spec);
+        if spec.is_some_and(|it| it.replicate.commit == Commit::Standby) && assignment.end_trial() {
+            self.tell_copies(instance);
+        }
     }
 }
 
@@ -97,7 +152,7 @@ pub(super) fn revert(ctx: &CallContext<'_>, row: &Row, next: Row, old: SpecHash)
     let ready = row.ready && spec.state.is_none();
     // Without a previous epoch, no state of the trial counts for the start.
     let reverted = Row { spec: old, previous: Epoch(0), ready, lost: false, ..next };
-    (row.released && is_by_move(ctx, &row.spec)).then_some(reverted)
+    (row.released && (old == row.spec || is_by_move(ctx, &row.spec))).then_some(reverted)
 }
 
 fn is_by_move(ctx: &CallContext<'_>, order: &SpecHash) -> bool {

@@ -385,12 +385,17 @@ impl Node {
         self.failover.is_on_trial(instance)
     }
 
+    /// Whether this instance was taken over from a board that has failed. Then its newest writes may be lost in any case.
+    pub fn was_taken_over(&self, instance: &Instance) -> bool {
+        self.rows().get(instance).is_some_and(|row| !row.released && row.previous.0 != 0)
+    }
+
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.
     pub fn containers(&self) -> Option<Vec<String>> {
         let me = self.me.id();
         let is_party = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
-        // Until a master tells this node what runs, services may be missing.
-        self.directory.newest()?;
+        // Until a master tells this node what runs, services may be missing. During a trial, the old version is.
+        self.directory.newest().filter(|_| !self.failover.may_revert())?;
         let rows = self.rows();
         let specs = rows.into_values().filter(is_party).map(|row| self.specs.get(&row.spec));
         let specs: Vec<&ServiceSpec> = specs.collect::<Option<_>>()?;

@@ -44,6 +44,14 @@ pub(in crate::service) fn mount(text: &str) -> Result<Mount, String> {
     Ok(Mount { target: target.to_owned(), source, read_only: mode == "ro" })
 }
 
+/// Replaces each `${PORT_NAME}` by the number of that port in the container.
+fn with_ports(word: &str, spec: &ServiceSpec) -> String {
+    spec.ports.iter().fold(word.to_owned(), |word, port| {
+        let name = port.name.to_ascii_uppercase().replace('-', "_");
+        word.replace(&format!("${{PORT_{name}}}"), &port.port.to_string())
+    })
+}
+
 /// Makes the service one container of this image. The digest is looked up later.
 ///
 /// # Errors
@@ -68,7 +76,7 @@ pub(super) fn contain(
     if let Check::Command(words) = spec.later.health.check.clone() {
         let health = std::mem::take(&mut spec.later.health);
         container.health = Some(ContainerHealth {
-            command: words.iter().map(ToString::to_string).collect(),
+            command: words.iter().map(|word| with_ports(word, spec)).collect(),
             every_ms: health.every_ms.into(),
             timeout_ms: health.timeout_ms.into(),
             retries: health.fail_after.into(),

@@ -1,4 +1,4 @@
-//! The room of a drill: a network without cables, and a scratch folder in the place of the service's folder. Only the thread of
+//! The room of a drill: an isolated network namespace, and a scratch folder in the place of the service's folder. Only the thread of
 //! the drill is in this room, with the threads and processes that it starts.
 
 use std::error::Error;
@@ -82,7 +82,8 @@ fn copy_newest(store: &Path, to: &Path) -> Result<bool, Box<dyn Error>> {
     let state = store.manifest(STATES, newest.ckpt)?;
     fs::create_dir_all(to)?;
     let (disk, bytes) = (statvfs(to)?, state.files().map(|(_, body)| body.size));
-    let needed = bytes.fold(RESERVE_BYTES, u64::saturating_add);
+    // A takeover during the drill needs room for the state, too.
+    let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
         return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
     }

@@ -13,6 +13,7 @@ use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::room::Room;
+use crate::net::board::memory_bytes;
 use crate::proto::bounded::List;
 use crate::proto::id::Epoch;
 use crate::proto::io::{CommitOutcome, Report};
@@ -25,6 +26,9 @@ const LEASE: Duration = Duration::from_secs(10);
 const KILL_BOUND: Duration = Duration::from_secs(1);
 const DRILL_MAX: Duration = Duration::from_secs(600);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
+const MEMORY_RESERVE_PART: u64 = 10;
+const CANCELLED: &str = "it was cancelled";
 
 pub(super) enum Outcome {
     /// The copy works since this moment.
@@ -43,6 +47,9 @@ pub(super) fn drill(
     let Some(_room) = Room::enter(home, job).map_err(|error| error.to_string())? else {
         return Ok(Outcome::NoCopy);
     };
+    if cancelled.load(Ordering::Acquire) {
+        return Err(CANCELLED.to_owned());
+    }
     // The health checks must run on this thread, in the network of the drill.
     let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let tasks = tasks.map_err(|error| error.to_string())?;
@@ -81,7 +88,11 @@ impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, String> {
         let instance = &self.job.instance;
         let (mut started, mut since) = (false, None);
+        let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
+            if memory_bytes("MemAvailable") < reserve {
+                return Err("the standby has too little free memory for it".to_owned());
+            }
             self.workers.extend(instance, Time(after(LEASE)));
             match timeout(LOOK_AGAIN, self.reported.recv()).await.ok().flatten() {
                 Some((_, Report::Started { .. })) => started = true,
@@ -99,7 +110,7 @@ impl Drill<'_> {
                 return Ok(since);
             }
         }
-        Err("it was cancelled".to_owned())
+        Err(CANCELLED.to_owned())
     }
 
     /// Returns when the copy is dead.

@@ -24,15 +24,15 @@ pub(super) struct Fallback<'a> {
 impl<'a> Fallback<'a> {
     /// Call it before the state is prepared. None for a drill, which must report a failure.
     pub(super) fn new(job: &'a Job, state: &State) -> Result<Option<Self>, String> {
-        let State::Chosen { begin, .. } = state else { return Ok(None) };
+        let State::Chosen { begin, taken_over, .. } = state else { return Ok(None) };
         let newest = match begin {
             Begin::From(id) => Some((*id, state.queue(job)?)),
             Begin::GoOn { .. } | Begin::Empty { .. } => None,
         };
         let mark = Mark::read(&job.folder).ok().flatten();
         let lost_power = newest.is_none() && mark.is_some_and(|mark| mark.lost_power());
-        // The state before lacks writes that were acknowledged.
-        let may_go_back = job.spec.replicate.commit != Commit::Standby;
+        // The state before lacks the newest writes. Only a crash may lose writes, and only those without a commit.
+        let may_go_back = *taken_over && job.spec.replicate.commit != Commit::Standby;
         Ok(Some(Self { job, newest, may_go_back, lost_power }))
     }
 

@@ -64,7 +64,8 @@ fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
         let mut bench = Bench::after(1_500);
         let row = row("kv", bench.me, Some(bench.one));
         own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
-        let known = KnownAssignment { row, began, released, switching: Some(9) };
+        let known =
+            KnownAssignment { began, released, switching: Some(9), ..KnownAssignment::new(row) };
         bench.act(0, |f, ctx, _| f.recall(ctx, known));
         let silent = bench.failover.silent_until;
         let a = assignment(&mut bench);
@@ -84,7 +85,7 @@ fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
 fn a_row_that_is_older_than_the_remembered_one_changes_nothing() {
     let mut bench = Bench::new();
     let mine = Row { epoch: Epoch(4), ..row("kv", bench.me, None) };
-    let known = KnownAssignment { row: mine, began: None, released: None, switching: None };
+    let known = KnownAssignment::new(mine);
     bench.act(0, |f, ctx, _| f.recall(ctx, known));
     let older = row("kv", bench.one, None);
     assert_eq!(bench.follows(10, vec![older.clone()]), []);
