@@ -225,6 +225,11 @@ impl Workloads {
     ) {
         let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
         let drills = self.drills.clone();
+        if drills.take_doubt(&instance)
+            && let Some(store) = self.store_workers.known(&instance)
+        {
+            store.put(|worker| worker.check_newest());
+        }
         self.checks.spawn(instance.clone(), move || {
             let result = match &job {
                 Ok((runtime, job)) => runtime.check(job),

@@ -104,7 +104,7 @@ impl Efforts {
                 _ if self.fixed.is_some() => format!("{FIXED} sets it"),
                 None => "the deltas are too small to measure the link".to_owned(),
                 Some((link, cpu)) => format!(
-                    "the link carries {:.1} Mbit/s, and {cpu} % of a core is free for packing",
+                    "the link carries at least {:.1} Mbit/s, and {cpu} % of a core is free for packing",
                     link as f64 / 1e6
                 ),
             };

@@ -218,7 +218,7 @@ impl Fetcher {
 
 /// The complete states here, oldest first. Empty if none may be used as an ancestor.
 fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StoreWorkerError> {
-    let without = std::mem::take(&mut worker.without_ancestor);
+    let without = worker.without_ancestor;
     let states = worker.store()?.states(STATES);
     let states = states.iter().map(|s| HeldState { id: named(s.ckpt), hash: s.hash.0 });
     Ok(if without { Vec::new() } else { states.collect() })
@@ -269,6 +269,7 @@ async fn store_state(
         let finished = finish(worker);
         worker.watch_room();
         let ckpt = finished?.ckpt();
+        worker.without_ancestor = false;
         let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
         worker.weigh(named(ckpt), Weight::of(&manifest));
         Ok(state_bytes(&manifest))

@@ -111,7 +111,7 @@ pub(crate) struct StoreWorker {
     pub(super) index: Index,
     /// The newest state, and how much it holds.
     pub(super) weight: Option<(CheckpointId, Weight)>,
-    /// The last transfer did not fit its ancestor, so the next one must be complete.
+    /// A transfer did not fit its ancestor, so whole states are fetched until one is stored.
     pub(super) without_ancestor: bool,
     /// When the node was last told that the disk is nearly full.
     told_full: Option<Instant>,
@@ -369,6 +369,14 @@ impl StoreWorker {
             }
         }
         Ok(())
+    }
+
+    /// Reads the newest state, and [condemns](Self::condemn) it if it is damaged.
+    pub(crate) fn check_newest(&mut self) {
+        let newest = self.complete().map(|mut all| all.pop());
+        if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.condemn(id))) {
+            tracing::error!(instance = %self.instance, %error, "its newest state cannot be checked");
+        }
     }
 
     /// Handles a state that cannot be read. The lost states are removed from the index, and the node is told.

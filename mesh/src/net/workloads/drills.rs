@@ -52,6 +52,8 @@ struct Entry {
     asked: Instant,
     due: Instant,
     last: Option<Drill>,
+    /// Whether a drill has failed, and the store has not checked its copy since.
+    in_doubt: bool,
 }
 
 impl Drills {
@@ -75,7 +77,13 @@ impl Drills {
             now < entry.asked + FORGOTTEN_AFTER
                 && (*instance != job.instance || entry.order == order)
         });
-        let first = Entry { order, asked: now, due: now + every.min(FIRST_AFTER), last: None };
+        let first = Entry {
+            order,
+            asked: now,
+            due: now + every.min(FIRST_AFTER),
+            last: None,
+            in_doubt: false,
+        };
         let entry = all.entry(job.instance.clone()).or_insert(first);
         entry.asked = now;
         if let Some(last) = &entry.last {
@@ -86,6 +94,12 @@ impl Drills {
             let (this, job) = (self.clone(), job.clone());
             *thread = spawn(move || this.hold(&job, order, every));
         }
+    }
+
+    /// True once after each failed drill: the copy may be rotten.
+    pub(super) fn take_doubt(&self, instance: &Instance) -> bool {
+        let mut schedule = locked(&self.schedule);
+        schedule.all.get_mut(instance).is_some_and(|entry| std::mem::take(&mut entry.in_doubt))
     }
 
     /// Ends the drill that is under way. It is held again later.
@@ -112,6 +126,7 @@ impl Drills {
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
             (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
+            entry.in_doubt = !drill.fault.is_empty();
             self.workers.report(instance, Report::Drilled(drill));
         }
     }

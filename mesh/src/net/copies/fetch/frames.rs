@@ -33,7 +33,10 @@ pub(super) async fn receive(
     }
     let state_bytes = store_state(queue, move |worker| {
         let finished = receiver.finish(worker.store()?);
-        worker.without_ancestor |= finished.as_ref().is_err_and(blames_old_state);
+        if finished.as_ref().is_err_and(blames_old_state) {
+            worker.without_ancestor = true;
+            worker.check_newest();
+        }
         Ok(finished?)
     })
     .await?;

@@ -80,7 +80,7 @@ impl Board {
         loop {
             match self.outcome().await {
                 Input::Fetched { result, .. } => return result,
-                Input::Garbled { .. } => {}
+                Input::Garbled { .. } | Input::Spoilt { .. } => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -131,5 +131,8 @@ async fn a_rotten_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched()
     capture_db(&a, 2, &noise(1, 2_000_000)[5..]).await;
     let why = fetch(&mut a, &mut b, 2).await.0.unwrap_err().why;
     assert!(why.contains(".pack is rotten"), "{why}");
-    assert!(fetch(&mut a, &mut b, 2).await.0.unwrap().full);
+    assert_eq!(on(&b.queue, |worker| worker.complete().unwrap()).await, []);
+    fetch_with(&mut a, &mut b, 2, Fault::CutAt(1_500_000)).await.0.unwrap_err();
+    let rest = fetch(&mut a, &mut b, 2).await.0.unwrap();
+    assert!(rest.full && rest.wire_bytes < 1_000_000, "{rest:?}");
 }
