@@ -23,6 +23,7 @@ mod root;
 mod runc;
 mod setup;
 mod supervisor;
+mod texts;
 mod user;
 
 pub(crate) use supervisor::main;

@@ -36,6 +36,17 @@ pub enum ImageError {
     /// The files to pack include the store, and so the keys of the board.
     #[error("{} contains the data folder of this board, and cannot be a volume. Mount a smaller folder", .0.display())]
     HoldsTheStore(PathBuf),
+    /// The files to pack could not be copied to a standby.
+    #[error(
+        "{} is too large for a volume: a standby gets at most {limit}. Keep it on each board, and name it with `--local`",
+        .path.display()
+    )]
+    TooLargeForState {
+        /// The file or folder.
+        path: PathBuf,
+        /// The limit.
+        limit: String,
+    },
     /// The certificate of the registry is not accepted.
     #[error(
         "this board does not trust the registry {registry}: {cause}. Check the clock of this board. For a registry of your own, \

@@ -13,7 +13,11 @@ use tar::{Builder, EntryType, Header};
 
 use crate::room::Room;
 use crate::store::Folder;
-use crate::{ENTRIES_MAX, ImageError, UNPACKED_BYTES_MAX, digest};
+use crate::{ImageError, digest};
+
+/// The limits of a state that is copied to a standby.
+const ENTRIES_MAX: usize = 1 << 19;
+const GIGABYTES_MAX: u64 = 16;
 
 /// Packed files that other boards can get.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,9 +73,9 @@ fn list(top: &Path) -> Result<Vec<(PathBuf, Metadata)>, ImageError> {
             bytes += meta.len();
             entries.push((path, meta));
         }
-        if entries.len() as u64 > ENTRIES_MAX || bytes > UNPACKED_BYTES_MAX {
-            let limit = format!("{ENTRIES_MAX} files with {} GiB", UNPACKED_BYTES_MAX >> 30);
-            return Err(ImageError::TooLarge { what: top.display().to_string(), limit });
+        if entries.len() > ENTRIES_MAX || bytes > GIGABYTES_MAX * 1_000_000_000 {
+            let limit = format!("{ENTRIES_MAX} files with {GIGABYTES_MAX} GB");
+            return Err(ImageError::TooLargeForState { path: top.to_owned(), limit });
         }
     }
     entries.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -149,8 +149,8 @@ impl Store {
         archive::import(&self.folder, path)
     }
 
-    /// Removes all unpacked images but these. Then removes parts of images, until all images together have at most `quota`
-    /// bytes. An image that is being fetched stays.
+    /// Removes all unpacked images but these. Then removes the parts of other images, until all images together have at most
+    /// `quota` bytes. An image that is being fetched stays.
     ///
     /// Containers that use an image must have ended before: their files would disappear.
     ///
@@ -245,13 +245,13 @@ impl Folder {
 
     fn keep_only(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {
         let mut roots = HashSet::new();
-        let mut small = HashSet::new();
-        let mut layers = HashSet::new();
+        // An image from a file has no registry, so the next standby needs its parts from here.
+        let mut needed = HashSet::new();
         for digest in digests {
             let Some(recipe) = self.recipe(&Digest::parse(digest)?) else { continue };
             roots.insert(recipe.manifest);
-            small.extend(recipe.small);
-            layers.extend(recipe.layers.into_iter().map(|(part, _)| part.digest));
+            needed.extend(recipe.small);
+            needed.extend(recipe.layers.into_iter().map(|(part, _)| part.digest));
         }
         let mut removed = Removed::default();
         // The files go after the claims are free again: that can take long.
@@ -275,13 +275,12 @@ impl Folder {
             }
             let mut blobs = self.blobs.list()?;
             bytes += blobs.iter().map(|(_, _, file)| file.len()).sum::<u64>();
-            // First what no image needs, and the oldest of it.
-            blobs.sort_by_key(|(_, digest, file)| (layers.contains(digest), file.modified().ok()));
+            blobs.sort_by_key(|(.., file)| file.modified().ok());
             for (path, digest, file) in blobs {
                 if bytes <= quota {
                     break;
                 }
-                if !small.contains(&digest) && !busy(&digest) {
+                if !needed.contains(&digest) && !busy(&digest) {
                     fs::remove_file(path)?;
                     bytes -= file.len();
                     removed.bytes += file.len();

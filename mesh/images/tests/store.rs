@@ -31,8 +31,8 @@ fn removes_images_and_then_parts_until_the_quota_fits() {
 
     store.keep_only(&[&images[0]], 0).unwrap();
     assert!(store.get(&images[0]).is_some());
-    // Manifest and configuration stay, the layer does not.
-    assert_eq!(fs::read_dir(home.0.join("images/blobs")).unwrap().count(), 2);
+    // Its manifest, configuration and layer stay for other boards.
+    assert_eq!(fs::read_dir(home.0.join("images/blobs")).unwrap().count(), 3);
     assert!(matches!(store.fetch("", &images[1], &(), &|_| {}), Err(ImageError::Name { .. })));
 }
 

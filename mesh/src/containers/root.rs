@@ -1,10 +1,8 @@
 //! The files that a container sees: its image with a layer of its own above it, and its volumes.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -20,8 +18,6 @@ use crate::workload::overlay;
 
 /// The folder of what containers write beside their volumes, in the state.
 const LAYERS: &str = ".hedgerow-layers";
-/// The texts that were written into the volumes.
-const WRITTEN: &str = ".hedgerow-files.json";
 
 /// Makes the mounts of this thread, and of all that it starts, invisible to the rest of the board.
 pub(super) fn hide_mounts() -> io::Result<()> {
@@ -69,44 +65,6 @@ fn kept_layer(service: &Path, planned: &Planned) -> io::Result<PathBuf> {
         _ => fs::create_dir_all(&layer)?,
     }
     write_durably(&note, image.as_bytes()).map(|()| layer)
-}
-
-/// Writes the texts of the specification into their volumes. A text that was written before is left alone, since the program
-/// may have changed the file.
-pub(super) fn write_files(service: &Path, files: &BTreeMap<String, String>) -> io::Result<()> {
-    let volumes = service.join(VOLUMES);
-    let notes = volumes.join(WRITTEN);
-    let written = fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let written: BTreeMap<String, String> = written.unwrap_or_default();
-    if written == *files {
-        return Ok(());
-    }
-    for (name, text) in files.iter().filter(|(name, text)| written.get(*name) != Some(*text)) {
-        let path = volumes.join(name);
-        // A program in a container may have put links there, which lead to files of the board.
-        let steps = path.ancestors().take_while(|step| *step != volumes);
-        if steps.into_iter().any(Path::is_symlink) {
-            return Err(io::Error::other(format!("{name} is, or is behind, a symbolic link")));
-        }
-        fs::create_dir_all(path.parent().unwrap_or(&volumes))?;
-        let is_new = !path.exists();
-        fs::write(&path, text)?;
-        if is_new {
-            let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
-        }
-    }
-    // A folder that has grown too large for an order has no texts there, and keeps its files.
-    let has_texts =
-        |name: &str| files.keys().any(|other| other.split('/').next() == name.split('/').next());
-    for gone in written.keys().filter(|name| !files.contains_key(*name) && has_texts(name)) {
-        // The program may have removed it itself. Behind a link, it is no file of the volume.
-        let path = volumes.join(gone);
-        if !path.ancestors().skip(1).take_while(|step| *step != volumes).any(Path::is_symlink) {
-            let _ = fs::remove_file(path);
-        }
-    }
-    fs::write(notes, serde_json::to_vec(files)?)
 }
 
 /// The place of a mount from a volume. If the volume is new, it begins with what the image has at that place, as with docker.

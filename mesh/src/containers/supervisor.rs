@@ -15,7 +15,7 @@ use super::news::{Failure, News};
 use super::plan::Plan;
 use super::ports::Ports;
 use super::setup::Setup;
-use super::{network, root};
+use super::{network, root, texts};
 
 /// `shim-containers FOLDER`: runs the containers of the service in that folder.
 pub(crate) fn main(service: &Path) -> ExitCode {
@@ -48,7 +48,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
     let memory = memory.map_err(|error| cannot("keep memory", error))?;
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
-    root::write_files(service, &plan.files)
+    texts::write(service, &plan.files)
         .map_err(|error| cannot("write the files of the volumes", error))?;
     if let Err(why) = network::open_the_way_out() {
         eprintln!("hedgerow: the containers reach no other computer: {why}");

@@ -26,6 +26,8 @@ use crate::schema::Imported;
 const IMPORT_WAIT: Duration = Duration::from_secs(3600);
 /// The programs that may have images on this board. Both understand `save`.
 const ENGINES: [&str; 2] = ["docker", "podman"];
+/// The file in the data folder with the digest that each name had when its registry answered last.
+const DIGESTS: &str = "image-digests.json";
 
 /// Finds all images. Paths of files begin in `folder`.
 ///
@@ -58,20 +60,30 @@ async fn look_up(context: &Context, name: &str, all_logins: &mut Logins) -> Outc
     let found =
         spawn_blocking(move || resolve(&wanted).map(|digest| (digest, needed_logins(&wanted))))
             .await;
+    let notes = context.home.join(DIGESTS);
+    let noted = std::fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    let mut digests: BTreeMap<String, String> = noted.unwrap_or_default();
     let error = match found.map_err(|error| Failure::failed(error.to_string()))? {
         Ok((digest, logins)) => {
             all_logins.extend(logins.clone());
+            digests.insert(name.to_owned(), digest.clone());
+            // Only a later run without the registry needs the note.
+            let _ = std::fs::write(notes, serde_json::json!(digests).to_string());
             let image = Image { name: name.to_owned(), digest: digest.clone() };
             return pull(context, &Pull { image, logins }).await.map(|()| digest);
         }
         Err(error) => error,
     };
-    if !matches!(error, ImageError::Name { .. } | ImageError::Digest(_))
-        && let Some(digest) = from_engine(context, name).await?
-    {
-        return Ok(digest);
-    }
-    Err(Failure::new(Exit::Failed, "image", error.to_string()))
+    let instead = match (&error, digests.remove(name)) {
+        (ImageError::Unreachable { .. } | ImageError::Registry { .. }, Some(digest)) => {
+            eprintln!("warning: {error}. {name} stays the image of the last `run` on this board.");
+            Some(digest)
+        }
+        // docker may have a much older image of this name, which must not meet the newer data.
+        (ImageError::Name { .. } | ImageError::Digest(_), _) | (_, Some(_)) => None,
+        (_, None) => from_engine(context, name).await?,
+    };
+    instead.ok_or_else(|| Failure::new(Exit::Failed, "image", error.to_string()))
 }
 
 /// This board downloads the image. Another board may have the room or the processor that this board lacks, so a failed download

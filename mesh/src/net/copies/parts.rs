@@ -37,6 +37,8 @@ use crate::proto::bounded::Text;
 
 /// Parts that are sent to other boards at the same time. The next board is told to ask again.
 pub(super) const SENT_MAX: usize = 4;
+/// In [`Answer::Later`]: the part is here, and other boards are served first.
+const BUSY: u64 = u64::MAX;
 /// Bytes read from the disk at once.
 const READ_BYTES: usize = 64 << 10;
 
@@ -94,8 +96,7 @@ pub(super) async fn serve(
     let (answer, file) = match (found, turns.try_acquire()) {
         (Found::Nothing, _) => (Answer::No, None),
         (Found::Some(bytes), _) => (Answer::Later(bytes), None),
-        // It is worth waiting for, as if all of it were about to come.
-        (Found::All(_), Err(_)) => (Answer::Later(u64::MAX), None),
+        (Found::All(_), Err(_)) => (Answer::Later(BUSY), None),
         (Found::All(file), Ok(turn)) => (Answer::Here(file.metadata()?.len()), Some((file, turn))),
     };
     outgoing.send(&answer).await?;

@@ -25,7 +25,7 @@ use crate::workload::view::RUNS_CONTAINERS;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
 const TIDY_EVERY: Duration = Duration::from_secs(3600);
-/// Compressed parts of images stay for other boards as long as all images together have at most so many bytes.
+/// Parts that nothing here needs stay for other boards as long as all images together have at most so many bytes.
 const IMAGES_BYTES_MAX: u64 = 4 << 30;
 /// Programs that a board needs for containers, with the packages that have them.
 const PROGRAMS: [(&str, &str); 2] = [("runc", "runc"), ("nft", "nftables")];
@@ -73,12 +73,14 @@ impl Images {
     /// There is no image, or no room for it, for users.
     pub(crate) fn import(&self, path: &Path) -> Result<String, String> {
         let imported = self.store().and_then(|store| store.import(path));
+        self.put_off_tidying();
         imported.map(|image| image.digest).map_err(|error| error.to_string())
     }
 
     /// Packs files of this board, so that all boards can get them from here. Blocks.
     pub(crate) fn pack(&self, path: &Path) -> Result<Seed, String> {
         let packed = self.store().and_then(|store| store.pack_files(path));
+        self.put_off_tidying();
         packed
             .map(|it| Seed { digest: it.digest, bytes: it.bytes })
             .map_err(|error| error.to_string())
@@ -129,6 +131,11 @@ impl Images {
             Some(bytes) if !waits_for_others => Found::Some(bytes),
             _ => Found::Nothing,
         }
+    }
+
+    /// This board is the only source of a new part, so other boards need time to fetch it.
+    fn put_off_tidying(&self) {
+        *self.tidied.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     fn store(&self) -> Result<Store, ImageError> {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::super::fetch::Channel;
 use super::super::messages::{WireError, halves};
 use super::promise::Promise;
-use super::{Answer, Digest, Question, READ_BYTES};
+use super::{Answer, BUSY, Digest, Question, READ_BYTES};
 use crate::net::swarm::{BulkError, Swarm};
 use crate::proto::id::NodeId;
 
@@ -137,6 +137,9 @@ impl Seeker {
                     Ok((_, Answer::Later(bytes))) => {
                         let promise =
                             promises.entry(peer).or_insert_with(|| Promise::new(Instant::now()));
+                        if bytes == BUSY {
+                            promise.queued(Instant::now());
+                        }
                         coming |= self.waits_for(peer, promise, bytes.min(size));
                     }
                     Ok((_, Answer::No)) => {}

@@ -7,17 +7,20 @@ use tokio::time::Instant;
 /// The longest time without a new byte.
 const GRACE: Duration = Duration::from_secs(20);
 /// A board that gets or sends a part more slowly, in bytes per second, is not waited for.
-const SLOWEST: u64 = 64 << 10;
+const SLOWEST: u64 = 8 << 10;
+/// The longest wait for a board that has the part, and sends to others first.
+const BUSY_MAX: Duration = Duration::from_secs(600);
 
 /// A part that another board gets or sends.
 pub(super) struct Promise {
     bytes: u64,
+    began: Instant,
     deadline: Instant,
 }
 
 impl Promise {
     pub(super) fn new(now: Instant) -> Self {
-        Self { bytes: 0, deadline: now + GRACE }
+        Self { bytes: 0, began: now, deadline: now + GRACE }
     }
 
     /// The part has so many bytes now. New bytes earn time, but a board cannot save up more than [`GRACE`].
@@ -25,6 +28,11 @@ impl Promise {
         let earned_ms = bytes.saturating_sub(self.bytes).saturating_mul(1000) / SLOWEST;
         self.deadline = (self.deadline + Duration::from_millis(earned_ms)).min(now + GRACE);
         self.bytes = self.bytes.max(bytes);
+    }
+
+    /// The board has all bytes, and sends to other boards first.
+    pub(super) fn queued(&mut self, now: Instant) {
+        self.deadline = self.deadline.max((now + GRACE).min(self.began + BUSY_MAX));
     }
 
     /// The promise counts as broken from this time on.

@@ -256,7 +256,7 @@ async fn a_board_that_only_promises_delays_one_part_and_no_further_ones() {
     let counted = questions.clone();
     other.serve(move || {
         counted.fetch_add(1, Ordering::SeqCst);
-        Found::Some(u64::MAX)
+        Found::Some(5 << 20)
     });
     let search = spawn_blocking(move || {
         let (seeker, to) = (Seeker::default(), Part::new(b""));

@@ -32,6 +32,14 @@ pub(super) fn fill(
         fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, others, into)?))
             .map_err(|error| format!("cannot import the volume {name}: {error}"))?;
     }
+    let notes = fs::read_dir(volumes.join(NOTES)).into_iter().flatten().flatten();
+    // A volume may have become writable in an order without its files.
+    for note in notes.filter(|note| containers.can_write(&note.file_name().to_string_lossy())) {
+        if fs::read_to_string(note.path()).is_ok_and(|noted| noted != WRITABLE) {
+            write_durably(&note.path(), WRITABLE.as_bytes())
+                .map_err(|error| format!("{}: {error}", note.path().display()))?;
+        }
+    }
     Ok(())
 }
 
