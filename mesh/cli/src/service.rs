@@ -83,8 +83,12 @@ pub(crate) async fn run(
         Some(path) => {
             let (shown, text) = read(path)?;
             let spec = file::parse(&shown, &text)?;
+            let is_everywhere = file::is_everywhere(&text);
+            if is_everywhere {
+                choices.refuse_for_everywhere(&image.imports)?;
+            }
             let spec = containers::with_images(context, spec, path, &image.imports).await?;
-            if file::is_everywhere(&text) {
+            if is_everywhere {
                 return everywhere::run(context, spec).await;
             }
             secrets = Secrets::of(&text);

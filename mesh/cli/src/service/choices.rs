@@ -45,6 +45,24 @@ impl Choices {
         self.memory || self.keep == Some(Keep::Memory)
     }
 
+    /// Each of these options needs a state or a standby.
+    pub(super) fn refuse_for_everywhere(&self, imports: &[String]) -> Outcome {
+        let options = [
+            ("--keep", self.keep.is_some()),
+            ("--memory", self.memory),
+            ("--drill", self.drill.is_some()),
+            ("--update", self.update.is_some()),
+            ("--import", !imports.is_empty()),
+        ];
+        let Some((option, _)) = options.iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
+        let message = format!(
+            "a service that runs everywhere has no state and no standby: leave {option} out"
+        );
+        Err(Failure::new(Exit::Usage, "usage", message))
+    }
+
     /// Lets the options replace the settings of the file.
     ///
     /// # Errors

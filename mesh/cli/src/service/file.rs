@@ -387,6 +387,7 @@ fn wrong_everywhere(file: &File) -> Option<(Range<usize>, String)> {
         ("`keep`", file.keep != Keep::default()),
         ("`replicate`", file.replicate.is_some()),
         ("`drill`", file.drill.is_some()),
+        ("`update`", file.update.is_some()),
         ("`address`", file.address.is_some()),
         ("`secrets`", file.secrets.is_some()),
     ];

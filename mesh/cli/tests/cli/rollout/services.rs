@@ -12,7 +12,7 @@ fn starts(board: &Board) -> String {
     board.text(&["logs", "job"]).out.lines().filter_map(|line| line.rsplit(' ').next()).collect()
 }
 
-fn stop_all(publisher: &Publisher, boards: &[&Board]) {
+pub(super) fn stop_all(publisher: &Publisher, boards: &[&Board]) {
     publisher.board.json(&["rm", "job"]);
     for board in boards {
         until("it has ended", || {
@@ -32,6 +32,10 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     };
     let path = publisher.write("job.toml", &file("one", ""));
     let run = ["run", path.to_str().unwrap()];
+    for option in [["--drill", "1h"], ["--keep", "disk"], ["--update", "move"]] {
+        let told = publisher.board.ask(&[run, option].concat()).failure(2, "usage");
+        assert!(told.contains(option[0]), "{told}");
+    }
     assert_eq!(publisher.board.json(&run)["active"], "everywhere");
     let late = publisher.guest("late");
     until("a new board runs it", || starts(&late) == "one");
