@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use hedgerow_tuf::author::{AuthorError, Signer as _, check_name};
-use hedgerow_tuf::{Files, PublicKey, date};
+use hedgerow_tuf::{PublicKey, date};
 use serde_json::json;
 
 use super::keys::short;
 use super::repository::Location;
 use super::signers::{OfRole, Share, Signers, usage};
-use super::store::{METADATA, name_of};
+use super::store::name_of;
 use crate::context::{Context, print_stderr};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::Lifetime;
@@ -122,8 +122,7 @@ pub(super) fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Keys(location) => keys(context, &location),
         Command::Discard(location) => {
-            let store = location.store()?;
-            store.save(store.documents(METADATA)?, Files::new())?;
+            location.discard()?;
             context.show(&json!({ "drafts": 0 }), |_| "No draft is left.".into())
         }
     }

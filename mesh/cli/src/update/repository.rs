@@ -88,7 +88,31 @@ impl Location {
         self.draft(store)
     }
 
-    pub(super) fn store(&self) -> Outcome<Store> {
+    /// Drops the drafts, and the content that only they name.
+    pub(super) fn discard(&self) -> Outcome {
+        let store = self.store()?;
+        let files = store.documents(METADATA)?;
+        let contents = |drafts| Some(self.contents(&Repository::open(&files, &drafts).ok()?));
+        // A damaged draft must go, too. Its content is unknown.
+        let drafted = store.documents(DRAFTS).ok().and_then(contents);
+        let published = contents(Files::new());
+        store.save(files, Files::new())?;
+        if let (Some(drafted), Some(published)) = (drafted, published) {
+            self.remove_contents(drafted.difference(&published));
+        }
+        Ok(())
+    }
+
+    /// A stranger may have written the draft, and a link beside it. So only files that are really in `targets` go.
+    fn remove_contents<'a>(&self, files: impl Iterator<Item = &'a PathBuf>) {
+        let Ok(targets) = self.repo.canonicalize().map(|it| it.join("targets")) else { return };
+        for file in files.filter(|it| it.canonicalize().is_ok_and(|it| it.starts_with(&targets))) {
+            // A file that stays only takes space.
+            let _ = fs::remove_file(file);
+        }
+    }
+
+    fn store(&self) -> Outcome<Store> {
         match self.repo.exists().then(|| Store::open(&self.repo)).transpose()? {
             Some(store) if self.exists()? => Ok(store),
             _ => {
@@ -180,11 +204,8 @@ impl Draft {
         self.keyring.bind(files.get(FIRST_ROOT))?;
         let published = waiting.is_empty();
         if published {
-            for unused in self.content_before.difference(&self.location.contents(&self.repository))
-            {
-                // A file that stays only takes space.
-                let _ = fs::remove_file(unused);
-            }
+            let used = self.location.contents(&self.repository);
+            self.location.remove_contents(self.content_before.difference(&used));
         }
         if !self.approved {
             context.note("Nothing was signed, because earlier drafts wait, too.");

@@ -172,3 +172,15 @@ fn wrong_options_create_no_repository() {
     desk.ask("rotate beta").failure(4, "no-role");
     desk.ask("rotate root --only x").failure(4, "no-key");
 }
+
+#[test]
+fn discard_removes_the_content_of_drafts_only() {
+    let desk = Desk::new();
+    desk.waiting("init");
+    desk.waiting("add app --to app");
+    let published = desk.files("updates/targets/all/app");
+    assert_eq!(desk.waiting("add app --to app --keys stranger"), ["all"]);
+    assert_ne!(desk.files("updates/targets/all/app"), published);
+    desk.ask("discard").json();
+    assert_eq!(desk.files("updates/targets/all/app"), published);
+}
