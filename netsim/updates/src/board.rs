@@ -20,6 +20,8 @@ pub struct Board {
     pub hostile: Option<Hostile>,
     /// The error of its clock, in seconds.
     pub clock_error: i64,
+    /// Its LAN. The neighbours see a change at the next change of power or partition.
+    pub site: u8,
     /// All warnings so far.
     pub warnings: Vec<String>,
     /// The bytes that it has sent.
@@ -49,6 +51,7 @@ impl Board {
             slots: Slots::default(),
             hostile: None,
             clock_error: 0,
+            site: 0,
             warnings: Vec::new(),
             sent_bytes: 0,
             received_bytes: 0,

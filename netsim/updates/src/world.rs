@@ -265,9 +265,10 @@ impl World {
                 ..Member::default()
             };
             let links = network::neighbours(me, &up, &self.rings).into_iter();
+            let is_near = |at: usize| self.boards[at].site == self.boards[me].site;
             let fleet = Fleet {
                 members: all().map(|(at, board)| (board.id, member(at))).collect(),
-                links: links.map(|at| (self.boards[at].id, true)).collect(),
+                links: links.map(|at| (self.boards[at].id, is_near(at))).collect(),
                 is_known: true,
                 ..Fleet::default()
             };

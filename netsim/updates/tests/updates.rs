@@ -210,6 +210,24 @@ fn a_download_resumes_and_the_next_version_reuses_its_chunks() {
 }
 
 #[test]
+fn a_board_fetches_from_its_own_lan_unless_that_gives_nothing() {
+    const BYTES: u64 = 4_000_000;
+    for (hostile, from_afar) in [(None, 0..BYTES / 20), (Some(Hostile::Hoards), BYTES..2 * BYTES)] {
+        let mut world = mesh(6);
+        world.boards[4..].iter_mut().for_each(|board| board.site = 1);
+        world.power(5, false);
+        push(&mut world, 2, BYTES as usize, Rollout::default());
+        world.settle(2);
+        world.boards.iter_mut().for_each(|board| board.sent_bytes = 0);
+        world.boards[4].hostile = hostile;
+        world.power(5, true);
+        let ms = world.settle(2);
+        let sent: u64 = world.boards[..4].iter().map(|board| board.sent_bytes).sum();
+        assert!(from_afar.contains(&sent) && ms < 10_000, "{sent} bytes, {ms} ms");
+    }
+}
+
+#[test]
 fn a_board_that_was_away_for_sixty_days_catches_up_from_one_neighbour() {
     let mut world = mesh(3);
     world.power(2, false);

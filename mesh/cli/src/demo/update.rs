@@ -6,6 +6,7 @@ mod visitors;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,10 @@ pub(super) async fn play(play: &mut Play, size_mb: Option<u32>) -> Outcome {
         .for_each(|(board, c)| board.host = Ipv4Addr::new(127, a, b, c));
     play.stage.boards[CANARY].label = Some("ring=canary");
     play.stage.published = None;
+    for board in &play.stage.boards {
+        fs::DirBuilder::new().mode(0o700).recursive(true).create(&board.home).map_err(fault)?;
+        fs::write(board.home.join("hedgerow.toml"), "upnp = false\n").map_err(fault)?;
+    }
     if !script::gather(play).await? {
         return Ok(());
     }

@@ -19,7 +19,7 @@ const FIRST: u8 = 31;
 const BUSYBOX: &str = "/bin/busybox";
 
 /// Whether containers can run here, and an image can be made.
-fn can_run() -> bool {
+pub(crate) fn can_run() -> bool {
     if !geteuid().is_root() {
         skip("containers need root");
         return false;
@@ -49,6 +49,12 @@ fn sha256(path: &Path) -> String {
 
 /// Writes an image that says hello, as `docker save` does.
 fn save_image(folder: &Path, archive: &Path) {
+    let says = "echo hello from $HOSTNAME; while :; do /bin/busybox sleep 1; done";
+    save_image_with(folder, archive, says);
+}
+
+/// Writes an image that runs this script.
+pub(crate) fn save_image_with(folder: &Path, archive: &Path, script: &str) {
     let layer = folder.join("layer.tar");
     let mut files = tar::Builder::new(File::create(&layer).unwrap());
     files.append_path_with_name(BUSYBOX, "bin/busybox").unwrap();
@@ -66,11 +72,10 @@ fn save_image(folder: &Path, archive: &Path) {
         "aarch64" => "arm64",
         other => other,
     };
-    let says = "echo hello from $HOSTNAME; while :; do /bin/busybox sleep 1; done";
     let config = json!({
         "architecture": architecture,
         "os": "linux",
-        "config": { "Cmd": ["/bin/sh", "-c", says] },
+        "config": { "Cmd": ["/bin/sh", "-c", script] },
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))] },
     });
     let list = json!([{

@@ -1,12 +1,14 @@
 //! Signed releases on real boards.
 
 mod crashes;
+mod images;
 mod program;
 mod services;
 
 use std::fs;
 use std::path::PathBuf;
 
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::board::{Board, Ended, Place, finish, fits, until};
@@ -19,7 +21,11 @@ struct Publisher {
 
 impl Publisher {
     fn new() -> Self {
-        let publisher = Self { board: Board::founder(), place: Place::new() };
+        let mut board = Board::new();
+        board.json(&["init", "home"]);
+        without_upnp(&board);
+        board.up("founder");
+        let publisher = Self { board, place: Place::new() };
         publisher.update(&["init"]).json();
         publisher
     }
@@ -70,6 +76,7 @@ impl Publisher {
     fn guest(&self, name: &str) -> Board {
         let mut board = Board::new();
         board.joins(&self.board.ticket());
+        without_upnp(&board);
         let mut command = board.up_command(name);
         command.args(["--label", &format!("ring={name}")]);
         board.up_as(command);
@@ -77,6 +84,14 @@ impl Publisher {
         until("the founder sees it", || self.board.sees(&id) == Some("up".into()));
         board
     }
+}
+
+fn without_upnp(board: &Board) {
+    fs::write(board.home.join("hedgerow.toml"), "upnp = false\n").unwrap();
+}
+
+fn received_bytes(board: &Board) -> u64 {
+    board.json(&["update", "status"])["received_bytes"].as_u64().unwrap()
 }
 
 fn version(board: &Board) -> String {
@@ -109,6 +124,29 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
     publisher.update(&["revoke", "app", "3", "--to", "1"]).json();
     publisher.installs();
     assert_eq!([founder, &canary, &newcomer].map(version), ["good 1"; 3]);
+}
+
+#[test]
+fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_program() {
+    let Some(released) = crate::update::released() else { return };
+    let (publisher, mut old) = (Publisher::new(), Board::new());
+    let today = std::mem::replace(&mut old.program, released);
+    old.joins(&publisher.board.ticket());
+    old.up("old");
+    let canary = publisher.guest("canary");
+    let sees_all = |board: &Board| board.status().is_some_and(|status| status["up"] == 3);
+    until("all are up", || [&publisher.board, &old, &canary].into_iter().all(sees_all));
+    publisher.add("1", &["--wave", "ring=canary", "--wave", "50%"]);
+    publisher.installs();
+    assert_eq!([&publisher.board, &canary, &old].map(version), ["1", "1", ""]);
+    until("it is still a member", || sees_all(&old));
+
+    old.signal(Signal::TERM);
+    assert_eq!(old.ends(), Some(0));
+    old.program = today;
+    without_upnp(&old);
+    old.up("old");
+    until("it has caught up", || version(&old) == "1");
 }
 
 #[test]
@@ -149,6 +187,7 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
         far.home.join("updates/root.json"),
     )
     .unwrap();
+    without_upnp(&far);
     far.up("far");
     let import = |file: &str| far.ask(&["update", "import", file]);
     import(&old).json();

@@ -93,7 +93,7 @@ fn boards_of_two_releases_join_each_other_and_carry_on_for_each_other() {
     }
 }
 
-fn released() -> Option<PathBuf> {
+pub(crate) fn released() -> Option<PathBuf> {
     let program = std::env::var_os("HEDGEROW_RELEASED").filter(|path| !path.is_empty());
     if program.is_none() {
         skip("HEDGEROW_RELEASED names no program of the release before, see .ci/released");

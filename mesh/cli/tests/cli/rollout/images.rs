@@ -1,0 +1,74 @@
+//! Releases that carry a container image.
+
+use std::fs;
+
+use super::services::stop_all;
+use super::{Publisher, received_bytes};
+use crate::board::{Board, until};
+use crate::images::{can_run, save_image_with};
+
+const STAY: &str = "trap exit TERM; /bin/busybox sleep 600 & wait";
+
+/// Adds the service `job`, whose image runs this script. Returns the size of the image.
+fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64 {
+    let file = format!("name = 'job'\nimage = './job.tar'\n{keys}");
+    let archive = publisher.write("job/service.toml", &file).with_file_name("job.tar");
+    save_image_with(&publisher.place.0, &archive, script);
+    publisher.update(&[&["add", "job"], options].concat()).json();
+    fs::metadata(archive).unwrap().len()
+}
+
+fn runs(board: &Board, last_words: &str) -> bool {
+    board.json(&["ps"])[0]["state"] == "running"
+        && board.text(&["logs", "job"]).prose().ends_with(last_words)
+}
+
+#[test]
+fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
+    if !can_run() {
+        return;
+    }
+    let publisher = Publisher::new();
+    let canary = publisher.guest("canary");
+    let boards = [&publisher.board, &canary];
+    let add = |script: &str, soak| {
+        add(&publisher, "everywhere = true", script, &["--wave", "ring=canary", "--soak", soak])
+    };
+    let size = add(&format!("echo one; {STAY}"), "0s");
+    publisher.installs();
+    until("both run it", || boards.iter().all(|it| runs(it, "one")));
+    let first = received_bytes(&canary);
+
+    add(&format!("echo two; {STAY}"), "0s");
+    publisher.installs();
+    until("both run the next one", || boards.iter().all(|it| runs(it, "two")));
+    let second = received_bytes(&canary) - first;
+    println!("an image of {size} bytes: {first} received, then {second} for its next version");
+    assert!(first > size && second < size / 3);
+
+    add("exit 3", "30s");
+    publisher.halts("3");
+    until("the canary is back", || boards.iter().all(|it| runs(it, "two")));
+    stop_all(&publisher, &boards);
+}
+
+#[test]
+fn a_new_image_of_a_stateful_service_starts_on_the_standby_with_the_volume() {
+    if !can_run() {
+        return;
+    }
+    let publisher = Publisher::new();
+    let guest = publisher.guest("guest");
+    let (boards, mut actives) = ([&publisher.board, &guest], Vec::new());
+    for (word, all) in [("one", "one"), ("two", "one-two")] {
+        let script =
+            format!("echo -n -{word} >> /data/all; echo $(/bin/busybox cat /data/all); {STAY}");
+        add(&publisher, "volumes = ['data:/data']", &script, &["--soak", "0s"]);
+        publisher.installs();
+        until(all, || boards.iter().any(|it| runs(it, all)));
+        until("the standby is ready", || publisher.board.json(&["ps"])[0]["ready"] == true);
+        actives.push(publisher.board.json(&["ps"])[0]["active"].clone());
+    }
+    assert_ne!(actives[0], actives[1]);
+    stop_all(&publisher, &boards);
+}
