@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, ExitStatus};
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hedgerow_updates::steps::{Launch, Programs};
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,6 +25,9 @@ const FILE: &str = "HEDGEROW_LAUNCHER";
 const AGAIN: i32 = 75;
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const STOP_WAIT: Duration = Duration::from_secs(20);
+/// A committed version is broken if it fails so many times in a row, each time so soon after its start.
+const FAILURES_MAX: u32 = 3;
+const EARLY: Duration = Duration::from_secs(60);
 
 /// It is read once, since the kernel changes the name when a package replaces the file.
 static INSTALLED: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -49,7 +52,8 @@ pub(crate) fn is_repeated() -> bool {
 
 /// Whether this process must be the launcher.
 pub(crate) fn is_needed(home: &Path) -> bool {
-    parent().is_none() && Programs::new(home, installed()).due().program != installed()
+    let programs = Programs::new(home, installed());
+    parent().is_none() && (programs.due().program != installed() || programs.broken().is_some())
 }
 
 /// Makes way for the program that is due. It returns only if that fails.
@@ -69,23 +73,40 @@ pub(crate) async fn run(home: &Path, signals: &mut Signals) -> Outcome {
     let lock = std::fs::File::open(home.join("program")).map_err(fault)?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
         .map_err(|_| hedgerow::net::HomeError::Locked(home.to_owned()))?;
+    // The cause may have been a wrong setting, or a port in use.
+    if programs.broken().is_some() {
+        programs.set_broken(None).map_err(fault)?;
+    }
+    let mut failures = 0;
     loop {
-        let launch = programs.launch().map_err(fault)?;
+        let (launch, began) = (programs.launch().map_err(fault)?, Instant::now());
         tracing::info!(trial = launch.trial.is_some(), "launching {}", launch.program.display());
-        let why = match watch(&programs, &launch, signals).await {
+        let (code, how) = match watch(&programs, &launch, signals).await {
             Ok(None) => return Ok(()),
             Ok(Some(status)) if status.code() == Some(AGAIN) && programs.due() != launch => {
+                failures = 0;
                 continue;
             }
-            Ok(Some(status)) if !is_on_trial(&programs, &launch) => {
-                process::exit(status.code().unwrap_or(1))
-            }
-            Ok(Some(status)) => format!("the new program ended ({status})"),
-            Err(error) if is_on_trial(&programs, &launch) => format!("the new program: {error}"),
-            Err(error) => return Err(fault(error)),
+            Ok(Some(status)) => (status.code().unwrap_or(1), format!("ended ({status})")),
+            Err(error) if launch.program == installed() => return Err(fault(error)),
+            Err(error) => (1, format!("failed: {error}")),
         };
-        tracing::warn!("{why}; going back to the committed version");
-        programs.fail(&why).map_err(fault)?;
+        if is_on_trial(&programs, &launch) {
+            tracing::warn!("the new program {how}; going back to the committed version");
+            programs.fail(&format!("the new program {how}")).map_err(fault)?;
+            continue;
+        }
+        if code == 0 || launch.program == installed() || began.elapsed() > EARLY {
+            process::exit(code);
+        }
+        failures += 1;
+        if failures >= FAILURES_MAX {
+            // Without an agent, no release could mend the fault.
+            let why =
+                format!("the released program {how}, so the installed one runs on this board");
+            tracing::error!("{why}");
+            programs.set_broken(Some(why)).map_err(fault)?;
+        }
     }
 }
 
@@ -97,7 +118,7 @@ async fn watch(
 ) -> std::io::Result<Option<ExitStatus>> {
     let mut agent =
         tokio::process::Command::from(command(&launch.program)).kill_on_drop(true).spawn()?;
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     let is_late = async {
         while is_on_trial(programs, launch) {
             if launch.trial.is_some_and(|limit| began.elapsed() > limit) {

@@ -60,6 +60,8 @@ pub struct Task {
     pub new: Installed,
     /// The committed version.
     pub old: Option<Installed>,
+    /// Another board is ahead. An order from this step would undo what has happened to the service since then.
+    pub is_overtaken: bool,
 }
 
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
@@ -173,6 +175,11 @@ impl Package {
         }
         let attempt = self.attempt.as_mut()?;
         attempt.starts = attempt.starts.saturating_add(1);
-        Some(Task { step: attempt.step, new: attempt.new.clone(), old: self.committed.clone() })
+        Some(Task {
+            step: attempt.step,
+            new: attempt.new.clone(),
+            old: self.committed.clone(),
+            is_overtaken: false,
+        })
     }
 }

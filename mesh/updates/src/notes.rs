@@ -5,6 +5,7 @@ use std::fmt::Debug;
 
 use serde::{Deserialize, Serialize};
 
+use crate::release::is_revoked;
 use crate::{Id, Release};
 
 /// The most notes of boards, and the most notes of operators.
@@ -78,6 +79,28 @@ pub struct Report {
     pub phase: Phase,
     /// The reason of a failure, for people.
     pub why: String,
+    /// Set if its disk or its clock keeps the board from beginning: the version of the timestamp by which it has judged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unable_at: Option<u64>,
+}
+
+impl Report {
+    /// How far the board is with a release. `of_package` has the releases that fit the board.
+    pub(crate) fn phase_of(&self, release: &Release, of_package: &[&Release]) -> Phase {
+        let is_later = |version| version > release.version && !is_revoked(version, of_package);
+        if (self.version, self.round) == (release.version, release.round) {
+            self.phase
+        } else if self.committed == release.version {
+            Phase::Committed
+        } else if is_later(self.committed)
+            || is_later(self.version) && of_package.iter().any(|it| it.version == self.version)
+        {
+            // A board that has passed this version by says nothing about it.
+            Phase::Skipped
+        } else {
+            Phase::Unknown
+        }
+    }
 }
 
 /// How far a board is with a release.
@@ -184,17 +207,6 @@ impl Notes {
     pub(crate) fn report(&self, board: Id, name: &str) -> Option<&Report> {
         let Statement::Results(all) = &self.of_board(board)?.says else { return None };
         all.get(name)
-    }
-
-    pub(crate) fn phase(&self, board: Id, release: &Release) -> Phase {
-        match self.report(board, &release.name) {
-            Some(it) if it.phase == Phase::Skipped => Phase::Skipped,
-            Some(it) if it.committed == release.version => Phase::Committed,
-            Some(it) if (it.version, it.round) == (release.version, release.round) => it.phase,
-            // A board that has passed this version by says nothing about it.
-            Some(it) if it.committed > release.version => Phase::Skipped,
-            _ => Phase::Unknown,
-        }
     }
 
     pub(crate) fn is_paused(&self, release: &Release) -> bool {

@@ -1,5 +1,7 @@
 //! A release: a target with the path `CHANNEL/NAME/VERSION[-ARCH]`, and the fields in its `custom.hedgerow`.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Id, Member};
@@ -42,7 +44,7 @@ pub struct Release {
     pub rollout: Rollout,
     /// The signer raises it to resume a rollout: pauses and failures count for one round.
     pub round: u32,
-    /// Set if the release is revoked: boards leave it for this version.
+    /// Set if the release is revoked: boards leave it for this version. 0: no board begins with it, or with an earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe: Option<u64>,
 }
@@ -188,7 +190,7 @@ impl Release {
             ),
             (
                 relative.split('/').all(|part| !matches!(part, "" | "." | "..")),
-                "a path has no empty part, no `.` and no `..`",
+                "the path (--to) has no empty part, no `.` and no `..`",
             ),
             (self.deadline_ms > 0, "the deadline is more than 0"),
             (waves.len() <= WAVES_MAX, "a release has at most 16 waves"),
@@ -200,6 +202,22 @@ impl Release {
             ),
         ];
         rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err((*rule).to_owned()))
+    }
+
+    /// Whether a revocation in its channel covers this release. `all` has the releases of the repository.
+    pub fn is_revoked_in(&self, all: &[Self]) -> bool {
+        let is_alike = |it: &&Self| {
+            (&it.name, &it.channel, &it.arch) == (&self.name, &self.channel, &self.arch)
+        };
+        is_revoked(self.version, &Vec::from_iter(all.iter().filter(is_alike)))
+    }
+
+    /// Whether it is another package, and one of the two would replace files of the other.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let [a, b] = [self, other].map(|it| Path::new(&it.path));
+        self.name != other.name
+            && [self, other].iter().all(|it| matches!(it.kind, Kind::File | Kind::Folder))
+            && (a.starts_with(b) || b.starts_with(a))
     }
 
     /// Whether the release is meant for this board.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::notes::Notes;
-use crate::{Id, Phase, Release, Wave, Window};
+use crate::{Id, Phase, Release, Report, Wave, Window};
 
 /// The mesh as one board sees it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -21,6 +21,8 @@ pub struct Fleet {
     pub is_known: bool,
     /// This board is a super-peer: it fetches the releases of all boards.
     pub carries_all: bool,
+    /// Most super-peers are up, so the mesh can take an order for a service.
+    pub takes_orders: bool,
 }
 
 /// One board.
@@ -63,6 +65,10 @@ pub(crate) struct Seat<'a> {
     pub(crate) id: Id,
     pub(crate) member: &'a Member,
     pub(crate) phase: Phase,
+    /// The version that it has committed, or 0.
+    committed: u64,
+    /// Its disk or its clock keeps it from beginning. It holds no other board up.
+    pub(crate) is_unable: bool,
 }
 
 /// The boards of a release, wave by wave.
@@ -74,10 +80,22 @@ pub(crate) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(crate) fn new(release: &'a Release, fleet: &'a Fleet, notes: &Notes) -> Self {
+    /// `all` and `timestamp` are the releases and the version of this board's metadata.
+    pub(crate) fn new(
+        release: &'a Release,
+        (all, timestamp): (&[Release], u64),
+        fleet: &'a Fleet,
+        notes: &Notes,
+    ) -> Self {
         let fitting = fleet.members.iter().filter(|(_, member)| release.fits(member));
-        let seats =
-            fitting.map(|(&id, member)| Seat { id, member, phase: notes.phase(id, release) });
+        let silence = Report::default();
+        let seats = fitting.map(|(&id, member)| {
+            let report = notes.report(id, &release.name).unwrap_or(&silence);
+            let of_package = all.iter().filter(|it| it.name == release.name && it.fits(member));
+            let phase = report.phase_of(release, &Vec::from_iter(of_package));
+            let is_unable = report.unable_at == Some(timestamp) && phase != Phase::Committed;
+            Seat { id, member, phase, committed: report.committed, is_unable }
+        });
         let mut left: Vec<Seat<'_>> = seats.filter(|it| it.phase != Phase::Skipped).collect();
         // Another board is the first one in each release and round.
         let salt = format!("{} {}", release.target(), release.round);
@@ -112,19 +130,59 @@ impl<'a> Plan<'a> {
         self.stop().or_else(|| self.before(board)).or(closed.map(Hold::Window))
     }
 
-    fn before(&self, board: Id) -> Option<Hold> {
-        let rollout = &self.release.rollout;
-        for (at, seats) in self.waves.iter().enumerate() {
-            if let Some(place) = seats.iter().position(|it| it.id == board) {
-                let is_ahead = |(at, it): &(usize, &Seat<'_>)| {
-                    *at != place && it.phase == Phase::Installing || *at < place && it.is_awaited()
-                };
-                let mut ahead = seats.iter().enumerate().filter(is_ahead);
-                let (_, seat) = ahead.nth(usize::from(rollout.at_once).checked_sub(1)?)?;
-                return Some(Hold::Turn(seat.member.name.clone()));
+    /// The same for a board that leaves a revoked version. That has no waves, but the boards still take turns.
+    pub(crate) fn hold_down(&self, board: Id) -> Option<Hold> {
+        let above = self.seats().filter(|it| it.committed > self.release.version);
+        self.turn(board, above)
+    }
+
+    /// Why no board will go on unless a person helps.
+    pub(crate) fn deadlock(&self) -> Option<String> {
+        let mut why = self
+            .seats()
+            .find(|it| it.is_unable && it.member.is_up)
+            .map(|it| format!("{} cannot begin", it.member.name));
+        for seat in self.seats().filter(|it| it.is_awaited() || it.phase == Phase::Installing) {
+            if seat.phase == Phase::Installing || seat.committed > self.release.version {
+                return None;
             }
-            if let Some(wave) = rollout.waves.get(at)
-                && !self.waves.iter().flatten().any(|it| it.is_for(wave))
+            match self.before(seat.id)? {
+                hold @ Hold::NoBoard(..) => why = Some(hold.to_string()),
+                Hold::Wave(_) => {}
+                _ => return None,
+            }
+        }
+        why
+    }
+
+    /// Whether more than half of the boards have committed the release.
+    pub(crate) fn has_majority(&self) -> bool {
+        2 * self.seats().filter(|it| it.phase == Phase::Committed).count() > self.seats().count()
+    }
+
+    pub(crate) fn seats(&self) -> impl Iterator<Item = &Seat<'a>> {
+        self.waves.iter().flatten()
+    }
+
+    fn turn<'s>(&self, board: Id, seats: impl Iterator<Item = &'s Seat<'s>>) -> Option<Hold> {
+        let mut is_before = true;
+        let mut ahead = seats.filter(|it| {
+            is_before &= it.id != board;
+            it.id != board && it.phase == Phase::Installing || is_before && it.is_awaited()
+        });
+        let seat = ahead.nth(usize::from(self.release.rollout.at_once).checked_sub(1)?)?;
+        Some(Hold::Turn(seat.member.name.clone()))
+    }
+
+    fn before(&self, board: Id) -> Option<Hold> {
+        for (at, seats) in self.waves.iter().enumerate() {
+            if seats.iter().any(|it| it.id == board) {
+                return self.turn(board, seats.iter());
+            }
+            // A commit in a later wave shows that this wave had a board, and has passed.
+            if let Some(wave) = self.release.rollout.waves.get(at)
+                && !self.seats().any(|it| it.is_for(wave))
+                && !self.waves[at..].iter().flatten().any(|it| it.phase == Phase::Committed)
             {
                 return Some(Hold::NoBoard(at + 1, wave.label.clone()));
             }
@@ -154,7 +212,9 @@ impl Seat<'_> {
     }
 
     pub(crate) fn is_awaited(&self) -> bool {
-        self.member.is_up && !matches!(self.phase, Phase::Committed | Phase::Failed)
+        self.member.is_up
+            && !self.is_unable
+            && !matches!(self.phase, Phase::Committed | Phase::Failed)
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Versions;
-use crate::rollout::{Hold, Plan, Seat};
+use crate::rollout::{Hold, Seat};
 use crate::{Phase, Release, Updater};
 
 /// The answer to `update status`.
@@ -32,9 +32,9 @@ pub struct Status {
 pub struct ReleaseStatus {
     /// The release.
     pub release: Release,
-    /// `spreading`, `done`, `halted`, `paused` or `stale`. It can be done without a board that is down and has not begun.
+    /// `spreading`, `done`, `halted`, `paused`, `stale` or `stuck`. It can be done without a board that is down and has not begun.
     pub state: String,
-    /// The reason of a halt or pause.
+    /// Why it is halted, paused or stuck.
     pub why: String,
     /// Set if its metadata has expired: when, in unix seconds.
     pub stale_since: Option<u64>,
@@ -83,7 +83,7 @@ impl Updater {
     }
 
     fn status_of(&self, release: &Release) -> ReleaseStatus {
-        let plan = Plan::new(release, &self.fleet, &self.notes);
+        let plan = self.plan(release);
         let board = |seat: &Seat<'_>, wave| {
             let report = self.notes.report(seat.id, &release.name).cloned().unwrap_or_default();
             let why = match seat.phase {
@@ -93,6 +93,9 @@ impl Updater {
                 }
                 _ if seat.id == self.me => self.obstacle(release),
                 _ if !seat.member.is_up => Some("the board is down".to_owned()),
+                Phase::Waiting if report.committed > release.version => {
+                    plan.hold_down(seat.id).map(|hold| hold.to_string())
+                }
                 Phase::Waiting => plan.hold(seat.id, self.now.unix).map(|hold| hold.to_string()),
                 _ => None,
             };
@@ -102,18 +105,23 @@ impl Updater {
         let (stop, stale_since) = (plan.stop(), self.metadata.stale_since(release, self.now.unix));
         // A board may count as down while its program restarts, or because the release broke it.
         let is_open = |seat: &Seat<'_>| seat.is_awaited() || seat.phase == Phase::Installing;
+        let deadlock = plan.deadlock();
         let state = match stop {
             Some(Hold::Halted { .. }) => "halted",
-            _ if !plan.waves.iter().flatten().any(is_open) => "done",
+            _ if deadlock.is_none() && !plan.seats().any(is_open) => "done",
             Some(_) => "paused",
             None if stale_since.is_some() => "stale",
+            None if deadlock.is_some() => "stuck",
             None => "spreading",
         };
         let waves = plan.waves.iter().zip(1..);
         ReleaseStatus {
             release: release.clone(),
             state: state.to_owned(),
-            why: stop.map(|hold| hold.to_string()).unwrap_or_default(),
+            why: stop
+                .map(|hold| hold.to_string())
+                .or(deadlock.filter(|_| state == "stuck"))
+                .unwrap_or_default(),
             stale_since,
             boards: waves
                 .flat_map(|(seats, wave)| seats.iter().map(move |seat| board(seat, wave)))

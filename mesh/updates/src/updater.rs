@@ -3,6 +3,7 @@
 mod chunks;
 mod decide;
 mod gossip;
+mod results;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Seek};

@@ -81,6 +81,61 @@ fn only_a_signed_revocation_downgrades() {
     world.settle(1);
 }
 
+fn one_by_one() -> Rollout {
+    Rollout { at_once: 1, soak_ms: SOAK_MS, ..Rollout::default() }
+}
+
+#[test]
+fn boards_take_turns_on_the_way_down() {
+    let mut world = mesh(6);
+    for version in [2, 3] {
+        push(&mut world, version, 1_000, one_by_one());
+        world.settle(version);
+    }
+    world.run(2_000);
+    world.boards.iter_mut().for_each(|board| board.slots.history.clear());
+    world.publisher.change(3, |release| release.safe = Some(2));
+    world.push();
+    world.settle(2);
+    let (stages, commits) = (began(&world, Step::Stage), began(&world, Step::Commit));
+    assert!((0..5).all(|at| commits[at] < stages[at + 1]), "{stages:?} {commits:?}");
+}
+
+#[test]
+fn a_board_that_cannot_begin_holds_no_other_board() {
+    for unable in 1..4 {
+        let mut world = mesh(4);
+        world.boards[unable].clock_error = 3650 * DAY as i64;
+        push(&mut world, 2, 1_000, one_by_one());
+        world.run(30_000);
+        assert_eq!(began(&world, Step::Commit).len(), 3);
+        assert_eq!(world.boards[0].status().releases[0].state, "stuck");
+    }
+}
+
+#[test]
+fn a_new_board_gets_the_version_of_most_boards_although_one_has_failed() {
+    let mut world = World::new(1, 6);
+    world.power(5, false);
+    world.boards[4].slots.unhealthy.insert(2);
+    for version in [1, 2] {
+        push(&mut world, version, 1_000, Rollout { soak_ms: SOAK_MS, ..Rollout::default() });
+        world.run(20_000);
+    }
+    world.power(5, true);
+    world.run(20_000);
+    assert_eq!(world.versions(), [2, 2, 2, 2, 1, 2]);
+}
+
+#[test]
+fn other_content_with_an_installed_number_is_no_success() {
+    let mut world = mesh(2);
+    push(&mut world, 1, 2_000, Rollout::default());
+    world.run(5_000);
+    let rollout = &world.boards[0].status().releases[0];
+    assert!(rollout.state == "halted" && rollout.boards[0].why.contains("--number"));
+}
+
 #[test]
 fn each_wave_waits_for_the_soak_of_the_wave_before_even_without_the_publisher() {
     let mut world = mesh(12);

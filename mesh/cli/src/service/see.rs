@@ -32,7 +32,17 @@ pub(crate) async fn ps(context: &Context) -> Outcome {
 /// No daemon answers, there is no such service or port, or the service does not run.
 pub(crate) async fn resolve(context: &Context, name: &ShortName, port: Option<&str>) -> Outcome {
     let path = format!("/v1/resolve/{}", segment(&name.to_string()));
-    let mut resolved: Resolved = context.client().get(&path).await?;
+    let answer = context.client().get(&path).await;
+    if answer.is_err()
+        && super::find(context, &name.to_string())
+            .await
+            .is_ok_and(|it| it.is_some_and(|it| it.is_everywhere()))
+    {
+        let message =
+            format!("`{name}` runs everywhere: connect to its published port on any board");
+        return Err(Failure::new(Exit::NotFound, "everywhere", message));
+    }
+    let mut resolved: Resolved = answer?;
     let ports: Vec<&str> = resolved.endpoints.keys().map(String::as_str).collect();
     let listed = ports.join(", ");
     if let Some(port) = port {

@@ -205,7 +205,11 @@ fn rotate(context: &Context, Rotate { role, only, signers, location }: &Rotate) 
         }
     }
     signers.apply(&mut draft, role, staying)?;
-    draft.finish(context)
+    draft.finish(context)?;
+    context.note(&format!(
+        "`hedgerow update keys` shows the new keys of `{role}`: back them up. Keep the old ones until `hedgerow update push` has sent the change to the boards."
+    ));
+    Ok(())
 }
 
 fn keys(context: &Context, location: &Location) -> Outcome {

@@ -28,10 +28,12 @@ const ENTRIES_MAX: usize = 8192;
 /// For each content: its file, and where it begins there.
 type Contents = BTreeMap<Id, (PathBuf, u64)>;
 
-pub(super) async fn push(context: &Context, location: &Location) -> Outcome {
+/// Returns the rollouts that the board knew before.
+pub(super) async fn push(context: &Context, location: &Location) -> Outcome<Vec<Release>> {
     let (files, contents) = read_repository(location)?;
     let root = String::from_utf8_lossy(files.get(FIRST_ROOT).map_or(&[], |it| it)).into_owned();
-    let is_first = ask(context, &Request::Status).await?.metadata.root == 0;
+    let before = ask(context, &Request::Status).await?;
+    let is_first = before.metadata.root == 0;
     if is_first {
         order(context, Statement::Anchor(root.clone())).await?;
         context.note("From now on, the boards of this mesh trust only this repository.");
@@ -43,7 +45,7 @@ pub(super) async fn push(context: &Context, location: &Location) -> Outcome {
     if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
         order(context, Statement::Anchor(root)).await?;
     }
-    Ok(())
+    Ok(before.releases.into_iter().map(|it| it.release).collect())
 }
 
 pub(super) async fn import(context: &Context, file: &Path) -> Outcome {

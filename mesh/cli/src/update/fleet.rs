@@ -22,7 +22,7 @@ pub(crate) enum Command {
     Add(Box<release::Add>),
     /// Give the repository to this board, which passes it on.
     Push {
-        /// Show the progress until the rollouts end. Fail unless all boards succeed.
+        /// Show the progress until the new rollouts end. Fail unless all boards succeed.
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
@@ -57,9 +57,9 @@ pub(crate) enum Command {
         name: String,
         /// The bad version.
         number: u64,
-        /// The safe version [default: the one before].
+        /// A version that is known to work. 0: withdraw the package; boards keep what they have.
         #[arg(long, value_name = "N")]
-        to: Option<u64>,
+        to: u64,
         #[command(flatten)]
         location: Location,
     },
@@ -87,10 +87,12 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
     match command {
         Command::Add(add) => release::add(context, &add),
         Command::Push { wait, location } => {
-            carry::push(context, &location).await?;
-            status::show(context, None, wait).await
+            let before = carry::push(context, &location).await?;
+            status::show(context, None, wait.then_some(&before)).await
         }
-        Command::Status { name, wait } => status::show(context, name.as_deref(), wait).await,
+        Command::Status { name, wait } => {
+            status::show(context, name.as_deref(), wait.then_some(&[])).await
+        }
         Command::Pause { name } => {
             let all = ask(context, &Request::Status).await?.releases;
             for release in release::found(
@@ -99,7 +101,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
             )? {
                 order(context, Statement::Pause(release.target(), release.round)).await?;
             }
-            status::show(context, Some(&name), false).await
+            status::show(context, Some(&name), None).await
         }
         Command::Resume { name, channel, location } => {
             release::resume(context, &location, &name, &channel)
@@ -112,7 +114,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Import { file } => {
             carry::import(context, &file).await?;
-            status::show(context, None, false).await
+            status::show(context, None, None).await
         }
         Command::Describe { file, to } => everywhere::describe(context, &file, &to).await,
     }

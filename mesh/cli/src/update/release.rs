@@ -10,7 +10,7 @@ use hedgerow_updates::steps::pack;
 use hedgerow_updates::{Hooks, Index, Kind, Release};
 
 use super::plan::Plan;
-use super::repository::Location;
+use super::repository::{Draft, Location};
 use super::store::fault;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -78,6 +78,7 @@ pub(super) fn add(context: &Context, add: &Add) -> Outcome {
     }
     let mut release = add.describe(&source)?;
     let mut older = releases(draft.targets());
+    refuse_conflicts(&release, &older)?;
     older.retain(|it| {
         it.name == release.name
             && (it.arch == release.arch || it.arch.is_empty() || release.arch.is_empty())
@@ -115,22 +116,45 @@ pub(super) fn add(context: &Context, add: &Add) -> Outcome {
     {
         draft.remove(&old.target())?;
     }
-    draft.finish(context)?;
-    context.note(&format!(
-        "Added {}. `{}` sends it to the boards.",
-        release.target(),
-        context.command("update push")
-    ));
+    finish(draft, context, &format!("Added {}", release.target()))
+}
+
+/// The boards would refuse such a release. Other channels may reach other boards.
+fn refuse_conflicts(new: &Release, all: &[Release]) -> Outcome {
+    let meets =
+        |it: &&Release| it.channel == new.channel && it.arch == new.arch && !it.is_revoked_in(all);
+    for old in all.iter().filter(meets) {
+        let has_moved = matches!(new.kind, Kind::File | Kind::Folder) && old.path != new.path;
+        if old.overlaps(new) {
+            return Err(wrong(format!(
+                "{} belongs to the package {}: choose another --to",
+                old.path, old.name
+            )));
+        } else if old.name == new.name && (old.kind != new.kind || has_moved) {
+            return Err(wrong(format!(
+                "{} has another kind or path ({}): give this package another name",
+                old.target(),
+                old.path
+            )));
+        }
+    }
     Ok(())
 }
 
-/// Boards leave a version for `safe`, or for the version before it.
+fn finish(draft: Draft, context: &Context, change: &str) -> Outcome {
+    draft.finish(context)?;
+    context
+        .note(&format!("{change}. `{}` sends it to the boards.", context.command("update push")));
+    Ok(())
+}
+
+/// Boards leave a version for `safe`. With 0, the boards that have it keep it.
 pub(super) fn revoke(
     context: &Context,
     location: &Location,
     name: &str,
     version: u64,
-    safe: Option<u64>,
+    safe: u64,
 ) -> Outcome {
     let mut draft = location.edit()?;
     let all = releases(draft.targets());
@@ -138,34 +162,34 @@ pub(super) fn revoke(
         all.iter().filter(|it| it.name == name && it.version == version),
         &format!("{name} {version}"),
     )? {
-        let is_safe = |it: &&Release| {
-            it.safe.is_none()
-                && safe.map_or(it.version < version, |safe| safe == it.version && safe != version)
-        };
+        let is_safe =
+            |it: &&Release| it.version == safe && safe != version && !it.is_revoked_in(&all);
         let is_alike = |it: &&Release| {
             it.name == name
                 && it.arch == release.arch
                 && (it.channel == release.channel || it.channel == "all")
         };
-        let Some(safe) = all.iter().filter(is_alike).rfind(is_safe) else {
+        if safe != 0 && !all.iter().any(|it| is_alike(&it) && is_safe(&it)) {
             return Err(wrong(format!(
-                "{} has no such version to go to: add a good one, and name it with --to",
+                "{} has no version {safe} to go to: add a good one, or withdraw the package with --to 0",
                 release.target()
             )));
-        };
-        draft.set_custom(
-            &release.target(),
-            Release { safe: Some(safe.version), ..release }.custom(),
-        )?;
+        }
+        draft.set_custom(&release.target(), Release { safe: Some(safe), ..release }.custom())?;
     }
-    draft.finish(context)
+    let effect = match safe {
+        0 => "no further board installs it, or an earlier version".to_owned(),
+        _ => format!("boards go to version {safe}"),
+    };
+    finish(draft, context, &format!("Revoked {name} {version}: {effect}"))
 }
 
 /// Begins a new round of the newest releases of a package.
 pub(super) fn resume(context: &Context, location: &Location, name: &str, channel: &str) -> Outcome {
     let mut draft = location.edit()?;
-    let mut all = releases(draft.targets());
-    all.retain(|it| it.name == name && it.channel == channel && it.safe.is_none());
+    let listed = releases(draft.targets());
+    let mut all = listed.clone();
+    all.retain(|it| it.name == name && it.channel == channel && !it.is_revoked_in(&listed));
     let newest = all
         .iter()
         .filter(|it| !all.iter().any(|other| other.arch == it.arch && other.version > it.version));
@@ -175,7 +199,7 @@ pub(super) fn resume(context: &Context, location: &Location, name: &str, channel
             Release { round: release.round.saturating_add(1), ..release }.custom(),
         )?;
     }
-    draft.finish(context)
+    finish(draft, context, &format!("Began a new round of {name}"))
 }
 
 impl Add {
@@ -207,7 +231,15 @@ impl Add {
         };
         release.arch = match &self.arch {
             None if self.program => arch_of(source).map_err(fault("read", source))?.to_owned(),
-            given => text(given),
+            // Debian and Docker have other names for them.
+            given => match given.as_deref().unwrap_or_default() {
+                "amd64" => "x86_64",
+                "arm64" => "aarch64",
+                "armhf" | "armv7" => "arm",
+                "i386" => "x86",
+                other => other,
+            }
+            .to_owned(),
         };
         // A service may have to fetch its images.
         let minutes = if matches!(release.kind, Kind::Everywhere | Kind::Service) { 10 } else { 1 };
@@ -229,8 +261,8 @@ fn service(source: &Path) -> Outcome<Release> {
     let file = if source.is_dir() { source.join(SERVICE_FILE) } else { source.to_owned() };
     if !file.is_file() || file.extension().is_none_or(|it| it != "toml") {
         return Err(wrong(format!(
-            "{} is no service file: give --to PATH for other files, or --program",
-            file.display()
+            "{} is no service file, and no folder with {SERVICE_FILE}: give --to PATH for other files, or --program",
+            source.display()
         )));
     }
     let (spec, is_everywhere) = everywhere::read_file(&file)?;

@@ -239,9 +239,11 @@ impl Signed {
 impl From<AuthorError> for Failure {
     fn from(error: AuthorError) -> Self {
         let (exit, code, advice) = match error {
-            AuthorError::NoRole(_) => {
-                (Exit::NotFound, "no-role", "; `hedgerow update channel NAME` creates a channel")
-            }
+            AuthorError::NoRole(_) => (
+                Exit::NotFound,
+                "no-role",
+                "; `hedgerow update keys` lists the roles, and `hedgerow update channel NAME` creates a channel",
+            ),
             AuthorError::Signer(_) => (Exit::Failed, "signing-key", ""),
             AuthorError::Clock { .. } => (Exit::Failed, "clock", ""),
             AuthorError::Refused(_) => (Exit::Failed, "bad-repository", ""),

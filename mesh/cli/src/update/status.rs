@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hedgerow::net::updates::Request;
 use hedgerow_tuf::date;
-use hedgerow_updates::{BoardStatus, Phase, ReleaseStatus, Status};
+use hedgerow_updates::{BoardStatus, Phase, Release, ReleaseStatus, Status};
 
 use super::fleet::ask;
 use super::release::found;
@@ -17,7 +17,12 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// So many looks in a row may fail, since the program of this board restarts when it is updated.
 const MISSES_MAX: u32 = 400;
 
-pub(super) async fn show(context: &Context, name: Option<&str>, wait: bool) -> Outcome {
+/// With `wait`, it follows the rollouts that are not in that list. If there are none, it follows all.
+pub(super) async fn show(
+    context: &Context,
+    name: Option<&str>,
+    wait: Option<&[Release]>,
+) -> Outcome {
     let look = async || {
         let mut status = ask(context, &Request::Status).await?;
         status.releases.retain(|it| name.is_none_or(|name| it.release.name == name));
@@ -27,9 +32,16 @@ pub(super) async fn show(context: &Context, name: Option<&str>, wait: bool) -> O
     if let Some(name) = name {
         found(status.releases.iter().map(|it| &it.release), &format!("{name} on this board"))?;
     }
-    while wait && status.releases.iter().any(|it| it.state == "spreading") {
+    let is_new = |it: &ReleaseStatus| wait.is_some_and(|old| !old.contains(&it.release));
+    let follows_all = wait.is_some() && !status.releases.iter().any(is_new);
+    let is_followed = |it: &&ReleaseStatus| follows_all || is_new(it);
+    loop {
+        let open = status.releases.iter().filter(is_followed).filter(|it| it.state == "spreading");
         let lines: Vec<String> =
-            status.releases.iter().filter(|it| it.state == "spreading").map(progress).collect();
+            open.flat_map(|it| [progress(it)].into_iter().chain(delay(it))).collect();
+        if lines.is_empty() {
+            break;
+        }
         lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| context.note(line));
         shown = lines;
         tokio::time::sleep(LOOK_AGAIN).await;
@@ -40,10 +52,13 @@ pub(super) async fn show(context: &Context, name: Option<&str>, wait: bool) -> O
         }
     }
     context.show(&status, for_people)?;
-    let is_bad = |it: &&ReleaseStatus| {
-        it.state != "done" || count(it, Phase::Failed) > 0 || count(it, Phase::Committed) == 0
-    };
-    match status.releases.iter().find(is_bad).filter(|_| wait) {
+    let followed = || status.releases.iter().filter(is_followed);
+    // The release for a second processor may fit no board.
+    let is_used =
+        |name| followed().any(|it| it.release.name == name && count(it, Phase::Committed) > 0);
+    match followed().find(|it| {
+        it.state != "done" || count(it, Phase::Failed) > 0 || !is_used(it.release.name.as_str())
+    }) {
         Some(it) => Err(Failure::new(
             Exit::Failed,
             "not-installed",
@@ -126,6 +141,13 @@ pub(crate) fn progress(it: &ReleaseStatus) -> String {
         it.boards.len(),
         it.state
     )
+}
+
+/// The reason of the next board, while no board works.
+fn delay(it: &ReleaseStatus) -> Option<String> {
+    let next = it.boards.iter().find(|it| !matches!(it.phase, Phase::Committed | Phase::Failed))?;
+    let is_idle = count(it, Phase::Installing) + count(it, Phase::Fetching) == 0;
+    (is_idle && !next.why.is_empty()).then(|| format!("{}: {}", next.name, next.why))
 }
 
 fn reasons(it: &ReleaseStatus) -> impl Iterator<Item = String> {

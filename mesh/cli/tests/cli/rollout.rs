@@ -3,10 +3,11 @@
 mod crashes;
 mod images;
 mod program;
+mod recovery;
 mod services;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -70,6 +71,14 @@ impl Publisher {
         let rollout = self.push();
         let has_reason = rollout["boards"][0]["why"].as_str().unwrap().contains(reason);
         assert!(rollout["state"] == "halted" && has_reason, "{rollout:#}\n{}", self.board.log());
+    }
+
+    /// Stops the board, changes its folder, and starts it again.
+    fn restart(&mut self, change: impl FnOnce(&Path)) {
+        self.board.signal(Signal::TERM);
+        self.board.ends();
+        change(&self.board.home);
+        self.board.up("founder");
     }
 
     /// The board has the label `ring=NAME`.
@@ -230,14 +239,16 @@ fn a_release_that_cannot_work_is_not_signed() {
     for (words, told) in [
         ("add . --to all", "folder of its own"),
         ("add app", "no service file"),
-        ("add app --to ../app", "no `..`"),
+        ("add app --to app/inner", "belongs to the package app"),
+        ("add app --to other/app", "another kind or path"),
+        ("add app --to ../other", "no `..`"),
         ("add app --to app --number 1", "has version 1"),
         ("add app --to app --wave canary", "ring=canary"),
         ("add app --to app --window 2-4", "02:00-04:30"),
         ("add app/version --program", "no program"),
         ("add tag.toml", "@sha256"),
         ("add state.toml", "has no `state`"),
-        ("revoke app 1", "add a good one"),
+        ("revoke app 1 --to 2", "add a good one"),
         ("resume other", "no release"),
     ] {
         let ended = publisher.update(&Vec::from_iter(words.split(' ')));

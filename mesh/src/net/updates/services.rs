@@ -24,7 +24,11 @@ pub(super) struct Services {
 impl Services {
     pub(super) fn follow(&mut self, board: &Board, updater: &Updater, sight: &Sight) {
         let Some(me) = sight.me.as_ref().filter(|_| board.program.is_some()) else { return };
-        let releases = || updater.current().filter(|it| it.release.kind == Kind::Everywhere);
+        let releases = || {
+            updater.current().filter(|it| {
+                it.release.kind == Kind::Everywhere && !updater.is_displaced(&it.release)
+            })
+        };
         let decrees = self.decrees.iter().map(|(name, decree)| (&**name, decree));
         if self.is_drained == Some(sight.is_drained)
             && releases().eq(&self.releases)
@@ -44,18 +48,15 @@ impl Services {
             .decrees
             .values()
             .filter_map(|it| ServiceSpec::deserialize(it.service.as_ref()?).ok());
-        let ordered = ordered.filter(|spec| spec.check().is_ok() && fits(spec));
+        let ordered = ordered.filter(|spec| spec.check().is_ok());
         let ordered =
             ordered.map(|spec| Wanted { digest: spec.digest(), spec, folder: None, spare: None });
-        let counts = |it: &&Installed| {
-            self.decrees.get(&it.release.name).is_none_or(|decree| decree.over < it.release.version)
-        };
-        let released = self.releases.iter().filter(counts).filter_map(|it| {
+        let released = self.releases.iter().filter_map(|it| {
             wanted(&board.home, it)
                 .inspect_err(|why| tracing::error!("service {}: {why}", it.release.name))
                 .ok()
         });
-        let all = ordered.chain(released).filter(|_| !sight.is_drained);
+        let all = ordered.chain(released).filter(|it| fits(&it.spec) && !sight.is_drained);
         board
             .handle
             .everywhere

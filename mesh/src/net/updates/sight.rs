@@ -29,6 +29,9 @@ impl Sight {
         let mut fleet = Fleet {
             is_known: table.is_some() || node.linked().next().is_some(),
             carries_all: table.is_some_and(|table| table.voters.contains(&me)),
+            takes_orders: table.is_some_and(|table| {
+                2 * table.voters.iter().filter(|it| members.is_up(it)).count() > table.voters.len()
+            }),
             ..Fleet::default()
         };
         for (id, member) in members.iter() {

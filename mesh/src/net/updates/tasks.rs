@@ -1,5 +1,7 @@
 //! Carries out one step of an installation.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,12 +32,13 @@ struct Job<'a> {
     slots: Slots,
     new: Installed,
     old: Option<Installed>,
+    is_overtaken: bool,
     cancelled: &'a AtomicBool,
 }
 
 pub(super) fn spawn(
     board: Arc<Board>,
-    Task { step, new, old }: Task,
+    Task { step, new, old, is_overtaken }: Task,
     cancelled: Arc<AtomicBool>,
 ) -> io::Result<()> {
     let work = move || {
@@ -43,7 +46,16 @@ pub(super) fn spawn(
         let Some(program) = &board.program else { return };
         let (name, slots) = (new.release.name.clone(), Slots::of(&board.home, &new.release));
         let programs = Programs::new(&board.home, program.installed.clone());
-        let job = Job { board: &board, program, programs, slots, new, old, cancelled: &cancelled };
+        let job = Job {
+            board: &board,
+            program,
+            programs,
+            slots,
+            new,
+            old,
+            is_overtaken,
+            cancelled: &cancelled,
+        };
         if step == Step::Trial && job.restarts() {
             return;
         }
@@ -59,13 +71,11 @@ pub(super) fn spawn(
 impl Job<'_> {
     /// Asks for a restart if another version of the program shall run. That version repeats the step.
     fn restarts(&self) -> bool {
+        // The paths do not tell: the running file may have left its slot.
+        let file = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
         let restarts = self.new.release.kind == Kind::Program
-            && self
-                .programs
-                .due()
-                .program
-                .canonicalize()
-                .is_ok_and(|due| due != self.program.running);
+            && file(&self.programs.due().program)
+                .is_some_and(|due| Some(due) != file(Path::new("/proc/self/exe")));
         if restarts {
             self.board.handle.restart.notify_one();
         }
@@ -101,6 +111,12 @@ impl Job<'_> {
         if self.old.as_ref().is_some_and(is_other) {
             return Err("its kind or path differs from that of the installed version: give the package another name".into());
         }
+        if self.old.is_none() {
+            if self.new.release.kind == Kind::Program {
+                self.programs.forget()?;
+            }
+            self.slots.vacate()?;
+        }
         let staged = self.slots.stage(&OsVfs::new(self.board.home.join(FOLDER))?, &self.new);
         Ok(staged.map_err(|error| {
             format!("cannot write {}: {error}", self.slots.path(self.new.slot).display())
@@ -111,7 +127,13 @@ impl Job<'_> {
         let (release, slot) = (&self.new.release, self.slots.path(self.new.slot));
         match release.kind {
             Kind::Program => {
-                self.command("the new program", Command::new(slot).arg("--version"))?
+                // The numbers of releases say nothing about a package that came later.
+                let new = self.version("the new program", &slot)?;
+                if !new.is_empty()
+                    && new < self.version("the installed program", &self.program.installed)?
+                {
+                    return Err("it is older than the installed program".into());
+                }
             }
             Kind::Everywhere => {
                 let paths =
@@ -125,6 +147,14 @@ impl Job<'_> {
             Kind::File | Kind::Folder | Kind::Service => {}
         }
         self.hook("preflight", &release.hooks.preflight, &self.new)
+    }
+
+    /// The numbers in `hedgerow 1.2.3`.
+    fn version(&self, what: &str, program: &Path) -> Outcome<Vec<u64>> {
+        self.command(what, Command::new(program).arg("--version"))?;
+        let said = std::fs::read_to_string(self.log())?;
+        let version = said.split_whitespace().nth(1).unwrap_or_default();
+        Ok(version.split(['.', '-', '+']).map_while(|it| it.parse().ok()).collect())
     }
 
     fn trial(&self) -> Outcome {
@@ -205,7 +235,7 @@ impl Job<'_> {
     }
 
     fn activate(&self, version: &Installed) -> Outcome {
-        if version.release.kind == Kind::Service {
+        if version.release.kind == Kind::Service && !self.is_overtaken {
             let file = self.slots.path(version.slot).join(&version.release.path);
             self.command(
                 "hedgerow run",
@@ -242,10 +272,17 @@ impl Job<'_> {
     }
 
     fn command(&self, what: &str, command: &mut Command) -> Outcome {
-        let log = self.board.home.join(FOLDER).join(format!("{}.log", self.new.release.name));
-        let result =
-            steps::run(command.env_remove("NOTIFY_SOCKET"), &log, self.deadline(), self.cancelled);
+        let result = steps::run(
+            command.env_remove("NOTIFY_SOCKET"),
+            &self.log(),
+            self.deadline(),
+            self.cancelled,
+        );
         Ok(result.map_err(|why| format!("{what}: {why}"))?)
+    }
+
+    fn log(&self) -> PathBuf {
+        self.board.home.join(FOLDER).join(format!("{}.log", self.new.release.name))
     }
 
     fn deadline(&self) -> Duration {

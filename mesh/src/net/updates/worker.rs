@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak, mpsc as sync};
 use std::time::Duration;
 
 use hedgerow_replication::vfs::OsVfs;
+use hedgerow_updates::steps::Programs;
 use hedgerow_updates::{
     Abilities, BUILD_TIME, Effect, Error, Id, Kind, Now, Release, Status, Updater,
 };
@@ -179,7 +180,13 @@ impl Worker {
                 self.updater.tick(now());
             }
         }
-        Ok(self.updater.status())
+        let mut status = self.updater.status();
+        if let Some(program) = &self.board.program {
+            status
+                .warnings
+                .extend(Programs::new(&self.board.home, program.installed.clone()).broken());
+        }
+        Ok(status)
     }
 
     fn carry_out(&mut self, effect: Effect) {

@@ -85,7 +85,7 @@ impl Everywhere {
         self.wish.send_replace(Wish { services, swarm: Some(swarm) });
     }
 
-    /// Whether a version serves. It also counts as working if an operator has put something else in its place.
+    /// Whether a version serves.
     ///
     /// # Errors
     /// It has ended, and how.
@@ -97,7 +97,7 @@ impl Everywhere {
             .get(&version.spec.name)
             .is_none_or(|it| it.digest != version.digest)
         {
-            return Ok(true);
+            return Err("it was stopped, replaced or drained during its trial".to_owned());
         }
         match self.seen.borrow().get(&version.spec.name) {
             Some(Seen { ended: Some((digest, why)), .. }) if *digest == version.digest => {

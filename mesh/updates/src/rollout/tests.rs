@@ -49,10 +49,10 @@ impl Scene {
 
     /// The boards that begin at this hour.
     fn begin(&self, hour: u64) -> Vec<u8> {
-        let plan = Plan::new(&self.release, &self.fleet, &self.notes);
+        let plan = Plan::new(&self.release, (&[], 1), &self.fleet, &self.notes);
         let begins = |id| {
             self.fleet.members[&id].is_up
-                && self.notes.phase(id, &self.release) == Phase::Unknown
+                && plan.seats().any(|it| it.id == id && it.phase == Phase::Unknown)
                 && plan.hold(id, hour * 3600).is_none()
         };
         (0..10).filter(|n| begins(Id([*n; 32]))).collect()
@@ -92,6 +92,13 @@ fn a_wave_needs_a_success() {
     assert_eq!(scene.begin(0).len(), 8);
     scene.report(1, Phase::Installing);
     assert!(scene.begin(0).is_empty(), "a canary went down during its trial");
+}
+
+#[test]
+fn a_canary_that_is_retired_after_its_wave_holds_no_board() {
+    let mut scene = Scene::new(&[("ring=retired", 100)]);
+    scene.report(5, Phase::Committed);
+    assert_eq!(scene.steps(), [9]);
 }
 
 #[test]

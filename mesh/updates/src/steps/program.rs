@@ -43,6 +43,8 @@ struct State {
     trial_ms: u64,
     starts: u8,
     failure: String,
+    /// Why the installed file runs in place of the committed version.
+    broken: Option<String>,
 }
 
 impl Programs {
@@ -51,7 +53,7 @@ impl Programs {
         Self { folder: home.join("program"), installed }
     }
 
-    /// The program that shall run. If the slots are damaged, that is the installed one.
+    /// The program that shall run. If the slot is missing or broken, that is the installed one.
     pub fn due(&self) -> Launch {
         let state = self.read();
         let path = |slot: Option<char>| {
@@ -60,7 +62,8 @@ impl Programs {
         match path(state.trial) {
             Some(program) => Launch { program, trial: Some(Duration::from_millis(state.trial_ms)) },
             None => Launch {
-                program: path(state.committed).unwrap_or_else(|| self.installed.clone()),
+                program: path(state.committed.filter(|_| state.broken.is_none()))
+                    .unwrap_or_else(|| self.installed.clone()),
                 trial: None,
             },
         }
@@ -100,7 +103,7 @@ impl Programs {
     /// # Errors
     /// The disk fails.
     pub fn commit(&self, slot: char) -> io::Result<()> {
-        self.write(&State { committed: Some(slot), trial: None, ..self.read() })
+        self.write(&State { committed: Some(slot), trial: None, broken: None, ..self.read() })
     }
 
     /// Ends the trial: the committed version runs again.
@@ -109,6 +112,27 @@ impl Programs {
     /// The disk fails.
     pub fn fail(&self, why: &str) -> io::Result<()> {
         self.write(&State { trial: None, failure: why.to_owned(), ..self.read() })
+    }
+
+    /// Why the installed file runs in place of the committed version.
+    pub fn broken(&self) -> Option<String> {
+        self.read().broken
+    }
+
+    /// Sets the committed version aside, or lets it run again.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn set_broken(&self, broken: Option<String>) -> io::Result<()> {
+        self.write(&State { broken, ..self.read() })
+    }
+
+    /// The installed file is the committed version from now on.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn forget(&self) -> io::Result<()> {
+        super::remove(&self.folder.join(FILE))
     }
 
     /// Why the last trial has ended.

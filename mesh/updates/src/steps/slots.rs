@@ -9,7 +9,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use hedgerow_replication::vfs::Vfs;
@@ -19,6 +19,7 @@ use super::{link, remove, sync_parent, with_ending};
 use crate::{Installed, Kind, Release, read_content};
 
 const ORIGINAL: &str = "original";
+const DRAFT: &str = "draft";
 
 /// The place of a package on this board. Every method can be repeated after a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,7 +52,31 @@ impl Slots {
     /// # Errors
     /// The content is damaged, or a disk fails.
     pub fn stage(&self, store: &dyn Vfs, new: &Installed) -> io::Result<()> {
-        let (slot, draft) = (self.path(new.slot), self.folder().join("draft"));
+        // The disk may be full, and the states of services need room.
+        self.write(store, new).inspect_err(|_| {
+            let _ = [self.path(new.slot), self.folder().join(DRAFT)].map(|it| remove(&it));
+        })
+    }
+
+    /// For a board that has lost its journal: the version in use leaves its slot, and takes the place of the link. The next
+    /// release then treats it as the original.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn vacate(&self) -> io::Result<()> {
+        if self.is_foreign(&self.link) || !self.link.exists() {
+            return Ok(());
+        }
+        let original = self.folder().join(ORIGINAL);
+        if self.is_foreign(&original) {
+            let inode = original.symlink_metadata()?.ino();
+            fs::rename(&original, with_ending(&original, &format!(".{inode}")))?;
+        }
+        self.exchange(&self.link.with_file_name(self.link.read_link()?))
+    }
+
+    fn write(&self, store: &dyn Vfs, new: &Installed) -> io::Result<()> {
+        let (slot, draft) = (self.path(new.slot), self.folder().join(DRAFT));
         make_folders(&self.folder())?;
         remove(&slot)?;
         read_content(store, new.release.content, &mut File::create(&draft)?)?;

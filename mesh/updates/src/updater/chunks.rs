@@ -6,7 +6,7 @@ use std::io;
 use super::{Effect, Error, Updater};
 use crate::fetch::Download;
 use crate::message::Head;
-use crate::{Id, Index, Release};
+use crate::{Id, Index, Kind, Release};
 
 /// The newest versions of a package whose contents stay on the disk, for boards that are behind.
 const VERSIONS_KEPT: usize = 3;
@@ -52,9 +52,11 @@ impl Updater {
             .filter(|it| self.metadata.age(it).is_some_and(|age| age < VERSIONS_KEPT))
     }
 
-    /// The content and its slot must fit.
+    /// The content and its slot must fit, and an archive once more while it is unpacked.
     pub(super) fn has_room(&self, release: &Release) -> bool {
-        let copies = if self.store.get(release.content).is_some() { 1 } else { 2 };
+        let is_archive = !matches!(release.kind, Kind::File | Kind::Program);
+        let copies =
+            1 + u64::from(self.store.get(release.content).is_none()) + u64::from(is_archive);
         release.bytes.saturating_mul(copies) <= self.abilities.free_bytes
     }
 

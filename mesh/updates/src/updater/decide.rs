@@ -1,4 +1,4 @@
-//! The release that a board installs, and the results that it signs.
+//! The release that a board installs, and when.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,10 +7,11 @@ use super::{Effect, Now, RETRY_MS, Updater};
 use crate::install::Package;
 use crate::release::{is_revoked, newest};
 use crate::rollout::Plan;
-use crate::{Note, Phase, Release, Report, Statement, Step};
+use crate::{Kind, Member, Release, Report, Step, Task};
 
 /// After its start, a board waits so long for the pauses and failures that it has missed.
 const LISTEN_MS: u64 = 4_000;
+pub(super) const NO_ROOM: &str = "its disk has no room";
 
 impl Updater {
     /// Takes the result of the step of a package. An error is a reason for people.
@@ -67,16 +68,25 @@ impl Updater {
             .cloned()
             .collect();
         due.into_iter().try_for_each(|release| {
-            self.advance(&release.name.clone(), |package| package.begin(release))
+            let packages = self.journal.packages.values();
+            let owner = packages
+                .flat_map(|it| it.committed.iter().chain(it.attempt.as_ref().map(|it| &it.new)))
+                .find(|it| it.release.overlaps(&release))
+                .map(|it| format!("its path belongs to the package {}", it.release.name));
+            self.advance(&release.name.clone(), |package| {
+                package.begin(release);
+                owner.iter().for_each(|why| package.fail(why));
+            })
         })
     }
 
     fn advance(&mut self, name: &str, change: impl FnOnce(&mut Package)) -> io::Result<()> {
-        let Some(task) = self.journal.advance(name, change)? else {
+        let Some(mut task) = self.journal.advance(name, change)? else {
             let version = self.journal.packages[name].version();
             self.effects.push(Effect::Info(format!("{name}: the committed version is {version}")));
             return Ok(());
         };
+        task.is_overtaken = self.is_overtaken(&task);
         self.working.insert(name.to_owned());
         self.effects
             .push(Effect::Info(format!("{name} {}: {:?}", task.new.release.version, task.step)));
@@ -84,8 +94,45 @@ impl Updater {
         Ok(())
     }
 
+    fn is_overtaken(&self, Task { step, new, old, .. }: &Task) -> bool {
+        let old = old.as_ref().map_or(0, |it| it.release.version);
+        self.reports(&new.release.name).any(|it| {
+            it.committed > old && (*step == Step::Rollback || it.committed == new.release.version)
+        })
+    }
+
+    pub(crate) fn plan<'a>(&'a self, release: &'a Release) -> Plan<'a> {
+        let known = (&self.metadata.releases[..], self.metadata.versions().timestamp);
+        Plan::new(release, known, &self.fleet, &self.notes)
+    }
+
+    /// The results of the other boards for a package.
+    fn reports(&self, name: &str) -> impl Iterator<Item = &Report> + Clone {
+        let others = self.fleet.members.keys().filter(|board| **board != self.me);
+        others.filter_map(move |board| self.notes.report(*board, name))
+    }
+
+    /// Whether this release of a service that runs everywhere has ended here: by an order, or because a later release has another
+    /// `place`. Some board must have committed that release, so a mistyped label stops nothing.
+    pub fn is_displaced(&self, release: &Release) -> bool {
+        let all = &self.metadata.releases;
+        let leaves_out = |me: &Member| {
+            all.iter().any(|it| {
+                (&it.name, &it.channel, &it.arch)
+                    == (&release.name, &release.channel, &release.arch)
+                    && it.version > release.version
+                    && !it.fits(me)
+                    && !it.is_revoked_in(all)
+                    && self.reports(&it.name).any(|report| report.committed == it.version)
+            })
+        };
+        release.kind == Kind::Everywhere
+            && (self.decrees().any(|(name, it)| name == release.name && it.over >= release.version)
+                || self.fleet.members.get(&self.me).is_some_and(leaves_out))
+    }
+
     /// The releases that fit this board, by package.
-    fn fitting(&self) -> BTreeMap<&str, Vec<&Release>> {
+    pub(super) fn fitting(&self) -> BTreeMap<&str, Vec<&Release>> {
         let (me, mut all) = (self.fleet.members.get(&self.me), BTreeMap::<_, Vec<_>>::new());
         for release in self.metadata.releases.iter().filter(|it| me.is_some_and(|me| it.fits(me))) {
             all.entry(&*release.name).or_default().push(release);
@@ -98,8 +145,7 @@ impl Updater {
         self.fitting().into_values().filter_map(|all| {
             let newest = newest(&all)?;
             // A new board must not stay empty for as long as a rollout is halted or paused.
-            let is_stuck = self.version_of(&newest.name) == 0
-                && Plan::new(newest, &self.fleet, &self.notes).stop().is_some();
+            let is_stuck = self.version_of(&newest.name) == 0 && self.plan(newest).stop().is_some();
             let older = all.iter().copied().filter(|it| {
                 is_stuck && it.version < newest.version && !is_revoked(it.version, &all)
             });
@@ -109,9 +155,8 @@ impl Updater {
 
     /// Whether at least half of the boards with this package have this version.
     fn is_common(&self, release: &Release) -> bool {
-        let reports =
-            self.fleet.members.keys().filter_map(|board| self.notes.report(*board, &release.name));
-        let versions = reports.map(|it| it.committed).filter(|version| *version > 0);
+        let versions =
+            self.reports(&release.name).map(|it| it.committed).filter(|version| *version > 0);
         let same = versions.clone().filter(|version| *version == release.version).count();
         same > 0 && 2 * same >= versions.count()
     }
@@ -122,6 +167,7 @@ impl Updater {
         let floor = self.version_of(name);
         (*version > floor || self.is_revoked(name, floor))
             && self.abilities.kinds.contains(kind)
+            && !self.is_displaced(release)
             && self.journal.packages.get(name).is_none_or(|it| it.failure(release).is_none())
     }
 
@@ -145,9 +191,15 @@ impl Updater {
                 self.store.get(release.content).map_or(0, |it| it.percent())
             ));
         }
+        if release.kind == Kind::Service && !self.fleet.takes_orders {
+            return Some("waits for a master".to_owned());
+        }
+        let plan = self.plan(release);
         if release.version < self.version_of(name) {
-            // The way back from a revoked version has no waves.
-            return None;
+            return plan.hold_down(self.me).map(|hold| hold.to_string());
+        }
+        if !self.has_room(release) {
+            return Some(NO_ROOM.to_owned());
         }
         let has_listened = self.gossip.has_compared
             || self.fleet.members.len() == 1
@@ -155,58 +207,21 @@ impl Updater {
         if !has_listened || !self.fleet.is_known && !rollout.waves.is_empty() {
             return Some("waits for news from other boards".to_owned());
         }
-        let hold = Plan::new(release, &self.fleet, &self.notes).hold(self.me, self.now.unix);
-        hold.map(|hold| hold.to_string())
-    }
-
-    /// Signs the results of this board, if they have changed.
-    pub(super) fn report(&mut self) {
-        let results: BTreeMap<_, _> =
-            self.choices().map(|it| (it.name.clone(), self.result_of(it))).collect();
-        let (is_empty, says) = (results.is_empty(), Statement::Results(results));
-        let last = self.notes.of_board(self.me);
-        if !is_empty && last.is_none_or(|last| last.says != says) {
-            // If this board has lost a note with a higher number, that note comes back and is replaced here.
-            let note = Note { number: last.map_or(1, |last| last.number.saturating_add(1)), says };
-            self.take_note(
-                &self.notary.seal(&serde_json::to_vec(&note).expect("its keys are texts")),
-            );
+        // During the first rollout of a package, all boards are empty. And no board is without a program.
+        let is_new = self.version_of(name) == 0
+            && release.kind != Kind::Program
+            && self
+                .metadata
+                .releases
+                .iter()
+                .any(|it| it.name == *name && it.version < release.version);
+        if is_new && plan.stop().is_some() && plan.has_majority() {
+            return None;
         }
+        plan.hold(self.me, self.now.unix).map(|hold| hold.to_string())
     }
 
-    fn result_of(&self, choice: &Release) -> Report {
-        let package = self.journal.packages.get(&choice.name);
-        // The failure of the newest release stays in the report, or its rollout would go on.
-        let newest =
-            self.fitting().get(&*choice.name).and_then(|all| newest(all)).unwrap_or(choice);
-        let failure = [newest, choice].into_iter().find_map(|it| Some((it, package?.failure(it)?)));
-        let (release, phase) = match (failure, package.and_then(|it| it.attempt.as_ref())) {
-            (Some((release, _)), _) => (release, Phase::Failed),
-            (None, Some(attempt)) => (&attempt.new.release, Phase::Installing),
-            _ if self.version_of(&choice.name) == choice.version => (choice, Phase::Committed),
-            _ if !self.needs(choice) => (choice, Phase::Skipped),
-            _ if self.store.is_whole(choice.content) => (choice, Phase::Waiting),
-            _ => (choice, Phase::Fetching),
-        };
-        let why = match (failure, phase) {
-            (Some((_, why)), _) => why,
-            (_, Phase::Fetching) if !self.has_room(release) => "its disk has no room",
-            (_, Phase::Waiting) if self.metadata.stale_since(release, self.now.unix).is_some() => {
-                "the metadata has expired by its clock"
-            }
-            _ => "",
-        };
-        let committed = self.version_of(&choice.name);
-        Report {
-            committed,
-            version: release.version,
-            round: release.round,
-            phase,
-            why: why.to_owned(),
-        }
-    }
-
-    fn version_of(&self, name: &str) -> u64 {
+    pub(super) fn version_of(&self, name: &str) -> u64 {
         self.journal.packages.get(name).map_or(0, Package::version)
     }
 

@@ -21,6 +21,8 @@ const ASK_MS: u64 = 500;
 const SAVE_MS: u64 = 5_000;
 /// The most bytes of notes in one message.
 const NOTES_BYTES_MAX: usize = 1 << 20;
+const FORMER_OPERATOR: &str = "this board refuses an order of an operator who is expired or revoked: \
+                               a present operator must repeat `update push`, `update pause`, `run` or `stop`";
 
 type Summary = (Versions, u64);
 
@@ -126,6 +128,9 @@ impl Updater {
             return false;
         }
         let Some((author, body)) = self.notary.open(signed) else { return false };
+        if author == Author::FormerOperator {
+            self.warn(FORMER_OPERATOR.to_owned());
+        }
         let is_stranger =
             matches!(author, Author::Board(board) if !self.fleet.members.contains_key(&board));
         if is_stranger || !self.notes.put(author, &body, signed) {

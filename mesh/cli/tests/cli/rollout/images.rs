@@ -46,9 +46,14 @@ fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
     println!("an image of {size} bytes: {first} received, then {second} for its next version");
     assert!(first > size && second < size / 3);
 
+    let good = canary.json(&["ps"])[0]["spec"].clone();
     add("exit 3", "30s");
     publisher.halts("3");
-    until("the canary is back", || boards.iter().all(|it| runs(it, "two")));
+    until("the canary is back", || {
+        let job = &canary.json(&["ps"])[0];
+        !good.is_null() && job["spec"] == good && job["current"] == true
+    });
+    assert!(runs(&publisher.board, "two"));
     stop_all(&publisher, &boards);
 }
 

@@ -1,7 +1,10 @@
 //! The program replaces itself, and the old one ends a trial that fails.
 
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::time::Duration;
 
+use hedgerow_updates::steps::Programs;
 use rustix::process::Signal;
 
 use super::Publisher;
@@ -25,6 +28,32 @@ fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
     publisher.board.signal(Signal::TERM);
     assert_eq!(publisher.board.ends(), Some(0));
     until("its agent has ended", || !lives(agents[0]));
+}
+
+#[test]
+fn a_program_that_is_older_than_the_installed_one_is_refused() {
+    let publisher = Publisher::new();
+    publisher.write("old", "#!/bin/sh\necho hedgerow 0.2.10\n");
+    publisher.update(&["add", "old", "--program", "--arch", ""]).json();
+    publisher.halts("older than the installed");
+}
+
+#[test]
+fn the_installed_program_runs_if_the_committed_one_cannot_start() {
+    let mut publisher = Publisher::new();
+    publisher.add("1", &[]);
+    publisher.installs();
+    let programs = Programs::new(&publisher.board.home, publisher.board.program.clone());
+    for damaged in ["/bin/false", "/dev/null"] {
+        publisher.restart(|home| {
+            let slots = home.join("program/hedgerow.slots");
+            let _ = fs::remove_dir_all(&slots);
+            fs::create_dir_all(&slots).unwrap();
+            symlink(damaged, slots.join("a")).unwrap();
+            programs.commit('a').unwrap();
+        });
+        assert!(publisher.update(&["status"]).out.contains("the installed one runs"));
+    }
 }
 
 #[test]

@@ -60,6 +60,10 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     until("a release replaces the order", || {
         [&publisher.board, &late].iter().all(|it| starts(it).ends_with("three"))
     });
+    publisher.write("job.toml", &file("no config; exit 3", ""));
+    publisher.update(&["add", "job.toml", "--wave", "ring=late", "--soak", "30s"]).json();
+    publisher.halts("no config");
+    publisher.board.ask(&["resolve", "job"]).failure(4, "everywhere");
     stop_all(&publisher, &[&publisher.board, &late]);
 }
 
@@ -93,4 +97,43 @@ fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
     publisher.halts("hedgerow run");
     has("one\ntwo\ntwo\n");
     stop_all(&publisher, &[&publisher.board, &guest]);
+}
+
+const IDLE: &str = "name = 'job'\ncommand = ['sleep', '600']";
+
+#[test]
+fn a_narrower_place_stops_the_other_boards_and_a_drained_canary_approves_nothing() {
+    let publisher = Publisher::new();
+    let (founder, canary) = (&publisher.board, publisher.guest("canary"));
+    let add = |more: &str, soak| {
+        publisher.write("job.toml", &format!("{IDLE}\neverywhere = true\n{more}"));
+        publisher.update(&["add", "job.toml", "--wave", "ring=canary", "--soak", soak]).json();
+    };
+    add("", "0s");
+    publisher.installs();
+    add("place = { labels = { ring = 'canary' } }", "0s");
+    publisher.installs();
+    until("the founder has stopped it", || founder.json(&["ps"])[0].is_null());
+
+    add("", "10m");
+    publisher.update(&["push"]).json();
+    until("it is on trial", || canary.log().contains("job 3: Trial"));
+    founder.json(&["drain", "canary"]);
+    publisher.halts("drained");
+    stop_all(&publisher, &[founder, &canary]);
+}
+
+#[test]
+fn a_second_operator_does_not_bring_a_removed_service_back() {
+    let publisher = Publisher::new();
+    let (founder, laptop) = (&publisher.board, publisher.guest("laptop"));
+    publisher.write("job.toml", IDLE);
+    publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
+    publisher.installs();
+    stop_all(&publisher, &[founder, &laptop]);
+    for file in ["operator.credential", "operator.key"] {
+        fs::copy(founder.home.join(file), laptop.home.join(file)).unwrap();
+    }
+    until("it has the release", || laptop.log().contains("the committed version is 1"));
+    assert!(founder.json(&["ps"])[0].is_null());
 }

@@ -4,7 +4,9 @@
 //! stop first.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
@@ -20,6 +22,8 @@ use crate::proto::io::Report;
 use crate::proto::machine::Time;
 use crate::proto::order::Instance;
 use crate::proto::record::Name;
+use crate::words::plain::clean;
+use crate::workload::instance::Files;
 
 /// The board gives the lease itself. So a service outlives a restart of the agent, and ends when the agent is gone for good.
 const LEASE: Duration = Duration::from_secs(120);
@@ -29,6 +33,8 @@ const DRAIN: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// The pause before a service is started again doubles up to this time.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The most bytes of the log that become a part of a reason.
+const TAIL_BYTES: usize = 120;
 
 pub(super) struct Keeper {
     runtimes: Runtimes,
@@ -110,7 +116,12 @@ impl Keeper {
                 let recent =
                     self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * PAUSE_MAX);
                 let pause = recent.map_or(LOOK_AGAIN / 2, |it| (it.pause * 2).min(PAUSE_MAX));
-                let why = exit.to_string();
+                // `logs` shows the instance that wrote last, and that may be the old version.
+                let log = self.runtimes.shims.disk.join(instance.to_string()).join(Files::LOG);
+                let why = match last_line(&log) {
+                    Some(line) => format!("{exit}; its log ends with: {line}"),
+                    None => exit.to_string(),
+                };
                 tracing::warn!("service {}: {why}", instance.service);
                 self.ended
                     .insert(instance.service, Ended { digest, why, at: Instant::now(), pause });
@@ -207,6 +218,13 @@ impl Keeper {
 
 fn has_fixed_port(wanted: &Wanted) -> bool {
     wanted.spec.ports.iter().any(|port| port.port != 0)
+}
+
+fn last_line(log: &Path) -> Option<String> {
+    let (file, mut tail) = (File::open(log).ok()?, [0; TAIL_BYTES]);
+    let start = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES as u64);
+    let read = file.read_at(&mut tail, start).ok()?;
+    String::from_utf8_lossy(&tail[..read]).trim().lines().last().map(clean)
 }
 
 fn until() -> Time {
