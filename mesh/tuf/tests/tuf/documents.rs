@@ -23,6 +23,7 @@ fn ed25519_agrees_with_all_vectors_of_wycheproof() {
         }
     }
     assert_eq!(count, 151);
+    println!("{count} of {count} vectors");
 }
 
 #[test]
