@@ -123,7 +123,7 @@ impl Updates {
         let (look, looks) = mpsc::channel(1);
         let handle = Handle { events, restart: Arc::default(), everywhere };
         let (home, runtime) =
-            (home.canonicalize().map_err(failed)?, tokio::runtime::Handle::current());
+            (std::path::absolute(home).map_err(failed)?, tokio::runtime::Handle::current());
         let board = Arc::new(worker::Board {
             home,
             identity,
