@@ -46,6 +46,10 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     if launcher::is_needed(&context.home) {
         return launcher::run(&context.home, &mut signals).await;
     }
+    if launcher::parent().is_some() {
+        // `top` and the journal would show the name of the slot.
+        let _ = std::fs::write("/proc/self/comm", "hedgerow");
+    }
     // A recording holds one life, and an earlier agent has used the file.
     flags.record.take_if(|file| launcher::is_repeated() && file.exists());
     let mut files = TicketFiles::new(flags.ticket_files.clone());

@@ -65,8 +65,9 @@ const EPOCH_WIDTH: usize = 5;
 pub(super) fn reach(instance: &Instance) -> Vec<String> {
     let ports = instance.published.iter().filter_map(|port| port.split_once('='));
     let ports: Vec<(&str, &str)> = ports.collect();
+    let boards = if instance.is_everywhere() { "each board that runs it" } else { "every board" };
     let mut all: Vec<String> =
-        ports.iter().map(|(name, port)| format!("every board: {port} ({name})")).collect();
+        ports.iter().map(|(name, port)| format!("{boards}: {port} ({name})")).collect();
     for address in &instance.addresses {
         let ip = address.split('/').next().unwrap_or_default();
         let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
