@@ -1,47 +1,58 @@
 //! `kill -9` at every step of an installation. `KILLS=20` repeats each step twenty times.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use hedgerow::net::Home;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{Publisher, version};
-use crate::board::{Board, PATIENCE};
+use crate::board::{Board, PATIENCE, children, until};
 
 const STEPS: [&str; 6] = ["stage", "preflight", "switch", "trial", "commit", "rollback"];
 
-/// The committed version, the step that was begun for the first time, and the last version if no step is open.
-fn journal(board: &Board) -> (u64, Option<String>, Option<u64>) {
-    let all: Value =
-        serde_json::from_slice(&fs::read(board.home.join("updates/journal.json")).unwrap())
-            .unwrap();
-    let (app, attempt) = (&all["app"], &all["app"]["attempt"]);
-    let newest = [&app["committed"]["release"], &app["aside"][0]].map(|it| it["version"].as_u64());
-    let step = attempt["step"].as_str().filter(|_| attempt["starts"] == 1).map(str::to_owned);
-    (
-        newest[0].expect("a committed version"),
-        step,
-        newest[0].max(newest[1]).filter(|_| attempt.is_null()),
-    )
+#[derive(Clone, Copy, PartialEq)]
+enum Package {
+    Folder,
+    /// Its last eight bytes are its version.
+    Program,
 }
 
 #[test]
 fn a_board_that_is_killed_at_any_step_ends_with_a_committed_version() {
+    kill_at_each_step(Publisher::new(), Package::Folder);
+}
+
+#[test]
+#[ignore = "it copies the program many times; HEDGEROW_MEASURE may name a release build"]
+fn a_board_that_is_killed_while_it_replaces_its_program_runs_a_committed_one() {
+    let mut publisher = Publisher::new();
+    if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
+        publisher.board.program = program.into();
+        publisher.restart(|_| {});
+    }
+    kill_at_each_step(publisher, Package::Program);
+}
+
+fn kill_at_each_step(mut publisher: Publisher, package: Package) {
     let wanted: u32 = std::env::var("KILLS").map_or(2, |kills| kills.parse().unwrap());
-    let (mut publisher, mut kills) =
-        (Publisher::new(), BTreeMap::from(STEPS.map(|step| (step, 0))));
-    publisher.add("1", &[]);
+    let mut kills = BTreeMap::from(STEPS.map(|step| (step, 0)));
+    package.add(&publisher, 1, &[]);
     publisher.installs();
     for new in 2.. {
         assert!(new < 100 * u64::from(wanted), "{kills:?}");
+        // The old program begins a trial, and the new one repeats it. Both are killed in turns.
+        let trial_start = if package == Package::Program { 1 + new / 2 % 2 } else { 1 };
+        let journal = |board: &Board| package.journal(board, trial_start);
         let (old, is_bad) = (journal(&publisher.board).0, new % 2 == 1);
-        publisher.add(
-            &new.to_string(),
-            &["--preflight", "true", "--activate", if is_bad { "false" } else { "true" }],
-        );
+        let activate = if is_bad { "false" } else { "true" };
+        package.add(&publisher, new, &["--preflight", "true", "--activate", activate]);
         // The board may die before it answers.
         let mut push = publisher.board.command(&["update", "push"]);
         push.current_dir(&publisher.place.0).stdout(Stdio::null()).stderr(Stdio::null());
@@ -56,9 +67,12 @@ fn a_board_that_is_killed_at_any_step_ends_with_a_committed_version() {
                 std::thread::sleep(Duration::from_micros(new * 97 % 800));
                 board.signal(Signal::KILL);
                 board.ends();
+                until("the agent has ended with its launcher", || {
+                    Home::at(&board.home).lock().is_ok()
+                });
                 // Only a kill that the journal shows within a step counts for that step.
                 last = journal(board).1.inspect(|step| *kills.get_mut(&**step).unwrap() += 1);
-                assert!([old, new].contains(&version(board).parse().unwrap()), "{step}");
+                assert!([old, new].contains(&package.version(board)), "{step}");
                 let mut up = board.up_command("founder");
                 board.daemon =
                     Some(up.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
@@ -67,10 +81,58 @@ fn a_board_that_is_killed_at_any_step_ends_with_a_committed_version() {
         }
         push.wait().unwrap();
         let expected = if is_bad { old } else { new };
-        assert_eq!((journal(board).0, version(board)), (expected, expected.to_string()));
-        crate::board::until("the board answers", || board.status().is_some());
+        assert_eq!([journal(board).0, package.version(board)], [expected; 2]);
+        until("the board answers", || board.status().is_some());
+        if package == Package::Program {
+            let agent = children(board.daemon.as_ref().unwrap().id())[0];
+            assert_eq!(last_bytes(format!("/proc/{agent}/exe").as_ref()), expected);
+        }
         if kills.values().all(|count| *count >= wanted) {
             return println!("{} releases, kills: {kills:?}", new - 1);
         }
     }
+}
+
+impl Package {
+    fn add(self, publisher: &Publisher, version: u64, options: &[&str]) {
+        if self == Self::Folder {
+            return publisher.add(&version.to_string(), options);
+        }
+        let next = publisher.place.0.join("next");
+        fs::copy(&publisher.board.program, &next).unwrap();
+        File::options().append(true).open(next).unwrap().write_all(&version.to_le_bytes()).unwrap();
+        publisher.update(&[&["add", "next", "--program", "--soak", "0s"], options].concat()).json();
+    }
+
+    /// The version to which its link leads.
+    fn version(self, board: &Board) -> u64 {
+        match self {
+            Self::Folder => version(board).parse().unwrap(),
+            Self::Program => last_bytes(&board.home.join("program/hedgerow")),
+        }
+    }
+
+    /// The committed version, the step that is due for a kill, and the last version if no step is open.
+    fn journal(self, board: &Board, trial_start: u64) -> (u64, Option<String>, Option<u64>) {
+        let bytes = fs::read(board.home.join("updates/journal.json")).unwrap();
+        let all: Value = serde_json::from_slice(&bytes).unwrap();
+        let app = &all[if self == Self::Folder { "app" } else { "hedgerow" }];
+        let attempt = &app["attempt"];
+        let newest =
+            [&app["committed"]["release"], &app["aside"][0]].map(|it| it["version"].as_u64());
+        let start = if attempt["step"] == "trial" { trial_start } else { 1 };
+        let step =
+            attempt["step"].as_str().filter(|_| attempt["starts"] == start).map(str::to_owned);
+        (
+            newest[0].expect("a committed version"),
+            step,
+            newest[0].max(newest[1]).filter(|_| attempt.is_null()),
+        )
+    }
+}
+
+fn last_bytes(program: &Path) -> u64 {
+    let (file, mut bytes) = (File::open(program).unwrap(), [0; 8]);
+    file.read_exact_at(&mut bytes, file.metadata().unwrap().len() - 8).unwrap();
+    u64::from_le_bytes(bytes)
 }
