@@ -82,6 +82,8 @@ pub struct Node {
     refused: BTreeSet<NodeId>,
     /// Whether this node founded the mesh, or any member has ever let it in.
     let_in: bool,
+    /// When this node replaced its revoked ticket while it ran.
+    changed_ticket: Option<Time>,
     /// For `status`.
     last_refusal: Option<LastRefusal>,
     directory: Directory,

@@ -95,6 +95,15 @@ async fn a_revoked_board_is_thrown_out_everywhere_and_stays_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_that_came_in_with_a_revoked_ticket_is_sent_away_and_may_come_back_with_another_one()
  {
+    comes_back(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_that_missed_the_revocation_of_its_ticket_may_come_back_with_another_one() {
+    comes_back(true).await;
+}
+
+async fn comes_back(is_off: bool) {
     let mesh = Mesh::new();
     let mut founder = mesh.found().await;
     let member = mesh.join("member", &founder).await;
@@ -114,16 +123,22 @@ async fn a_board_that_came_in_with_a_revoked_ticket_is_sent_away_and_may_come_ba
 
     founder.start(None).await;
     until_all_up(&[&founder, &member]).await;
+    let id = guest.id();
+    if is_off {
+        guest.node.take().unwrap().shutdown().await.unwrap();
+    }
     let signed = Signed::seal(&revocation, &mesh.root).unwrap();
     founder.client().ask(Command::Revoke(signed)).await.unwrap();
     for board in [&founder, &member] {
-        until("it is no member", || async { board.sees(&guest.id()).await.is_none() }).await;
+        until("it is no member", || async { board.sees(&id).await.is_none() }).await;
     }
     let refused =
         |event: &Event| matches!(event, Event::RefusedBy { reason: Refusal::TicketRevoked, .. });
-    until("the guest is told", || async { guest.past().iter().any(refused) }).await;
+    if !is_off {
+        until("the guest is told", || async { guest.past().iter().any(refused) }).await;
+        guest.node.take().unwrap().shutdown().await.unwrap();
+    }
 
-    guest.node.take().unwrap().shutdown().await.unwrap();
     guest.start(Some(mesh.ticket(0, &[&founder, &member]).await)).await;
     until_all_up(&[&founder, &member, &guest]).await;
 }

@@ -137,6 +137,9 @@ impl Node {
         self.last_refusal = Some(LastRefusal { node: from, reason, by_me: false, at: now });
         let why = format!("refused: {}", refused.reason.advice());
         self.links.on_failure(&from, why, now, &mut self.rng);
+        if reason == Refusal::TicketRevoked && self.change_ticket(now, from, out) {
+            return;
+        }
         self.keep_away(now, &from, reason);
         if !self.let_in {
             // This node accepted the peer. But the peer refuses this node, and a node that no member has let

@@ -49,6 +49,8 @@ impl core::error::Error for RecoverError {}
 
 /// How long the node tries to reach the boards that a new ticket names.
 const CONTACTS_WANTED: Duration = Duration::from_secs(60);
+/// Refusals of the former ticket may arrive for this long after a change.
+const OLD_HELLOS_LAST: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Creates a node from the `durable` records of its journal and the states `held` by its store. `seed`
@@ -113,6 +115,7 @@ impl Node {
         let mut node = Self {
             let_in: founded || admission.is_some(),
             me: Myself::new(config, belonging, admission, durable.incarnation),
+            changed_ticket: None,
             born: now,
             phase: Phase::Fresh,
             clock: EffectiveTime::new(now),
@@ -207,6 +210,29 @@ impl Node {
             out.push(Effect::Disconnect { peer });
         }
         self.look_for_contacts(now);
+    }
+
+    /// A board says that the ticket of this node is revoked. This node may have missed the revocation, so it takes the
+    /// operator's new ticket, if that ticket names the board. Returns whether another hello is worth a try.
+    pub(super) fn change_ticket(&mut self, now: Time, refuser: NodeId, out: &mut Effects) -> bool {
+        if let Some(at) = self.changed_ticket {
+            return now < at + OLD_HELLOS_LAST;
+        }
+        let Some(ticket) = &self.me.config().ticket else { return false };
+        let offered = Belonging::by_ticket(ticket, &self.me.id());
+        let is_named = ticket.body().bootstrap.iter().any(|contact| contact.node == refuser);
+        if !is_named
+            || self.is_founder()
+            || offered.credential.ticket == self.me.belonging.credential.ticket
+        {
+            return false;
+        }
+        let belongs =
+            Record::Belongs { root: offered.root, credential: offered.credential.clone() };
+        self.ops.persist(belongs, Purpose::Memory, out);
+        (self.me.belonging, self.me.admission, self.changed_ticket) = (offered, None, Some(now));
+        self.rise(now, Incarnation(0), out);
+        true
     }
 
     /// Tries to reach the boards that a new ticket names. So a ticket leads a member back that has lost the
