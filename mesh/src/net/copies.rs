@@ -25,7 +25,7 @@ pub(crate) mod store_worker;
 
 mod fetch;
 mod messages;
-mod pace;
+pub(super) mod pace;
 mod serve;
 mod spool;
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::disk::Worker;
 use super::observe::{Kind, Observer};
 use super::planner::Planner;
 use super::recorder::Recorder;
-use super::remote::Remote;
+use super::remote::{self, Remote};
 use super::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
 use super::updates::Updates;
 use super::workloads::{Reported, Start, Workloads};
@@ -28,7 +28,7 @@ use crate::proto::bounded::Text;
 use crate::proto::id::{NodeId, OpId};
 use crate::proto::io::{Command, Effect, Event, Input, Reply};
 use crate::proto::machine::{Effects, Time};
-use crate::proto::node::Node;
+use crate::proto::node::{Node, REVOKED};
 use crate::proto::order::Instance;
 use crate::proto::table::CheckpointId;
 use crate::proto::wire::{self, FrameError, Message};
@@ -41,6 +41,13 @@ const SWARM_RESTART: Duration = Duration::from_secs(1);
 
 /// A command, and the channel for its reply.
 pub(crate) type Request = (Command, oneshot::Sender<Reply>);
+
+/// Inputs that others can cause as fast as they like.
+enum Work {
+    Request(Request),
+    Swarm(Option<SwarmEvent>),
+    Remote(remote::Call),
+}
 
 /// Everything the driver holds.
 pub(crate) struct Driver {
@@ -123,7 +130,6 @@ impl Driver {
                 Some(call) = self.updates.call() => {
                     self.state.members_changed |= call.answer(&self.node, &self.swarm);
                 }
-                Some((command, answer)) = self.requests.recv() => self.on_request(command, answer),
                 _ = look.tick() => {
                     self.input(Input::WallClock(unix_now()));
                     // Another interface may have the default route now.
@@ -135,13 +141,21 @@ impl Driver {
                         self.workloads.tidy(containers);
                     }
                 }
-                event = self.swarm_events.recv() => match event {
-                    Some(event) => self.on_swarm(event).await,
-                    None => self.restart_swarm("its task ended").await,
+                // These three take turns: a program that floods a topic must not keep heartbeats out.
+                work = async {
+                    tokio::select! {
+                        Some(request) = self.requests.recv() => Work::Request(request),
+                        event = self.swarm_events.recv() => Work::Swarm(event),
+                        Some(call) = self.remote.calls.recv() => Work::Remote(call),
+                    }
+                } => match work {
+                    Work::Request((command, answer)) => self.on_request(command, answer),
+                    Work::Swarm(Some(event)) => self.on_swarm(event).await,
+                    Work::Swarm(None) => self.restart_swarm("its task ended").await,
+                    Work::Remote(call) => {
+                        self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
+                    }
                 },
-                Some(call) = self.remote.calls.recv() => {
-                    self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
-                }
             }
         }
     }
@@ -260,7 +274,8 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
-        if matches!(event, Event::Left) {
+        if matches!(event, Event::Left) || matches!(&event, Event::Halted { why } if why == REVOKED)
+        {
             self.workloads.everywhere.stop();
         }
         if let Event::Halted { why } = &event {

@@ -21,7 +21,8 @@
 //! queues of the peers fill.
 //!
 //! A caller may rely on this: control frames to one peer arrive in order and at most once while one
-//! connection is open. When a connection or a substream breaks, frames that were written to it may be lost,
+//! connection is open. Only topics are overtaken by other frames; see [`receipts`].
+//! When a connection or a substream breaks, frames that were written to it may be lost,
 //! and frames on the next one may overtake frames that are still in the old one. The core decides which
 //! peers are dialled, and when a failed dial is repeated.
 
@@ -35,6 +36,7 @@ mod limits;
 mod paths;
 mod peers;
 mod protocol;
+mod receipts;
 mod sender;
 mod task;
 #[cfg(test)]
@@ -68,6 +70,8 @@ pub(crate) const HELLO_FRAMES_MAX: usize = 4;
 pub(crate) const CONTROL_QUEUE_FRAMES: usize = 1024;
 /// Bytes of control frames waiting for one peer, their lengths included.
 pub(crate) const CONTROL_QUEUE_BYTES: usize = 1024 * 1024;
+/// Topic messages waiting for one peer. They may have [`CONTROL_QUEUE_BYTES`] of their own.
+const TOPIC_QUEUE_FRAMES: usize = 2048;
 
 /// How long a connection may stay unadmitted.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +90,7 @@ const PARTS_INBOUND_MAX: usize = 4;
 /// Questions about paths that are answered at once, per peer.
 const QUESTIONS_INBOUND_MAX: usize = 8;
 /// Inbound tunnels open at once, per peer: one, and more while clients finish on former connections.
-const TUNNELS_INBOUND_MAX: usize = 4;
+const TUNNELS_INBOUND_MAX: usize = ESTABLISHED_PER_PEER_MAX;
 /// `open_bulk` and `open_parts` calls that wait for their connection, per peer.
 const BULK_REQUESTS_MAX: usize = 8;
 /// Connections that are not admitted yet.
@@ -179,7 +183,7 @@ pub(crate) enum SwarmEvent {
     Asked { peer: NodeId, stream: BulkStream },
     /// News for the core.
     Paths(PathNews),
-    /// The reachability or the outside addresses in [`Swarm::seen`] have changed.
+    /// The reachability, the need for relays or the outside addresses in [`Swarm::seen`] have changed.
     Reachability,
     /// The swarm panicked and is gone with all its connections; start a new one. Always the last.
     Failed { reason: String },

@@ -204,15 +204,22 @@ fn flooding_member() {
 fn flooded_topic() {
     withstands(async |scene| {
         let (key, start) = (Dice(1).key(), Instant::now());
-        let line = member(scene, &key, &scene.tcp).await.unwrap();
-        let mut control = line.write(CONTROL, &[]).await.unwrap();
-        // The full size is longer than a lease. A busy computer fails it: see "Limits" in docs/security.md.
-        for seq in (0..).take_while(|_| start.elapsed().as_secs() < size(2, 20)) {
-            let body = vec![0; 4000].try_into().unwrap();
-            let message =
-                Publication { from: key.public(), seq, topic: Text::capped("noise"), body };
-            control.write_all(&framed(&encoded(message))).await.unwrap();
-        }
+        let mut frames = (0..).map(|seq| {
+            // Large messages fill the buffers, and small ones cost the most work.
+            let length = if start.elapsed().as_secs() % 20 < 12 { 4000 } else { 10 };
+            let (topic, body) = (Text::capped("noise"), vec![0; length].try_into().unwrap());
+            framed(&encoded(Publication { from: key.public(), seq, topic, body }))
+        });
+        let flood = async {
+            // This member answers no probe, so the target closes its link now and then.
+            loop {
+                let Some(line) = member(scene, &key, &scene.tcp).await else { continue };
+                let Ok(mut control) = line.write(CONTROL, &[]).await else { continue };
+                while control.write_all(&frames.next().unwrap()).await.is_ok() {}
+            }
+        };
+        let several_leases = Duration::from_secs(size(20, 60));
+        let _never_ends: Result<(), _> = timeout(several_leases, flood).await;
         for board in &scene.boards {
             let events = board.text(&["events", "-o", "json"]).out;
             assert!(events.contains("noise") && !events.contains("banned"), "{}", board.log());

@@ -19,13 +19,14 @@ pub(super) const WINDOW_BYTES_MAX: u64 = 4 << 20;
 const TARGET_NS: u64 = 50_000_000;
 /// The smallest time is forgotten after one to two of these intervals, since the route may have changed.
 const BASE_KEPT_NS: u64 = 30_000_000_000;
-/// The growth of the window in a round trip, once it has met its limit.
-const GROWTH_BYTES: u64 = 32 << 10;
 
 /// The window of one stream. The next transfer on the stream begins with what this one learnt.
 #[derive(Clone, Debug)]
-pub(super) struct Pace {
+pub(crate) struct Pace {
     window: u64,
+    /// The window grows by half of this in a round trip, once it has met its limit.
+    window_min: u64,
+    window_max: u64,
     sent: u64,
     consumed: u64,
     /// The end of each piece, and when it was sent.
@@ -41,12 +42,19 @@ pub(super) struct Pace {
 
 /// The peer claims to have consumed more than was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct TooMuch;
+pub(crate) struct TooMuch;
 
 impl Pace {
     pub(super) fn new() -> Self {
+        Self::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
+    }
+
+    /// With other limits for the window, in bytes.
+    pub(crate) fn between(window_min: u64, window_max: u64) -> Self {
         Self {
-            window: WINDOW_BYTES_MIN,
+            window: window_min,
+            window_min,
+            window_max,
             sent: 0,
             consumed: 0,
             pieces: VecDeque::new(),
@@ -64,7 +72,7 @@ impl Pace {
     }
 
     /// Bytes that may be sent now.
-    pub(super) fn room(&self) -> u64 {
+    pub(crate) fn room(&self) -> u64 {
         self.window.saturating_sub(self.sent - self.consumed)
     }
 
@@ -74,24 +82,24 @@ impl Pace {
     }
 
     /// Bytes sent so far.
-    pub(super) fn sent(&self) -> u64 {
+    pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
 
     /// Notes that so many bytes are sent now.
-    pub(super) fn on_sent(&mut self, bytes: u64, now_ns: u64) {
+    pub(crate) fn on_sent(&mut self, bytes: u64, now_ns: u64) {
         self.sent += bytes;
         self.pieces.push_back((self.sent, now_ns));
     }
 
     /// Notes that the peer has consumed `total` bytes of this transfer.
-    pub(super) fn on_consumed(&mut self, total: u64, now_ns: u64) -> Result<(), TooMuch> {
+    pub(crate) fn on_consumed(&mut self, total: u64, now_ns: u64) -> Result<(), TooMuch> {
         if total > self.sent {
             return Err(TooMuch);
         }
         let fresh = total.saturating_sub(self.consumed);
         // Whether the window was the limit, and not a lack of data.
-        let was_full = self.room() < WINDOW_BYTES_MIN / 4;
+        let was_full = self.room() < self.window_min / 4;
         self.consumed = self.consumed.max(total);
         let mut newest = None;
         while let Some((end, at)) = self.pieces.front().copied()
@@ -125,9 +133,9 @@ impl Pace {
         } else if delay_ns < TARGET_NS / 2 && was_full {
             self.window += match self.doubling {
                 true => fresh,
-                false => fresh.saturating_mul(GROWTH_BYTES) / self.window.max(1) + 1,
+                false => fresh.saturating_mul(self.window_min / 2) / self.window.max(1) + 1,
             };
         }
-        self.window = self.window.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        self.window = self.window.clamp(self.window_min, self.window_max);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! [`Assembler`] turns arriving bytes into frames. It does no input or output, so its limits are tested
 //! without sockets. It checks a length before it allocates anything, and its buffer grows by what has
-//! arrived, not by what was announced. [`Inbound`] feeds an assembler from a substream. This module does not
-//! know what a frame means.
+//! arrived, not by what was announced. [`Inbound`] feeds an assembler from a substream. It also writes the
+//! [`receipts`](super::receipts). This module does not know what a frame means.
 
 use std::fmt;
 use std::io;
@@ -101,6 +101,8 @@ pub(super) struct Inbound {
     start: usize,
     end: usize,
     ended: bool,
+    /// Frames whose receipt is not written yet.
+    owed: usize,
 }
 
 impl Inbound {
@@ -113,6 +115,24 @@ impl Inbound {
             start: 0,
             end: 0,
             ended: false,
+            owed: 0,
+        }
+    }
+
+    /// Gives a receipt for the last frame.
+    pub(super) fn confirm(&mut self) {
+        self.owed = self.owed.saturating_add(1);
+    }
+
+    /// Reading goes on if the peer takes no receipts.
+    fn write_receipts(&mut self, cx: &mut Context<'_>) {
+        while self.owed > 0 {
+            let count = u8::try_from(self.owed).unwrap_or(u8::MAX);
+            let Poll::Ready(Ok(1)) = Pin::new(&mut self.stream).poll_write(cx, &[count]) else {
+                return;
+            };
+            self.owed -= usize::from(count);
+            let _muxer_sends_anyway = Pin::new(&mut self.stream).poll_flush(cx);
         }
     }
 
@@ -133,12 +153,20 @@ impl Inbound {
                 Ok(None) => {}
                 Err(oversize) => return Poll::Ready(Arrival::Oversize(oversize)),
             }
+            self.write_receipts(cx);
             match ready!(Pin::new(&mut self.stream).poll_read(cx, &mut self.bytes)) {
                 Ok(0) | Err(_) => self.ended = true,
                 Ok(count) => (self.start, self.end) = (0, count),
             }
         }
     }
+}
+
+/// Appends a frame in wire form.
+pub(super) fn append(bytes: &mut Vec<u8>, frame: &[u8]) {
+    let length = u32::try_from(frame.len()).expect("checked when it was queued");
+    bytes.extend_from_slice(&length.to_le_bytes());
+    bytes.extend_from_slice(frame);
 }
 
 /// Writes all of `bytes` from `offset` on; `offset` moves on with what the substream accepted.

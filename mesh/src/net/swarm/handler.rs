@@ -28,6 +28,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::bulk::{BulkError, BulkStream};
 use super::frame::{Arrival, Inbound};
+use super::limits::Traffic;
 use super::peers::{BulkRequest, Lane, Peer, Standing};
 use super::protocol::{Ask, Goods, Offer, Protocol};
 use super::sender::{Sender, Step};
@@ -47,8 +48,7 @@ pub(super) enum Report {
     Bulk(Goods, BulkStream),
     /// The peer broke a rule; nothing more is read from it.
     Misbehaved(String),
-    /// A control frame is too long. No honest board sends one. But an honest board may send too many hellos: those
-    /// of several connections end up on one when its path changes.
+    /// A control frame is too long. No honest board sends one.
     Oversize(String),
     /// Not admitted in time.
     Late,
@@ -202,6 +202,9 @@ impl Handler {
             match arrival {
                 Arrival::Frame(frame) => {
                     self.peer.on_read(self.connection);
+                    if Traffic::of(&frame) == Traffic::Topic {
+                        control.confirm();
+                    }
                     return Poll::Ready(Report::Control(frame));
                 }
                 Arrival::Oversize(oversize) => {

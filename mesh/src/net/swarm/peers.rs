@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
-use super::frame::PREFIX_BYTES;
+use super::frame::{PREFIX_BYTES, append};
 use super::limits::{Conduct, Traffic};
 use super::paths::{Plan, Seen};
 use super::protocol::Goods;
@@ -32,12 +32,12 @@ use super::throttle::Bucket;
 use super::{
     BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
     CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
-    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TUNNELS_INBOUND_MAX,
+    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES, TUNNELS_INBOUND_MAX,
 };
 use crate::proto::id::NodeId;
 
 /// Frames are gathered into one write of about this many bytes.
-const WRITE_BYTES: usize = 16 * 1024;
+pub(super) const WRITE_BYTES: usize = 16 * 1024;
 
 /// Where the answer to one `open_bulk` goes.
 pub(super) type BulkRequest = oneshot::Sender<Result<BulkStream, BulkError>>;
@@ -79,6 +79,7 @@ pub(super) struct Peer {
     /// The peer's identity, proven by the handshake.
     pub(super) id: NodeId,
     state: Mutex<State>,
+    plan: watch::Receiver<Arc<Plan>>,
     bucket: Bucket,
     dropped: Arc<Notify>,
 }
@@ -92,6 +93,8 @@ struct State {
     hello: VecDeque<Vec<u8>>,
     control: VecDeque<Vec<u8>>,
     control_bytes: usize,
+    topics: VecDeque<Vec<u8>>,
+    topic_bytes: usize,
     dropped_frames: u64,
     bulk_requests: VecDeque<(Goods, BulkRequest)>,
     inbound: BTreeMap<Goods, usize>,
@@ -141,6 +144,7 @@ impl Hub {
                 Arc::new(Peer {
                     id,
                     state: Mutex::default(),
+                    plan: self.plan.subscribe(),
                     bucket: self.bucket.clone(),
                     dropped: self.dropped.clone(),
                 })
@@ -250,7 +254,22 @@ impl Peer {
     /// True if this connection has something to write on `lane`.
     pub(super) fn has_frames(&self, lane: Lane, connection: ConnectionId) -> bool {
         let mut state = self.lock();
-        state.carrier == Some(connection) && !state.queue(lane).is_empty()
+        let has_topics = lane == Lane::Control && !state.topics.is_empty();
+        state.carrier == Some(connection) && (has_topics || !state.queue(lane).is_empty())
+    }
+
+    /// Takes the oldest topic message, if this connection is to write it.
+    pub(super) fn next_topic(&self, connection: ConnectionId) -> Option<Vec<u8>> {
+        let mut state = self.lock();
+        if state.carrier != Some(connection) {
+            return None;
+        }
+        state.topics.pop_front().inspect(|frame| state.topic_bytes -= cost(frame))
+    }
+
+    /// Whether the peer's release gives no receipts.
+    pub(super) fn is_old(&self) -> bool {
+        self.plan.borrow().contacts.get(&self.id).is_some_and(|it| it.is_old)
     }
 
     /// Appends waiting frames in wire form to `bytes`, and leaves them in the queue. Returns how many; 0 also
@@ -261,13 +280,13 @@ impl Peer {
             return 0;
         }
         let mut count = 0;
-        for frame in state.queue(lane) {
+        // Hellos count where they are written: the carrier may change while they wait.
+        let most = if lane == Lane::Hello { state.hellos_left() } else { usize::MAX };
+        for frame in state.queue(lane).iter().take(most) {
             if count > 0 && bytes.len() + frame.len() > WRITE_BYTES {
                 break;
             }
-            let length = u32::try_from(frame.len()).expect("checked when it was queued");
-            bytes.extend_from_slice(&length.to_le_bytes());
-            bytes.extend_from_slice(frame);
+            append(bytes, frame);
             count += 1;
         }
         count
@@ -276,6 +295,9 @@ impl Peer {
     /// Removes the first `count` frames from the queue, since they are written.
     pub(super) fn written(&self, lane: Lane, connection: ConnectionId, count: usize) {
         let mut state = self.lock();
+        if let (Lane::Hello, Some(link)) = (lane, state.links.get_mut(&connection)) {
+            link.hellos_sent += count;
+        }
         if state.carrier != Some(connection) {
             return;
         }
@@ -386,36 +408,36 @@ impl Peer {
 }
 
 impl State {
+    /// The hello frames that the carrier may still write.
+    fn hellos_left(&self) -> usize {
+        let link = self.carrier.and_then(|carrier| self.links.get(&carrier));
+        link.map_or(0, |link| HELLO_FRAMES_MAX - link.hellos_sent)
+    }
+
     fn push_hello(&mut self, frame: Vec<u8>) -> bool {
-        if self.leaving || frame.len() > HELLO_BYTES_MAX {
+        if self.leaving || frame.len() > HELLO_BYTES_MAX || self.hello.len() >= self.hellos_left() {
             return false;
         }
-        let Some(link) = self.carrier.and_then(|carrier| self.links.get_mut(&carrier)) else {
-            return false;
-        };
-        if link.hellos_sent >= HELLO_FRAMES_MAX {
-            return false;
-        }
-        link.hellos_sent += 1;
         self.hello.push_back(frame);
         true
     }
 
     fn push_control(&mut self, frame: Vec<u8>) -> bool {
-        let bytes = self.control_bytes + cost(&frame);
-        // Topics leave room for leases.
-        let quarters = if Traffic::of(&frame) == Traffic::Topic { 3 } else { 4 };
+        let (queue, bytes, most) = match Traffic::of(&frame) {
+            Traffic::Topic => (&mut self.topics, &mut self.topic_bytes, TOPIC_QUEUE_FRAMES),
+            _ => (&mut self.control, &mut self.control_bytes, CONTROL_QUEUE_FRAMES),
+        };
         if !self.admitted
             || self.leaving
             || frame.len() > FRAME_BYTES_MAX
-            || self.control.len() >= CONTROL_QUEUE_FRAMES / 4 * quarters
-            || bytes > CONTROL_QUEUE_BYTES / 4 * quarters
+            || queue.len() >= most
+            || *bytes + cost(&frame) > CONTROL_QUEUE_BYTES
         {
             return false;
         }
-        self.control_bytes = bytes;
+        *bytes += cost(&frame);
+        queue.push_back(frame);
         self.sent_at = Some(Instant::now());
-        self.control.push_back(frame);
         true
     }
 

@@ -15,8 +15,9 @@ use libp2p::Stream;
 use libp2p::swarm::ConnectionId;
 use tokio::time::{Sleep, sleep};
 
-use super::frame::poll_write_all;
-use super::peers::{Lane, Peer};
+use super::frame::{append, poll_write_all};
+use super::peers::{Lane, Peer, WRITE_BYTES};
+use super::receipts::Window;
 
 /// First pause before a broken substream is opened again; doubles each time.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -42,10 +43,11 @@ pub(super) struct Sender {
     connection: ConnectionId,
     phase: Phase,
     backoff: Duration,
-    /// Frames in wire form, `frames` of them, still in the peer's queue as well.
+    /// Frames in wire form, of which the first `frames` are still in the peer's queue as well.
     bytes: Vec<u8>,
     offset: usize,
     frames: usize,
+    topics: Window,
 }
 
 enum Phase {
@@ -75,7 +77,16 @@ impl Sender {
     /// Opens nothing until there is something to write.
     pub(super) fn new(lane: Lane, connection: ConnectionId) -> Self {
         let (bytes, backoff) = (Vec::new(), BACKOFF_MIN);
-        Self { lane, connection, phase: Phase::Idle, backoff, bytes, offset: 0, frames: 0 }
+        Self {
+            lane,
+            connection,
+            phase: Phase::Idle,
+            backoff,
+            bytes,
+            offset: 0,
+            frames: 0,
+            topics: Window::new(),
+        }
     }
 
     /// Which of the two streams this is.
@@ -124,7 +135,7 @@ impl Sender {
                     self.confirm();
                 }
                 Phase::Confirming(stream) => {
-                    if ready!(poll_end(stream, cx)) {
+                    if ready!(poll_end(stream, &mut self.topics, cx)) {
                         self.phase = Phase::Finished;
                     }
                 }
@@ -143,22 +154,33 @@ impl Sender {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Written>> {
         let Phase::Open(stream) = &mut self.phase else { return Poll::Ready(Ok(Written::Some)) };
-        if self.frames == 0 {
+        let read = poll_end(stream, &mut self.topics, cx);
+        if read == Poll::Ready(true) {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        if self.offset == self.bytes.len() {
             self.bytes.clear();
             self.bytes.shrink_to(BUFFER_KEEP_BYTES);
             self.offset = 0;
             self.frames = peer.peek(self.lane, self.connection, &mut self.bytes);
+            while self.lane == Lane::Control
+                && self.frames == 0
+                && self.bytes.len() < WRITE_BYTES
+                && (self.topics.has_room() || leaving || peer.is_old())
+                && let Some(frame) = peer.next_topic(self.connection)
+            {
+                append(&mut self.bytes, &frame);
+                if self.topics.has_room() {
+                    self.topics.on_sent(&frame);
+                }
+            }
         }
-        if self.frames == 0 {
+        if self.bytes.is_empty() {
             ready!(Pin::new(&mut *stream).poll_flush(cx))?;
             if leaving {
                 return Poll::Ready(Ok(Written::All));
             }
-            // The peer sends nothing on this stream. Its end tells that the stream broke.
-            return match ready!(poll_end(stream, cx)) {
-                true => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-                false => Poll::Ready(Ok(Written::Some)),
-            };
+            return read.map(|_| Ok(Written::Some));
         }
         ready!(poll_write_all(stream, &self.bytes, &mut self.offset, cx))?;
         peer.written(self.lane, self.connection, self.frames);
@@ -179,16 +201,19 @@ impl Sender {
         }
     }
 
-    /// The frames that were being written are still in the queue, and are written again.
+    /// The frames that were being written are still in the queue, and are written again. Topics are lost.
     fn pause(&mut self) {
-        (self.offset, self.frames) = (0, 0);
+        self.bytes.clear();
+        (self.offset, self.frames, self.topics) = (0, 0, Window::new());
         self.phase = Phase::Pausing(Box::pin(sleep(self.backoff)));
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// True at the end of the peer's half, false if the peer sent something, which it should not do.
-fn poll_end(stream: &mut Stream, cx: &mut Context<'_>) -> Poll<bool> {
-    let mut ignored = [0; 64];
-    Poll::Ready(!matches!(ready!(Pin::new(stream).poll_read(cx, &mut ignored)), Ok(1..)))
+/// True at the end of the peer's half, false if the peer has sent receipts.
+fn poll_end(stream: &mut Stream, topics: &mut Window, cx: &mut Context<'_>) -> Poll<bool> {
+    let mut receipts = [0; 256];
+    let count = ready!(Pin::new(stream).poll_read(cx, &mut receipts)).unwrap_or(0);
+    topics.on_receipts(&receipts[..count]);
+    Poll::Ready(count == 0)
 }

@@ -286,16 +286,38 @@ async fn a_full_queue_drops_the_newest_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_oversize_frame_bans_a_member_and_surplus_hellos_do_not() {
-    for is_oversize in [false, true] {
-        let (a, mut b) = members(TCP).await;
-        let peer = a.swarm.hub.peer(&b.id).unwrap();
-        match is_oversize {
-            true => peer.push_unchecked(vec![0; FRAME_BYTES_MAX + 1]),
-            false => peer.inherit_hellos(HELLO_FRAMES_MAX + 1),
+async fn hellos_that_are_left_over_from_other_connections_do_not_exceed_the_limit() {
+    let (a, mut b) = members(TCP).await;
+    a.swarm.hub.peer(&b.id).unwrap().inherit_hellos(HELLO_FRAMES_MAX + 1);
+    for _ in 0..HELLO_FRAMES_MAX {
+        b.hello().await;
+    }
+    assert!(a.swarm.send_control(b.id, vec![7]));
+    assert_eq!(b.control().await, [7]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_overtakes_a_flooded_topic_and_all_queued_messages_follow() {
+    let (publication, heartbeat) = ([32, 0].repeat(128), vec![52, 0]);
+    for listen in [TCP, QUIC] {
+        let (a, mut b) = members(listen).await;
+        let mut sent = 0;
+        for _ in 0..10 {
+            while a.swarm.send_control(b.id, publication.clone()) {
+                sent += 1;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        b.disconnected().await;
-        assert_eq!(b.swarm.hub.conduct().is_banned(&a.id, std::time::Instant::now()), is_oversize);
+        assert!(a.swarm.send_control(b.id, heartbeat.clone()));
+        let mut before = 0;
+        while b.control().await != heartbeat {
+            before += 1;
+        }
+        // The window has grown by the messages that wait for the driver. The buffer of a stream holds a thousand.
+        assert!(before < 4 * EVENTS_MAX, "{before} messages came first");
+        for _ in before..sent {
+            assert_eq!(b.control().await, publication);
+        }
     }
 }
 
@@ -312,6 +334,7 @@ async fn an_oversize_frame_ends_the_connection() {
         .await;
     assert!(what.contains("262145 bytes announced"), "{what}");
     assert!(b.disconnected().await.starts_with("misbehaved"));
+    assert!(b.swarm.hub.conduct().is_banned(&a.id, std::time::Instant::now()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
