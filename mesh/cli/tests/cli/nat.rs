@@ -108,6 +108,22 @@ fn clients_reach_a_service_through_a_relay() {
         socket.recv(&mut answer).is_ok_and(|length| answer[..length] == large[..3000])
     });
 
+    // Like DNS clients, each one has a port of its own. They are more than a tunnel holds, and none may wait for a timeout.
+    let bind = || (0..320).map(|_| Ok(UdpSocket::bind("127.0.0.1:0")?)).collect();
+    let clients: Vec<UdpSocket> = car.host.within(bind).unwrap();
+    for batch in clients.chunks(32) {
+        let mut waiting: Vec<_> = batch.iter().collect();
+        let answered = until("each new client is answered", PATIENCE / 4, || {
+            waiting.retain(|client| {
+                client.set_nonblocking(true).unwrap();
+                client.send_to(b"?", PUBLISHED).unwrap();
+                client.recv(&mut [0]).is_err()
+            });
+            waiting.is_empty()
+        });
+        answered.unwrap();
+    }
+
     let echo = |port: &str| {
         let resolved = car.json(&["resolve", "echo"]).ok()?;
         exchange(&car, resolved["endpoints"][port].as_str()?, b"hello")

@@ -1,22 +1,23 @@
 //! Tunnels: clients reach a service in another network over the link between the two boards.
 //!
-//! All clients from one board to another share one `/hedgerow/tunnel/1` stream, with Yamux inside. That stream is always
-//! read, so a client that stalls cannot use up the window of the connection that also carries the leases.
+//! All clients from one board to another share one `/hedgerow/tunnel/1` stream, with Yamux inside. That stream is [`paced`]
+//! and always read, so a client that stalls cannot use up the window of the connection that also carries the leases.
 //!
 //! A client's stream carries [`pieces`]. The first piece names the service and its port. A member never names an address,
 //! so it reaches nothing but the services that run on this board.
 
+mod paced;
 pub(super) mod pieces;
 pub(super) mod session;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use self::session::Session;
@@ -33,6 +34,10 @@ use crate::proto::wire::codec;
 const OPEN_MAX: Duration = Duration::from_secs(4);
 /// The most loopback ports that `resolve` keeps open.
 const ENTRANCES_MAX: usize = 128;
+/// The most UDP clients in the tunnels from this board. A DNS client uses a new port for each query, and never says goodbye.
+const DATAGRAM_CLIENTS_MAX: usize = 128;
+/// The most clients from other boards. Each one that stalls holds a window of 256 KiB.
+const GUESTS_MAX: usize = 512;
 
 /// Both ends of the tunnels of a board.
 pub(crate) struct Tunnels {
@@ -47,6 +52,8 @@ pub(crate) struct Tunnels {
     room: [Arc<Semaphore>; 2],
     /// For clients that come from other boards.
     guests: Semaphore,
+    /// The UDP clients, the oldest one first.
+    datagram_clients: Mutex<VecDeque<oneshot::Sender<()>>>,
 }
 
 /// The first piece. The answer is an empty piece, or the end of the stream.
@@ -64,9 +71,18 @@ impl Tunnels {
         endpoints: watch::Receiver<Places>,
     ) -> Arc<Self> {
         let room = [(); 2].map(|()| Arc::new(Semaphore::new(clients_max() / 4)));
-        let guests = Semaphore::new(clients_max());
-        let (sessions, entrances) = Default::default();
-        Arc::new(Self { swarm, published, endpoints, sessions, entrances, room, guests })
+        let guests = Semaphore::new(clients_max().min(GUESTS_MAX));
+        let (sessions, entrances, datagram_clients) = Default::default();
+        Arc::new(Self {
+            swarm,
+            published,
+            endpoints,
+            sessions,
+            entrances,
+            room,
+            guests,
+            datagram_clients,
+        })
     }
 
     /// The swarm of this board now.
@@ -85,6 +101,18 @@ impl Tunnels {
             None => spans_networks && *node != swarm.id(),
         };
         is_far && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
+    }
+
+    /// Counts a new UDP client. The result resolves when a newer client takes its place.
+    pub(super) fn place_for_datagrams(&self) -> oneshot::Receiver<()> {
+        let mut all = self.datagram_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|place| !place.is_closed());
+        if all.len() >= DATAGRAM_CLIENTS_MAX {
+            all.pop_front();
+        }
+        let (place, lost) = oneshot::channel();
+        all.push_back(place);
+        lost
     }
 
     /// Opens the stream of one client to a service on that board.
@@ -171,10 +199,14 @@ impl Tunnels {
         }
         let seen = swarm.seen();
         let is_public = swarm.plan().contacts.get(&view.node).is_some_and(|it| it.is_public);
-        let route = seen.routes.get(&view.node).filter(|route| is_public && !route.ends_at_nat);
+        let route = seen.routes.get(&view.node).filter(|_| is_public);
         let open_host = route.and_then(|route| host_in(&route.address));
         for (name, address) in &mut view.endpoints {
-            if address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref() {
+            // The NAT of a cloud server forwards all ports. A home router may forward only the port of the mesh.
+            let connect = || timeout(OPEN_MAX / 8, tcp::connect(vec![address.clone()]));
+            if address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref()
+                && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
+            {
                 continue;
             }
             let service = Service { instance: view.service.clone(), port_name: name.clone() };

@@ -161,8 +161,14 @@ impl Session {
         let (server, node, name) = (Arc::new(server), target.node, way.service.clone());
         let carry = async move {
             let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
-            let mut stream = tunnels.open(node, &name, true).await?;
-            pieces::carry_datagrams(&entrance, &mut stream.bytes).await
+            let carried = async {
+                let mut stream = tunnels.open(node, &name, true).await?;
+                pieces::carry_datagrams(&entrance, &mut stream.bytes).await
+            };
+            tokio::select! {
+                _ = carried => {}
+                _ = tunnels.place_for_datagrams() => {}
+            }
         };
         let (near, far) = (front.connected(pair)?, server.clone());
         let hosts =

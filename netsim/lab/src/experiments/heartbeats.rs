@@ -1,5 +1,6 @@
 //! Pings from the active to its standby, first on idle links, then while the standby is filled with random bytes.
 
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -19,6 +20,9 @@ pub(super) struct Heartbeats {
     /// The rate of both links, in Mbit/s.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u16).range(1..))]
     rate: u16,
+    /// The bytes are a download through a published port, and no state. Needs python3.
+    #[arg(long)]
+    download: bool,
 }
 
 impl Heartbeats {
@@ -27,7 +31,10 @@ impl Heartbeats {
         let mesh = setup.mesh()?;
         let go = mesh.lab.folder().join("go");
         let command = ["sh", "-c", FILL, "sh", &go.to_string_lossy(), &bytes.to_string()];
-        let (active, standby) = service::run(&mesh, self.nat, &command, "")?;
+        let (active, standby) = match self.download {
+            true => service::run(&mesh, self.nat, &["python3", "-c", SERVE], PUBLISH)?,
+            false => service::run(&mesh, self.nat, &command, "")?,
+        };
         for board in [&active, &standby] {
             board.host.site().set_link(Link { rate: Some(rate), ..setup.link() });
         }
@@ -42,6 +49,10 @@ impl Heartbeats {
         let (before, sent, start) =
             (service::row(&active), active.host.sent_bytes()?, Instant::now());
         std::fs::write(&go, "")?;
+        if self.download {
+            let mut client = standby.host.within(|| Ok(TcpStream::connect("127.0.0.1:7000")?))?;
+            std::thread::spawn(move || std::io::copy(&mut client, &mut std::io::sink()));
+        }
         let mut unanswered = 0;
         while active.host.sent_bytes()? - sent < bytes {
             let patience = PATIENCE + Duration::from_secs(10 * 8 * bytes / rate);
@@ -67,5 +78,11 @@ impl Heartbeats {
     }
 }
 
+const PUBLISH: &str = "port = [{ name = 'data', publish = 7000 }]";
+const SERVE: &str = "import os, socket, contextlib
+server = socket.create_server(('', int(os.environ['PORT_DATA'])))
+while True:
+    with server.accept()[0] as client, contextlib.suppress(OSError):
+        while True: client.sendall(bytes(65536))";
 const FILL: &str = r#"until [ -e "$1" ]; do sleep 1; done
 head -c "$2" /dev/urandom > large && mv large state/ && exec sleep 100000"#;

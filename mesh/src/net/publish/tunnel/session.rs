@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, interval};
 use yamux::{Config, Connection, Mode};
 
+use super::paced::Paced;
 use crate::net::swarm::{BulkStream, Carrier, Swarm};
 use crate::proto::id::NodeId;
 
@@ -42,7 +43,7 @@ impl Session {
         let session = Self { requests, room: room.clone(), carrier };
         tokio::spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
-            let mut muxer = Connection::new(stream, config(), Mode::Client);
+            let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
             let (mut look, mut used) = (interval(Duration::from_secs(1)), Instant::now());
             loop {
                 tokio::select! {
@@ -89,7 +90,7 @@ pub(super) async fn serve<F>(stream: BulkStream, client: impl Fn(yamux::Stream) 
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let mut muxer = Connection::new(stream, config(), Mode::Server);
+    let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Server);
     while let Some(Ok(stream)) = poll_fn(|cx| muxer.poll_next_inbound(cx)).await {
         tokio::spawn(client(stream));
     }
