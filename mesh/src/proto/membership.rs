@@ -40,7 +40,7 @@ use super::config::MembershipTiming;
 use super::id::{Incarnation, NodeId};
 use super::io::Event;
 use super::machine::{Time, Timeout};
-use super::record::{Leave, NodeRecord};
+use super::record::{Leave, NodeRecord, Reachability};
 use super::signed::Signed;
 use super::table::Version;
 use super::ticket::Revocation;
@@ -403,10 +403,12 @@ impl Membership {
                 (false, until) => until,
             };
         }
+        let has_relays =
+            ctx.members.up().any(|(_, it)| it.record.reachability == Reachability::Public);
         for node in self.rings.watched_by(&me) {
             let phase = self.timing.probe_interval / 256 * (ctx.rng.next_u32() >> 24);
             self.watches.entry(*node).or_insert_with(|| Watched {
-                watch: Watch::new(ctx.now, phase),
+                watch: Watch::new(ctx.now, phase).far(has_relays && !ctx.links.is_usable(node)),
                 until: Time::NEVER,
             });
         }

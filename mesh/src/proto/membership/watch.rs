@@ -31,6 +31,8 @@ const NEW_LINK_ACKS: u32 = 3;
 /// How long the first answer may take if this node observes a member because that member's observers are
 /// suspected. It is enough to dial and to say hello with a delay of 300 ms.
 const COVER_PATIENCE: Duration = Duration::from_secs(2);
+/// How long the first answer may take across NATs. The link may need a reservation at a relay, and a second dial.
+const FAR_PATIENCE: Duration = Duration::from_secs(15);
 /// How slowly the slowest round trip is forgotten: half of it after 22 answers. If a fifth of the packets is
 /// lost, one probe in thirty takes ten times as long as the others.
 const SLOWEST_DECAY: u32 = 32;
@@ -67,6 +69,8 @@ pub struct Watch {
     pub proven: Option<Time>,
     /// True until the first answer, if this node observes the member because its observers are suspected.
     covers: bool,
+    /// The link to the member must be made first, and may cross NATs.
+    is_far: bool,
     /// The round trip of the last answered probe.
     pub rtt: Option<Duration>,
     /// The slowest recent round trip; the value decays.
@@ -102,6 +106,7 @@ impl Watch {
             heard: None,
             proven: None,
             covers: false,
+            is_far: false,
             rtt: None,
             slowest: Duration::ZERO,
         }
@@ -111,6 +116,11 @@ impl Watch {
     /// may be dead too, so its first answer may take less long than that of a new member.
     pub fn covering(now: Time) -> Self {
         Self { covers: true, ..Self::new(now, Duration::ZERO) }
+    }
+
+    /// Gives the first answer the time for a new link across NATs, if `is_far`.
+    pub(super) fn far(self, is_far: bool) -> Self {
+        Self { is_far, ..self }
     }
 
     /// The next thing that is due. Call this until it returns `None`.
@@ -257,6 +267,7 @@ impl Watch {
     /// How long to wait for the answer to a probe.
     fn timeout(&self, timing: &MembershipTiming) -> Duration {
         match self.acks < NEW_LINK_ACKS {
+            true if self.is_far && self.heard.is_none() => FAR_PATIENCE,
             true if self.covers => self.patience(timing).max(COVER_PATIENCE),
             true => self.patience(timing).max(timing.ack_timeout_new),
             false => self.patience(timing),
@@ -296,6 +307,16 @@ mod tests {
         watch.next_probe = at(20_000);
         assert_eq!(watch.step(at(20_000), &TIMING()), Some(Step::Probe(1)));
         watch
+    }
+
+    #[test]
+    fn only_the_first_answer_across_nats_may_take_long() {
+        let mut watch = Watch::new(at(0), Duration::ZERO).far(true);
+        assert_eq!(watch.step(at(0), &TIMING()), Some(Step::Probe(1)));
+        assert_eq!(watch.due(&TIMING()), at(15_000));
+        watch.on_ack(1, at(100));
+        assert_eq!(watch.step(at(1_000), &TIMING()), Some(Step::Probe(2)));
+        assert_eq!(watch.due(&TIMING()), at(4_000));
     }
 
     #[test]

@@ -63,6 +63,8 @@ impl Crowd {
         let median =
             |column| percentile(&rows[1..].iter().map(|row| row[column]).collect::<Vec<u64>>(), 50);
         print("median behind NATs", std::array::from_fn(median));
+        let downs: usize = all.iter().map(|it| it.log().matches("declared down").count()).sum();
+        println!("a living board was declared down {downs} times, in all logs together");
         Ok(is_whole())
     }
 }
