@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 4] = ["membership", "authority", "failover", "copies"];
+const PAGES: [&str; 5] = ["membership", "authority", "failover", "copies", "remote"];
 
 /// Rules that no change of one place in the core can break, and why.
 const WITHOUT_MUTANT: [(&str, &str); 3] = [
