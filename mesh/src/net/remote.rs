@@ -137,6 +137,9 @@ async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, String> 
         Err(BulkError::Refused(_)) => {
             Err("the board is busy, or runs a release before 0.3.0".into())
         }
+        Err(BulkError::NotConnected) => {
+            Err("no connection: the board is off, cut off or no member any more".into())
+        }
         Err(error) => Err(error.to_string()),
     }
 }

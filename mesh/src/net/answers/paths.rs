@@ -122,7 +122,10 @@ impl Client {
         }
         let Some(route) = seen.routes.get(&member.node).filter(|_| member.path == "linked") else {
             let is_cut_off = seen.reachability == Reachability::Private && seen.relays.is_empty();
-            return is_cut_off.then(|| NO_RELAY.to_owned()).into_iter().collect();
+            let must_call =
+                member.state == "down" && plan.has_relays() && !plan.relays.contains(&member.node);
+            let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
+            return hints.into_iter().flatten().map(str::to_owned).collect();
         };
         let meaning = match route.path {
             Path::Lan => "both boards are in one network",
@@ -139,6 +142,9 @@ impl Client {
             all.extend(tried(route));
             all.extend(obstacle("this board", seen.nat));
             all.extend(answer.and_then(|(_, nat)| obstacle(name, nat)));
+            if seen.nat == Nat::Unknown || answer.is_some_and(|(_, nat)| nat == Nat::Unknown) {
+                all.push(UNKNOWN_NAT.to_owned());
+            }
             all.extend(upnp(&seen));
             all.push(format!(
                 "for a direct path, let a router forward the port of this board or of {name} (UDP \
@@ -149,6 +155,9 @@ impl Client {
     }
 }
 
+const MUST_CALL: &str = "if it is behind another NAT, it must connect to a relay by itself: check its power and its uplink";
+const UNKNOWN_NAT: &str = "the kind of a NAT shows only when two members in other networks see the board directly. \
+                           The usual obstacle is a symmetric NAT, as in mobile networks";
 const NO_RELAY: &str = "this board has no relay. At least one member must accept connections from \
                         other networks: start that member, or let a router forward the port of a board";
 
@@ -228,6 +237,9 @@ fn find<'a>(nodes: &'a [NodeView], board: &str) -> Result<&'a NodeView, AskError
     }
     match found[..] {
         [member] => Ok(member),
+        [] if nodes.iter().any(|it| it.name == board) => {
+            Err(refused("not-found", format!("{board} has left the mesh, or was revoked")))
+        }
         [] => {
             Err(refused("not-found", format!("no board is called {board:?}; see `hedgerow nodes`")))
         }

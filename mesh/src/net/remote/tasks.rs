@@ -72,9 +72,10 @@ async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A start reads the disk, which may stall.
     let started = tokio::task::spawn_blocking(move || command.spawn().map(Program)).await;
-    started
-        .map_err(failed)?
-        .map_err(|error| Failure::new("cannot-start", format!("cannot start {program}: {error}")))
+    let hint = if program.contains(' ') { "; for a line of shell, use `sh -c`" } else { "" };
+    started.map_err(failed)?.map_err(|error| {
+        Failure::new("cannot-start", format!("cannot start {program}: {error}{hint}"))
+    })
 }
 
 async fn exec(mut program: Program, channel: &Channel) -> Result<u8, Failure> {
