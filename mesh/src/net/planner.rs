@@ -11,7 +11,7 @@ use super::swarm::{Contact, NatSettings, Plan, Swarm};
 use crate::proto::bounded::{List, Text};
 use crate::proto::io::Input;
 use crate::proto::node::Node;
-use crate::proto::paths::{METERED_COST, PATHS_WIRE_VERSION, PathNews};
+use crate::proto::paths::{METERED_COST, PATHS_WIRE_VERSION, PathNews, RELAYED_COST};
 use crate::proto::record::{NodeRecord, Reachability};
 
 /// A plan reads all members, so it is made at most this often.
@@ -63,7 +63,11 @@ impl Planner {
             let new = seen.outside.iter().filter(|it| !self.plan.addresses.contains(it));
             all.splice(at..at, new.cloned());
         }
-        let link_cost = if self.plan.settings.metered { METERED_COST } else { 1 };
+        let link_cost = match (self.plan.settings.metered, seen.needs_relays) {
+            (true, _) => METERED_COST,
+            (false, true) => RELAYED_COST,
+            (false, false) => 1,
+        };
         [
             Input::Addresses(List::capped(all.iter().map(|address| Text::capped(address)))),
             Input::Paths(PathNews::Own { reachability: seen.reachability, link_cost }),

@@ -3,6 +3,7 @@
 //! The driver finds the paths (`docs/nat.md`). For all parts of the core, a relayed link is a link like any other.
 
 use core::net::IpAddr;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,8 @@ use super::wire::gossip::Standing;
 
 /// The `link_cost` of a board whose operator pays for each byte.
 pub const METERED_COST: u16 = 100;
+/// The `link_cost` of a board that needs a relay to reach boards behind other NATs.
+pub const RELAYED_COST: u16 = 10;
 /// The first wire version with relays, tunnels and metered boards.
 pub const PATHS_WIRE_VERSION: u16 = 3;
 /// The most members that a board tries as its relay.
@@ -26,7 +29,7 @@ pub enum PathNews {
     Own {
         /// Whether members in other networks can connect.
         reachability: Reachability,
-        /// 1, or [`METERED_COST`].
+        /// 1, [`RELAYED_COST`] or [`METERED_COST`].
         link_cost: u16,
     },
     /// The driver needs a link to this member for the next seconds.
@@ -46,18 +49,39 @@ pub fn relays(members: &Members, voters: &[NodeId]) -> Vec<NodeId> {
         member.record.reachability == Reachability::Public && member.standing != Standing::Left
     };
     let mut all: Vec<_> = members.iter().filter(|(_, member)| can(member)).collect();
-    all.sort_by_cached_key(|(node, member)| {
+    let fitness = |member: &Member| {
         let mut ips = member.record.addresses.iter().map(|address| ip_in(address));
         let is_inside = ips.all(|ip| ip.is_some_and(is_private));
-        let is_down = member.standing == Standing::Down;
-        (is_down, is_inside, member.record.link_cost, !voters.contains(node), Rank::of(member))
+        (member.standing == Standing::Down, is_inside, member.record.link_cost)
+    };
+    all.sort_by_cached_key(|(node, member)| {
+        // Some boards can reach only this port, and all other boards must meet them there.
+        let has_https = member.record.addresses.iter().any(|it| it.ends_with("/tcp/443"));
+        (fitness(member), !has_https, !voters.contains(node), Rank::of(member))
     });
+    // Two members behind one router fail together.
+    let mut routers = BTreeSet::new();
+    let is_second = |(_, member): &&(&NodeId, &Member)| {
+        let mut ips = member.record.addresses.iter().filter_map(|address| ip_in(address));
+        ips.find(|ip| !is_private(*ip)).is_some_and(|ip| !routers.insert(ip))
+    };
+    let second: BTreeSet<NodeId> = all.iter().filter(is_second).map(|(node, _)| **node).collect();
+    all.sort_by_cached_key(|(node, member)| (fitness(member), second.contains(node)));
     all.into_iter().map(|(node, _)| *node).take(CANDIDATES_MAX).collect()
 }
 
 /// Whether the operator of this member pays for each byte.
 pub fn is_metered(members: &Members, node: &NodeId) -> bool {
     members.get(node).is_some_and(|member| member.record.link_cost >= METERED_COST)
+}
+
+/// Whether the records of two members say that their path probably needs a relay.
+pub fn is_relayed(members: &Members, pair: [&NodeId; 2]) -> bool {
+    let [Some(one), Some(other)] = pair.map(|node| members.get(node).map(|it| &it.record)) else {
+        return false;
+    };
+    [one, other].iter().all(|it| it.reachability != Reachability::Public)
+        && [one, other].iter().any(|it| it.link_cost == RELAYED_COST)
 }
 
 /// The IP address at the beginning of a multiaddr.
@@ -82,6 +106,10 @@ mod tests {
     use crate::proto::bounded::{List, Text};
     use crate::proto::call_context::samples::Surroundings;
     use crate::proto::membership::rings::{RINGS, Rings};
+    use crate::proto::order::samples::spec;
+    use crate::proto::placement::{choose_active, choose_standby};
+    use crate::proto::table::Table;
+    use crate::proto::table::samples::row;
 
     fn peer(board: &mut Surroundings, number: u8, change: impl Fn(&mut Member)) -> NodeId {
         let node = board.peer(number);
@@ -106,12 +134,50 @@ mod tests {
     }
 
     #[test]
-    fn a_metered_board_observes_one_member_and_no_member_lacks_observers() {
+    fn port_443_comes_first_and_a_second_board_of_one_site_comes_last() {
+        let board = &mut Surroundings::new();
+        let mut at = |number, address: &str| {
+            peer(board, number, |it| it.record.addresses = List::capped([Text::capped(address)]))
+        };
+        let https = at(1, "/ip4/203.0.113.1/tcp/443");
+        let (beside, far) = (at(2, "/ip4/203.0.113.1/tcp/1"), at(3, "/ip4/203.0.113.2/tcp/1"));
+        assert_eq!(relays(&board.members, &[beside]), [https, far, beside]);
+    }
+
+    #[test]
+    fn a_standby_is_direct_if_possible_and_a_metered_board_is_the_last_choice() {
+        let board = &mut Surroundings::new();
+        let [active, direct, relayed, metered] =
+            [(1, 1), (2, 1), (3, RELAYED_COST), (4, METERED_COST)].map(|(number, cost)| {
+                peer(board, number, |it| {
+                    (it.record.reachability, it.record.link_cost) = (Reachability::Private, cost)
+                })
+            });
+        let (spec, table, master) = (spec(), Table::default(), board.me.id());
+        for name in 'a'..='z' {
+            let (row, mut silent) = (row(&name.to_string(), active, None), BTreeSet::new());
+            let chosen =
+                choose_active(&row.instance(), &spec, &board.members, &table, &master, &silent);
+            assert_ne!(chosen.unwrap(), metered);
+            for best in [direct, relayed, metered] {
+                assert_eq!(
+                    choose_standby(&row, &spec, &board.members, &table, &master, &silent),
+                    Ok(best)
+                );
+                silent.insert(best);
+            }
+        }
+    }
+
+    #[test]
+    fn a_metered_or_relayed_board_observes_one_member_and_no_member_lacks_observers() {
         let board = &mut Surroundings::new();
         let metered = peer(board, 1, |it| it.record.link_cost = METERED_COST);
+        let relayed = peer(board, 30, |it| it.record.link_cost = RELAYED_COST);
         (2..30).for_each(|number| _ = peer(board, number, |_| ()));
         let rings = Rings::of(&board.members);
         assert_eq!(rings.watched_by(&metered).len(), 1);
+        assert_eq!(rings.watched_by(&relayed).len(), 1);
         let observers = || board.members.up().map(|(node, _)| rings.observers_of(node).len());
         assert!(observers().all(|count| count >= 2));
         assert!(observers().sum::<usize>() >= RINGS * board.members.len());

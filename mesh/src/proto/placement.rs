@@ -6,14 +6,15 @@
 //! Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
 //! services spread evenly and every board would choose alike. The master's board comes last among equal ones.
 //! As a standby it comes after all others: if one board is both and dies, nobody can renew the active's
-//! lease. A metered board is chosen only if no other one fits.
+//! lease. A standby with a direct path to the active comes before a relayed one.
+//! A metered board is chosen only if no other one fits.
 
 use std::collections::BTreeSet;
 
 use super::id::NodeId;
 use super::members::{Member, Members};
 use super::order::Instance;
-use super::paths::is_metered;
+use super::paths::{is_metered, is_relayed};
 use super::record::{Board, Class, Fidelity};
 use super::spec::ServiceSpec;
 use super::table::{Row, Table};
@@ -87,6 +88,7 @@ pub fn choose_standby(
         (
             is_metered(members, node),
             node == master,
+            is_relayed(members, [&row.active, node]),
             used(node, table) + standing_by,
             tie(&instance, node),
         )

@@ -160,7 +160,11 @@ impl Paths {
         for (peer, route) in &mut routes {
             route.punches = turn.swarm.behaviour().punch.rounds(peer);
         }
-        let seen = Seen { routes, relays, ..self.reach.seen(&plan, &sightings) };
+        let mut seen = Seen { routes, relays, ..self.reach.seen(&plan, &sightings) };
+        // The mark outlasts the relayed links. Otherwise the rings would drop and form these links in turns.
+        seen.needs_relays = !plan.is_public
+            && !matches!(seen.nat, Nat::None | Nat::OnePort)
+            && (hub.seen.borrow().needs_relays || self.routes.stays_relayed(now));
         let before = hub.seen.send_replace(Arc::new(seen));
         let seen = hub.seen.borrow();
         // A relayed connection keeps the addresses for a punch that were known when it opened.
@@ -169,7 +173,9 @@ impl Paths {
                 self.dials.start(turn.swarm, *peer, &[], Motive::Replace(None));
             }
         }
-        if (before.reachability, &before.outside) != (seen.reachability, &seen.outside) {
+        if (before.reachability, before.needs_relays, &before.outside)
+            != (seen.reachability, seen.needs_relays, &seen.outside)
+        {
             turn.out.push_back(SwarmEvent::Reachability);
         }
     }

@@ -44,8 +44,9 @@ const QUIC_CONNECTION_WINDOW_BYTES: u32 =
 /// Substreams of one connection: two lanes each way, bulk, identify and ping, and some spare ones. On Yamux,
 /// both directions count together. Yamux has a window for each stream only: at first 256 KiB, and more if the
 /// peer sends and we read faster than that in two round trips.
-/// The connection to a relay also has one stream for each relayed peer.
 const STREAMS_MAX: u32 = 48;
+/// A direct connection to a relay also has one stream for each relayed peer. Yamux ends the connection at its limit.
+const TCP_STREAMS_MAX: u32 = 256;
 /// The same for QUIC, in each direction. The window of the connection limits their memory.
 const QUIC_STREAMS_MAX: u32 = 128;
 
@@ -68,7 +69,7 @@ pub(super) fn build(
         .map_err(SocketError)
         .upgrade(Version::V1)
         .authenticate(noise::Config::new(keys)?)
-        .multiplex(yamux_config())
+        .multiplex(yamux_config(TCP_STREAMS_MAX))
         .timeout(HANDSHAKE_TIMEOUT)
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
 
@@ -88,16 +89,16 @@ pub(super) fn with_relays(
     let relayed = relayed
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(keys)?)
-        .multiplex(yamux_config())
+        .multiplex(yamux_config(STREAMS_MAX))
         .timeout(HANDSHAKE_TIMEOUT)
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
     let direct = direct.map_err(SocketError);
     Ok(relayed.or_transport(direct).map(|output, _| output.into_inner()).boxed())
 }
 
-fn yamux_config() -> yamux::Config {
+fn yamux_config(streams_max: u32) -> yamux::Config {
     let mut yamux = yamux::Config::default();
-    yamux.set_max_num_streams(STREAMS_MAX as usize);
+    yamux.set_max_num_streams(streams_max as usize);
     yamux
 }
 

@@ -15,7 +15,7 @@ use crate::proto::id::NodeId;
 use crate::proto::io::Event;
 use crate::proto::members::Member;
 use crate::proto::order::{Serving, SignedOrder};
-use crate::proto::record::{Leave, NodeRecord};
+use crate::proto::record::{Leave, NodeRecord, Reachability};
 use crate::proto::signed::Signed;
 use crate::proto::table::{Row, Table, Version};
 use crate::proto::ticket::{Revocation, Revoked};
@@ -245,6 +245,14 @@ impl Membership {
         let moved = before.is_none_or(|Member { record: old, .. }| {
             old.addresses != record.addresses || old.reachability != record.reachability
         });
+        // After a restart, a board behind a forwarded port learns its outside address only if a member dials it there.
+        if let Some(Member { record: old, .. }) = before
+            && (old.reachability, record.reachability)
+                == (Reachability::Public, Reachability::Unknown)
+        {
+            let lost = old.addresses.iter().filter(|it| !record.addresses.contains(it));
+            lost.for_each(|address| ctx.links.learn(node, address));
+        }
         let (name, incarnation) = (record.name.to_string(), record.incarnation.0);
         let fact = match known {
             true => Fact::Alive(Box::new(joined.record.clone())),

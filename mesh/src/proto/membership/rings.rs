@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::proto::id::NodeId;
 use crate::proto::members::Members;
-use crate::proto::paths::{PATHS_WIRE_VERSION, is_metered};
+use crate::proto::paths::{METERED_COST, PATHS_WIRE_VERSION, RELAYED_COST};
 
 /// Up to this many members that are up, everyone observes everyone.
 pub const FULL_MESH_MAX: usize = 9;
@@ -134,13 +134,19 @@ fn order(ring: usize, up: &[NodeId], members: &Members) -> Vec<NodeId> {
     order.into_iter().map(|(_, _, node)| node).collect()
 }
 
-/// The metered members. They observe on the first ring only; on the others, the member before them does their work.
-/// Empty if they are too many for that, or if older boards would compute other rings.
+/// The metered and the relayed members. They observe on the first ring only; on the others, the member before them does
+/// their work. At most half of the members are spared, the metered ones first. Empty if older boards would compute other rings.
 fn spared(up: &[NodeId], members: &Members) -> BTreeSet<NodeId> {
-    let metered: BTreeSet<_> = up.iter().filter(|it| is_metered(members, it)).copied().collect();
-    let is_possible =
-        metered.len() * 2 <= up.len() && members.below(PATHS_WIRE_VERSION).next().is_none();
-    if is_possible { metered } else { BTreeSet::new() }
+    if members.below(PATHS_WIRE_VERSION).next().is_some() {
+        return BTreeSet::new();
+    }
+    let from = |cost| -> BTreeSet<NodeId> {
+        let costs =
+            |node: &&NodeId| members.get(node).is_some_and(|it| it.record.link_cost >= cost);
+        up.iter().filter(costs).copied().collect()
+    };
+    let mut choices = [RELAYED_COST, METERED_COST].into_iter().map(from);
+    choices.find(|spared| spared.len() * 2 <= up.len()).unwrap_or_default()
 }
 
 fn watched_on_rings(up: &[NodeId], members: &Members) -> BTreeMap<NodeId, Vec<NodeId>> {

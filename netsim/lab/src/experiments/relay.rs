@@ -25,6 +25,8 @@ fn once(setup: &Setup) -> Result<bool> {
         Some(row["path"].as_str()?.strip_prefix("relay via ")?.to_owned())
     };
     let (first, before) = (path().context("the path is not relayed")?, service::row(&active));
+    let is_master = active.json(&["status"])?["master"]["name"] == first;
+    let role = if is_master { ", the master," } else { "" };
     let relay = hubs.iter_mut().chain([&mut mesh.hub]).find(|hub| hub.name() == first);
     let killed = Instant::now();
     relay.context("the relay is no hub")?.power_off()?;
@@ -33,7 +35,7 @@ fn once(setup: &Setup) -> Result<bool> {
     std::thread::sleep(SETTLED);
     let after = service::row(&active);
     let is_kept = ["epoch", "starts", "state"].iter().all(|key| before[key] == after[key]);
-    println!("{first} died: another relay after {time:.1?}; lease kept: {is_kept}");
+    println!("{first}{role} died: another relay after {time:.1?}; lease kept: {is_kept}");
     Ok(is_kept)
 }
 

@@ -33,8 +33,10 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(8);
 pub(super) enum Motive {
     /// The core wants a link.
     Link,
-    /// The connection is silent or badly placed. It goes through this relay, or through none.
+    /// The connection is silent. It goes through this relay, or through none.
     Replace(Option<NodeId>),
+    /// The connection works, but should leave this relay. One other relay is tried, once.
+    Avoid(NodeId),
     /// The connection is relayed, and a direct dial may succeed by now.
     Improve,
     /// The connection to a relay uses TCP, and QUIC may work, too.
@@ -79,14 +81,18 @@ impl Dials {
         if self.attempts.get(&peer).is_some_and(|attempt| attempt.motive == motive) {
             return;
         }
-        let wanted = addresses.iter().filter(|it| motive != Motive::Quic || it.contains("/quic"));
+        let wanted = addresses.iter().filter(|it| match motive {
+            Motive::Quic => it.contains("/quic"),
+            Motive::Avoid(_) => false,
+            _ => true,
+        });
         let direct = wanted.take(DIAL_ADDRESSES_MAX).filter_map(|it| it.parse().ok());
         let direct: Vec<Multiaddr> = direct.filter(|it| !relays::is_circuit(it)).collect();
         let failure = match direct.is_empty() {
             true => Some(format!("no usable address in {addresses:?}")),
             false => self.dial(swarm, direct.clone(), Pending { peer, motive, direct }).err(),
         };
-        if matches!(motive, Motive::Link | Motive::Replace(_)) {
+        if matches!(motive, Motive::Link | Motive::Replace(_) | Motive::Avoid(_)) {
             let (begun, direct_failure) = (Instant::now(), failure.unwrap_or_default());
             let (until, next_circuit) = (begun + ATTEMPT_MAX, None);
             let new = Attempt { motive, begun, until, circuits: 0, next_circuit, direct_failure };
@@ -145,6 +151,9 @@ impl Dials {
         for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
             let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();
             usable.sort_by_key(|relay| attempt.motive == Motive::Replace(Some(*relay)));
+            if let Motive::Avoid(avoided) = attempt.motive {
+                usable.retain(|relay| *relay != avoided && attempt.circuits == 0);
+            }
             let goes_on = turn.now < attempt.until && !usable.is_empty();
             if goes_on && turn.now >= attempt.circuit_due(turn.plan.relays.contains(&peer)) {
                 let circuit = relays::circuit(&usable[attempt.circuits as usize % usable.len()]);
@@ -153,7 +162,8 @@ impl Dials {
                 let pending = Pending { peer, motive: attempt.motive, direct: Vec::new() };
                 let _tried_again = self.dial(turn.swarm, circuit.into_iter().collect(), pending);
             }
-            if goes_on || self.pending.values().any(|dial| dial.peer == peer) {
+            let is_own = |dial: &Pending| (dial.peer, dial.motive) == (peer, attempt.motive);
+            if goes_on || self.pending.values().any(is_own) {
                 self.attempts.insert(peer, attempt);
             } else if attempt.motive == Motive::Link {
                 let mut reason = attempt.direct_failure;
@@ -184,7 +194,7 @@ impl Dials {
 impl Attempt {
     fn circuit_due(&self, is_public: bool) -> Instant {
         let head_start = match self.motive {
-            Motive::Replace(Some(_)) => Duration::ZERO,
+            Motive::Replace(Some(_)) | Motive::Avoid(_) => Duration::ZERO,
             _ if is_public => HEAD_START_PUBLIC,
             _ => HEAD_START,
         };

@@ -18,7 +18,7 @@ pub struct NatSettings {
     pub upnp: bool,
     /// The operator pays for each byte of this board. The mesh then prefers other boards.
     pub metered: bool,
-    /// Bytes per second of states and images that this board sends and receives through relays. None: no limit.
+    /// Bytes per second of states, images and releases that this board sends and receives through relays. None: no limit.
     pub relay_limit: Option<NonZeroU64>,
 }
 
@@ -60,6 +60,8 @@ pub(crate) struct Seen {
     /// The addresses from which members in other networks see this board come.
     pub(crate) observed: Vec<String>,
     pub(crate) nat: Nat,
+    /// Hole punches fail, and the cause may be the NAT of this board.
+    pub(crate) needs_relays: bool,
     /// The port that the router forwards, or why it forwards none. None: the router was not asked.
     pub(crate) upnp: Option<Result<u16, String>>,
     /// The relays at which this board has a reservation.
@@ -114,6 +116,12 @@ impl Plan {
     /// False if the mesh lies in one network.
     pub(crate) fn has_relays(&self) -> bool {
         !self.relays.is_empty()
+    }
+
+    /// How much speaks against a relay. A metered one is worse than the master.
+    pub(super) fn cost_of_relay(&self, relay: &NodeId) -> u8 {
+        let is_metered = self.contacts.get(relay).is_some_and(|it| it.is_metered);
+        2 * u8::from(is_metered) + u8::from(Some(*relay) == self.master)
     }
 
     /// Whether an interface of this board has the address. True if the system does not tell.

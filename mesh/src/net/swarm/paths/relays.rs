@@ -158,7 +158,7 @@ impl Relays {
         if ready.iter().any(|relay| !self.ready.contains(relay)) {
             turn.tell(PathNews::Changed);
         }
-        ready.sort_by_key(|relay| Some(*relay) == turn.plan.master);
+        ready.sort_by_key(|relay| turn.plan.cost_of_relay(relay));
         self.ready.clone_from(&ready);
         ready
     }

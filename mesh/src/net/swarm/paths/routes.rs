@@ -21,6 +21,9 @@ use crate::net::swarm::peers::Peer;
 use crate::proto::id::{NodeId, PublicKey};
 use crate::proto::paths::ip_in;
 
+/// The time for two rounds of hole punches.
+const PUNCHES_TAKE: Duration = Duration::from_secs(30);
+
 /// The connections of all peers.
 #[derive(Default)]
 pub(super) struct Routes(BTreeMap<NodeId, Bundle>);
@@ -33,6 +36,8 @@ struct Bundle {
     /// When the relayed peer was last dialled directly, and at which addresses.
     dialled: Option<(Instant, Vec<String>)>,
     replaced: Option<Instant>,
+    /// When the connection last tried to move to a better relay, and the pause until the next try.
+    changed_relay: Option<(Instant, Duration)>,
     was_relayed: bool,
 }
 
@@ -71,6 +76,7 @@ impl Routes {
             direct_failure: None,
             dialled: None,
             replaced: None,
+            changed_relay: None,
             was_relayed: false,
         });
         if relay.is_some() {
@@ -135,7 +141,8 @@ impl Routes {
             if turn.plan.has_relays() || bundle.was_relayed {
                 bundle.choose(turn);
                 bundle.close_spares(turn);
-                let motive = bundle.watch(turn).or_else(|| bundle.improve(turn));
+                let motive = bundle.watch(turn).or_else(|| bundle.change_relay(turn));
+                let motive = motive.or_else(|| bundle.improve(turn));
                 dials.extend(motive.map(|motive| (*peer, motive)));
             }
             bundle.look(turn);
@@ -153,6 +160,12 @@ impl Routes {
 
     pub(super) fn is_relayed(&self, peer: &NodeId) -> bool {
         self.0.get(peer).and_then(Bundle::carrier).is_some_and(|(_, it)| it.relay.is_some())
+    }
+
+    /// Whether a connection is still relayed after its first hole punches.
+    pub(super) fn stays_relayed(&self, now: Instant) -> bool {
+        let mut carriers = self.0.values().filter_map(Bundle::carrier);
+        carriers.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCHES_TAKE)
     }
 
     /// Whether a member answers directly, and has said where it sees this board. DCUtR takes the addresses for a punch

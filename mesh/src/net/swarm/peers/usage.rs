@@ -14,7 +14,7 @@ use crate::net::swarm::throttle::Throttle;
 pub(in crate::net::swarm) struct Usage {
     /// When the last control frame arrived.
     pub(in crate::net::swarm) read_at: Option<Instant>,
-    /// A stream for states or images is open. Such a stream begins again if it breaks.
+    /// A stream for states, images or releases is open. Such a stream begins again if it breaks.
     pub(in crate::net::swarm) has_transfers: bool,
     /// Another stream is open, for example a tunnel. A user notices if it breaks.
     pub(in crate::net::swarm) has_sessions: bool,
@@ -71,7 +71,8 @@ impl Peer {
 
     /// Counts a new bulk stream, until the share is dropped.
     pub(in crate::net::swarm) fn share(&self, connection: ConnectionId, goods: Goods) -> Share {
-        let (state, is_transfer) = (self.lock(), matches!(goods, Goods::States | Goods::Parts));
+        let (state, is_transfer) =
+            (self.lock(), matches!(goods, Goods::States | Goods::Parts | Goods::Updates));
         let link = state.links.get(&connection);
         let is_limited = is_transfer && link.is_some_and(|link| link.is_relayed);
         let throttles = is_limited.then(|| [(); 2].map(|()| self.bucket.throttle()));

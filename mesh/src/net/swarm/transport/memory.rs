@@ -29,7 +29,7 @@ pub(in crate::net::swarm) fn build(
     Ok(memory
         .upgrade(Version::V1)
         .authenticate(noise::Config::new(keys)?)
-        .multiplex(super::yamux_config())
+        .multiplex(super::yamux_config(super::TCP_STREAMS_MAX))
         .timeout(super::HANDSHAKE_TIMEOUT)
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)))
         .boxed())

@@ -11,10 +11,10 @@ use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
 use super::{Bundle, Connection};
-use crate::net::swarm::BulkError;
 use crate::net::swarm::paths::dials::Motive;
 use crate::net::swarm::paths::{Done, Plan, TICK_SLOW, Turn, talk};
 use crate::net::swarm::protocol::Goods;
+use crate::net::swarm::{BulkError, ESTABLISHED_PER_PEER_MAX};
 use crate::proto::paths::PathNews;
 
 /// A connection is asked for a sign of life after this silence, if messages went out. Probes come once a second.
@@ -38,7 +38,8 @@ enum Grade {
     Near,
     Quic,
     Tcp,
-    Relayed,
+    /// With the cost of the relay.
+    Relayed(u8),
 }
 
 impl Bundle {
@@ -82,17 +83,22 @@ impl Bundle {
             return;
         }
         let with_relay = [turn.me, self.peer.id].iter().any(|it| turn.plan.relays.contains(it));
+        let direct = self.all.values().filter(|it| it.relay.is_none());
+        let first_direct = direct.map(|it| it.since).min().unwrap_or(turn.now);
+        // The gate must have room for the replacement of a dead carrier, from both sides.
+        let has_room = self.all.len() + 2 <= ESTABLISHED_PER_PEER_MAX;
         for (id, it) in self.all.iter().filter(|(id, _)| **id != carrier) {
             let usage = self.peer.usage(*id);
             let is_dead = it.asked.map_or(it.heard + QUIET_IDLE, |at| at + SETTLED) <= turn.now;
             let used = usage.read_at.unwrap_or(it.since).max(present.since);
             let is_needed = turn.now < used + SETTLED
-                || usage.has_sessions
+                || (usage.has_sessions && has_room)
                 || it.grade(turn.plan) < present.grade(turn.plan)
                 // A stream for states never ends by itself. It starts again on the direct connection.
                 || (usage.has_transfers && it.relay.is_some() == present.relay.is_some())
-                // Reservations and relayed connections may run on any direct connection.
-                || (with_relay && it.relay.is_none());
+                // Reservations and relayed connections run on the oldest direct connection. The two boards may disagree
+                // about the order of connections that opened together.
+                || (with_relay && it.relay.is_none() && it.since < first_direct + SETTLED);
             // Only one board decides, so that the two do not close different connections.
             if is_dead || (!is_needed && turn.me < self.peer.id) {
                 tracing::debug!(peer = %self.peer.id.short(), %id, is_dead, "closing a spare connection");
@@ -130,16 +136,30 @@ impl Bundle {
         Some(Motive::Replace(it.relay))
     }
 
+    /// Returns a motive if a better relay is ready, for example after an election or a false alarm.
+    pub(super) fn change_relay(&mut self, turn: &Turn<'_>) -> Option<Motive> {
+        let (_, it) = self.carrier().filter(|(_, it)| it.asked.is_none())?;
+        let (relay, since) = (it.relay?, it.since);
+        let cost = |relay: &_| turn.plan.cost_of_relay(relay);
+        let is_better = |other: &_| cost(other) < cost(&relay) && *other != self.peer.id;
+        // One board is enough to dial.
+        if turn.me > self.peer.id || !turn.hub.seen.borrow().relays.iter().any(is_better) {
+            self.changed_relay = None;
+            return None;
+        }
+        let (at, pause) = self.changed_relay.unwrap_or((since, SETTLED / 2));
+        if turn.now < at + pause {
+            return None;
+        }
+        self.changed_relay = Some((turn.now, (pause * 2).min(IMPROVE_INTERVAL)));
+        Some(Motive::Avoid(relay))
+    }
+
     /// Returns a motive now and then if a better path may exist, and soon after the peer has got new addresses.
     pub(super) fn improve(&mut self, turn: &Turn<'_>) -> Option<Motive> {
         let (_, it) = self.carrier().filter(|(_, it)| turn.now >= it.since + SETTLED)?;
-        let is_other = |relay: &_| Some(*relay) != it.relay && *relay != self.peer.id;
-        let leaves_master = it.relay == turn.plan.master
-            && turn.me < self.peer.id
-            && turn.hub.seen.borrow().relays.iter().any(is_other);
         let motive = match it.grade(turn.plan) {
-            Grade::Relayed if leaves_master => Motive::Replace(it.relay),
-            Grade::Relayed => Motive::Improve,
+            Grade::Relayed(_) => Motive::Improve,
             Grade::Tcp if turn.plan.relays.contains(&self.peer.id) => Motive::Quic,
             Grade::Near | Grade::Quic | Grade::Tcp => return None,
         };
@@ -206,8 +226,10 @@ impl Connection {
     }
 
     fn grade(&self, plan: &Plan) -> Grade {
+        if let Some(relay) = &self.relay {
+            return Grade::Relayed(plan.cost_of_relay(relay));
+        }
         match self.ip {
-            _ if self.relay.is_some() => Grade::Relayed,
             Some(ip) if plan.is_near(ip) => Grade::Near,
             _ if self.address.contains("/quic") => Grade::Quic,
             _ => Grade::Tcp,
