@@ -205,11 +205,7 @@ impl Driver {
         for effect in effects {
             match effect {
                 Effect::Connect { peer, addresses } => {
-                    let addresses = addresses.iter().map(ToString::to_string).collect();
-                    if !self.swarm.dial(peer, addresses) {
-                        let why = "too many dials at once".to_owned();
-                        self.state.backlog.push_back(Input::DialFailed { peer, why });
-                    }
+                    self.dial(peer, addresses.iter().map(ToString::to_string).collect());
                 }
                 Effect::Disconnect { peer } => drop(self.swarm.disconnect(peer)),
                 Effect::Admit { peer } => {
@@ -270,6 +266,13 @@ impl Driver {
                 }
                 Effect::Event(event) => self.on_event(event),
             }
+        }
+    }
+
+    fn dial(&mut self, peer: NodeId, addresses: Vec<String>) {
+        if !self.swarm.dial(peer, addresses) {
+            let why = "too many dials at once".to_owned();
+            self.state.backlog.push_back(Input::DialFailed { peer, why });
         }
     }
 

@@ -242,13 +242,13 @@ async fn send_many(listen: &str) {
     let (swarm, to) = (a.swarm.clone(), b.id);
     let sender = tokio::spawn(async move {
         for number in 0..FRAMES {
-            while !swarm.send_control(to, number.to_le_bytes().to_vec()) {
+            while !swarm.send_control(to, number.to_be_bytes().to_vec()) {
                 yield_now().await;
             }
         }
     });
     for number in 0..FRAMES {
-        assert_eq!(b.control().await, number.to_le_bytes());
+        assert_eq!(b.control().await, number.to_be_bytes());
     }
     sender.await.unwrap();
 }
@@ -276,12 +276,12 @@ async fn a_full_queue_drops_the_newest_frame() {
     let (a, mut b) = members(TCP).await;
     // B takes no events, so all queues between the two fill up in the end.
     let mut taken = 0u32;
-    let frame = |number: u32| [&number.to_le_bytes()[..], &[0; 64 * 1024]].concat();
+    let frame = |number: u32| [&number.to_be_bytes()[..], &[0; 64 * 1024]].concat();
     while a.swarm.send_control(b.id, frame(taken)) {
         taken += 1;
     }
     for number in 0..taken {
-        assert_eq!(b.control().await[..4], number.to_le_bytes());
+        assert_eq!(b.control().await[..4], number.to_be_bytes());
     }
 }
 
