@@ -1,4 +1,4 @@
-//! Strangers and misbehaving members. Each one meets a mesh of its own on loopback.
+//! Strangers and misbehaving members. Each one meets a mesh of its own on loopback, or in the lab.
 
 #[path = "../../../tests/mesh/raw.rs"]
 pub(crate) mod raw;
@@ -13,11 +13,12 @@ use hedgerow::proto::id::Keypair;
 use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::Message;
 use hedgerow::proto::wire::gossip::{Probe, Publication};
+use hedgerow_lab::{Lab, Link, Nat};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::board::{Board, PATIENCE};
+use crate::board::{Board, PATIENCE, until};
 use raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
 use scene::{Scene, size, withstands};
 
@@ -43,9 +44,9 @@ async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Dice, &Keypa
 }
 
 /// Says a valid hello. None if the board does not admit this key.
-async fn member(scene: &Scene, key: &Keypair, address: &str) -> Option<Line> {
+async fn member(ticket: &Ticket, key: &Keypair, address: &str) -> Option<Line> {
     let mut line = Line::dial(key, address).await.ok()?;
-    let _open = line.write(HELLO, &framed(&encoded(hello(&scene.ticket, key, key)))).await.ok()?;
+    let _open = line.write(HELLO, &framed(&encoded(hello(ticket, key, key)))).await.ok()?;
     loop {
         if let Message::Hello(_) = line.hear().await? {
             return Some(line);
@@ -61,7 +62,7 @@ async fn is_closed(mut line: Line) {
 async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
     for number in 0..2 {
         let key = Dice((number + bytes.len()) as u64).key();
-        let line = member(scene, &key, scene.address(number)).await.unwrap();
+        let line = member(&scene.ticket, &key, scene.address(number)).await.unwrap();
         let mut control = line.write(CONTROL, &[]).await.unwrap();
         let mut sent = 0;
         let flood = async {
@@ -76,7 +77,7 @@ async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
             continue;
         }
         is_closed(line).await;
-        assert!(member(scene, &key, scene.address(number + 1)).await.is_none());
+        assert!(member(&scene.ticket, &key, scene.address(number + 1)).await.is_none());
         let events = scene.boards[0].text(&["events"]).prose();
         assert!(events.contains(&format!("{why}; banned for 60 s")), "{events}");
     }
@@ -163,7 +164,7 @@ fn slow_openers() {
                 held.push(socket);
             }
             sleep(Duration::from_millis(size(200, 2000))).await;
-            let newcomer = member(scene, &Dice(1).key(), scene.address(round)).await;
+            let newcomer = member(&scene.ticket, &Dice(1).key(), scene.address(round)).await;
             assert!(newcomer.is_some(), "the first attempt of a board must succeed");
         }
     });
@@ -200,26 +201,63 @@ fn flooding_member() {
     });
 }
 
+/// A member publishes as fast as the board at this address reads.
+async fn flood_topic(ticket: &Ticket, address: &str) {
+    let (key, start) = (Dice(1).key(), Instant::now());
+    let mut frames = (0..).map(|seq| {
+        // Large messages fill the buffers, and small ones cost the most work.
+        let length = if start.elapsed().as_secs() % 20 < 12 { 4000 } else { 10 };
+        let (topic, body) = (Text::capped("noise"), vec![0; length].try_into().unwrap());
+        framed(&encoded(Publication { from: key.public(), seq, topic, body }))
+    });
+    let flood = async {
+        // This member answers no probe, so the target closes its link now and then.
+        loop {
+            let Some(line) = member(ticket, &key, address).await else { continue };
+            let Ok(mut control) = line.write(CONTROL, &[]).await else { continue };
+            while control.write_all(&frames.next().unwrap()).await.is_ok() {}
+        }
+    };
+    let several_leases = Duration::from_secs(size(20, 60));
+    let _never_ends: Result<(), _> = timeout(several_leases, flood).await;
+}
+
+#[test]
+fn flooded_topic_on_a_slow_link() {
+    // On loopback, only a busy computer lets a queue grow. Here the master passes the flood on over a link of the lab.
+    let Some(lab) = Lab::or_skip() else { return };
+    let program =
+        std::env::var_os("HEDGEROW_MEASURE").unwrap_or(env!("CARGO_BIN_EXE_hedgerow").into());
+    let host = |name| lab.site(Nat::Public, Link::WAN).unwrap().host(name).unwrap();
+    let hub = hedgerow_lab::Board::found(program.as_ref(), host("hub"), &[]).unwrap();
+    let barn = hub.invite(host("barn"), &["--label", "runs=yes"]).unwrap();
+    let file = lab.folder().join("idle.toml");
+    let service = "name = 'idle'\ncommand = ['sleep', '1000']\nplace.labels.runs = 'yes'";
+    std::fs::write(&file, service).unwrap();
+    until("the order counts", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+    let lease = || {
+        let rows = barn.json(&["ps"]).unwrap();
+        ["state", "epoch", "starts"].map(|key| rows[0][key].clone())
+    };
+    until("the service runs", || lease()[0] == "running");
+    let (before, ticket) = (lease(), hub.json(&["ticket", "new"]).unwrap());
+    let ticket = Ticket::parse(ticket["ticket"].as_str().unwrap()).unwrap();
+    barn.host.site().set_link(Link { rate: Some(500_000), ..Link::WAN });
+    let flooded = hub.host.within(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(flood_topic(&ticket, "/ip4/127.0.0.1/tcp/4711"));
+        Ok(())
+    });
+    flooded.unwrap();
+    assert_eq!(lease(), before, "{}", barn.log());
+    let events = barn.command(&["events", "-o", "json"]).output().unwrap().stdout;
+    assert!(String::from_utf8_lossy(&events).contains("noise"));
+}
+
 #[test]
 fn flooded_topic() {
     withstands(async |scene| {
-        let (key, start) = (Dice(1).key(), Instant::now());
-        let mut frames = (0..).map(|seq| {
-            // Large messages fill the buffers, and small ones cost the most work.
-            let length = if start.elapsed().as_secs() % 20 < 12 { 4000 } else { 10 };
-            let (topic, body) = (Text::capped("noise"), vec![0; length].try_into().unwrap());
-            framed(&encoded(Publication { from: key.public(), seq, topic, body }))
-        });
-        let flood = async {
-            // This member answers no probe, so the target closes its link now and then.
-            loop {
-                let Some(line) = member(scene, &key, &scene.tcp).await else { continue };
-                let Ok(mut control) = line.write(CONTROL, &[]).await else { continue };
-                while control.write_all(&frames.next().unwrap()).await.is_ok() {}
-            }
-        };
-        let several_leases = Duration::from_secs(size(20, 60));
-        let _never_ends: Result<(), _> = timeout(several_leases, flood).await;
+        flood_topic(&scene.ticket, &scene.tcp).await;
         for board in &scene.boards {
             let events = board.text(&["events", "-o", "json"]).out;
             assert!(events.contains("noise") && !events.contains("banned"), "{}", board.log());
@@ -234,7 +272,7 @@ fn revoked_board() {
         let (key, mut lines) = (Dice(1).key(), Vec::new());
         for (board, part) in scene.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
             let address = scene::address(board, part);
-            lines.push((member(scene, &key, &address).await.unwrap(), address));
+            lines.push((member(&scene.ticket, &key, &address).await.unwrap(), address));
         }
         let start = Instant::now();
         scene.boards[0].json(&["ticket", "revoke", "--node", "stranger"]);
@@ -242,7 +280,7 @@ fn revoked_board() {
         futures::future::join_all(lines.into_iter().map(is_closed)).await;
         print!("all connections cut after {:.0?}, ", start.elapsed());
         for address in addresses.iter().cycle().take(size(9, 300)) {
-            assert!(member(scene, &key, address).await.is_none());
+            assert!(member(&scene.ticket, &key, address).await.is_none());
         }
     });
 }
