@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::runc::Runc;
 use crate::proto::containers::{Container, ContainerHealth};
 
 /// The folder of the supervisor in the folder of the service. It is empty at each start.
@@ -59,6 +60,18 @@ impl Plan {
         }
         fs::create_dir(&folder)?;
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
+    }
+
+    /// Removes the files with the environments of containers that have ended.
+    pub(crate) fn remove_secrets(&self, service: &Path) {
+        let bundles =
+            self.containers.iter().map(|it| Runc::new(service, &it.container.name).bundle);
+        for file in
+            bundles.map(|it| it.join("config.json")).chain([service.join(FOLDER).join(FILE)])
+        {
+            // The supervisor may have ended before it wrote the file.
+            let _ = fs::remove_file(file);
+        }
     }
 
     pub(crate) fn load(service: &Path) -> Result<Self, String> {

@@ -42,10 +42,11 @@ impl Runtime for Oci {
             fallback = Fallback::new(job, &state)?;
         }
         state.prepare(job, None, thread.launch())?;
-        fallback.iter().try_for_each(Fallback::distrust_after_power_cut)?;
+        fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(&job.spec, &job.folder, &job.swarm);
         let what = self.shims.describe(job, run, plan()?).map_err(|error| error.to_string())?;
         loop {
+            fallback::note_start(&job.folder, run);
             let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
                 return Ok(Exit::Stopped);
             };
@@ -76,7 +77,10 @@ impl Runtime for Oci {
         };
         let watched =
             Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
-        match (thread.watch(handle, watched, &self.shims.tasks), News::of(&what.folder).failure()) {
+        let exit = thread.watch(handle, watched, &self.shims.tasks);
+        fallback::note_end(&what.folder, &exit);
+        plan.remove_secrets(&what.folder);
+        match (exit, News::of(&what.folder).failure()) {
             (Exit::Code { .. }, Some(failure)) => exit_of(failure),
             (exit, _) => exit,
         }

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use rustix::process::Signal;
+
 use super::Home;
 use crate::board::until;
 
@@ -77,6 +79,28 @@ fn memory_survives_a_planned_move_and_the_death_of_its_board() {
     home.until(0, "it is protected again", |it| it["ready"] == true && it["fill"].is_null());
     home.copies("copied", "true");
     home.remembers(home.kill_active(), "copied");
+}
+
+#[test]
+fn memory_survives_a_lost_lease_on_the_same_board() {
+    let Some(home) = Home::new("criu") else { return };
+    home.run_shell(BY_HAND);
+    home.copies("copied", "true");
+    until("three boards vote", || {
+        home.boards
+            .iter()
+            .all(|it| it.status().unwrap()["master"]["voters"].as_array().unwrap().len() == 3)
+    });
+    let (active, standby) = (home.active(), home.board_of(0, "standby"));
+    let third = &home.boards[3 - active - standby];
+    home.boards[standby].signal(Signal::STOP);
+    third.signal(Signal::STOP);
+    let plan = home.boards[active].home.join("services/shell/.hedgerow-containers/plan.json");
+    until("it has ended, and its secrets are gone", || !plan.exists());
+    third.signal(Signal::CONT);
+    home.until_why(active, "continues from its last copy");
+    home.remembers(active, "copied");
+    home.boards[standby].signal(Signal::CONT);
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Another state for a service that could not start from the first one.
+//! Another state than the one that the node has chosen, for a service that keeps its memory.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::super::store_worker::{STATES, StoreWorker, ckpt};
 use super::{FolderError, StateFolder, put_in_place};
@@ -20,7 +20,14 @@ pub(crate) fn shortly_before(worker: &mut StoreWorker, id: CheckpointId) -> Opti
     (between <= BACK_MAX).then_some(before)
 }
 
-/// Replaces the content of a prepared state folder. The service must not run, and must have served no client there.
+/// The newest state, if it came after `since`, and not long ago.
+pub(crate) fn recent(worker: &mut StoreWorker, since: SystemTime) -> Option<CheckpointId> {
+    let newest = worker.complete().ok()?.pop()?;
+    let arrived = worker.store().ok()?.arrived(STATES, ckpt(newest))?;
+    (arrived > since && arrived.elapsed().ok()? <= BACK_MAX).then_some(newest)
+}
+
+/// Replaces the content of a prepared state folder. The service must not run. Its newer writes are lost.
 pub(crate) fn begin_from(
     worker: &mut StoreWorker,
     service: &Path,

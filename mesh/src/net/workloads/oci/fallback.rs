@@ -1,14 +1,21 @@
-//! The next try after the memory of a state could not be restored: the state before it, then the newest state without its
-//! memory.
+//! Chooses the memory with which containers start.
+//!
+//! A run that was cut off on this board continues from its last copy, as it would on the standby. If memory cannot be restored,
+//! the next try takes the state before, and then the newest state without its memory.
 
-use super::super::runtime::Job;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::super::runtime::{Job, Run};
 use super::super::state::State;
 use super::super::worker::Thread;
 use crate::containers::memory;
+use crate::containers::news::News;
+use crate::containers::plan::FOLDER;
 use crate::net::copies::folder::{Mark, again};
 use crate::net::copies::store_worker::{Queue, ckpt};
 use crate::proto::containers::VOLUMES;
-use crate::proto::io::Begin;
+use crate::proto::io::{Begin, Exit};
 use crate::proto::spec::Commit;
 use crate::proto::table::CheckpointId;
 
@@ -19,6 +26,8 @@ pub(super) struct Fallback<'a> {
     /// Whether the state before is still to be tried.
     may_go_back: bool,
     lost_power: bool,
+    /// The store, if the service goes on in its own folder and may lose its newest writes.
+    own_store: Option<Queue>,
 }
 
 impl<'a> Fallback<'a> {
@@ -32,13 +41,33 @@ impl<'a> Fallback<'a> {
         let mark = Mark::read(&job.folder).ok().flatten();
         let lost_power = newest.is_none() && mark.is_some_and(|mark| mark.lost_power());
         // The state before lacks the newest writes. Only a crash may lose writes, and only those without a commit.
-        let may_go_back = *taken_over && job.spec.replicate.commit != Commit::Standby;
-        Ok(Some(Self { job, newest, may_go_back, lost_power }))
+        let may_lose = job.spec.replicate.commit != Commit::Standby;
+        let may_go_back = may_lose && *taken_over;
+        let goes_on = may_lose && matches!(begin, Begin::GoOn { .. });
+        let own_store = goes_on.then(|| state.queue(job)).transpose()?;
+        Ok(Some(Self { job, newest, may_go_back, lost_power, own_store }))
     }
 
-    /// Memory in the service's own folder is not synced. After a power cut it may be a mix of two moments.
-    pub(super) fn distrust_after_power_cut(&self) -> Result<(), String> {
-        if self.lost_power { self.discard() } else { Ok(()) }
+    /// Call it when the state is prepared, and before the plan is written.
+    pub(super) fn choose_first(&mut self, thread: &Thread, run: &Run) -> Result<(), String> {
+        // Memory in the service's own folder is not synced. After a power cut it may be a mix of two moments.
+        if self.lost_power {
+            self.discard()?;
+        }
+        let Some(copy) = self.last_copy_of_cut_off(run) else { return Ok(()) };
+        thread
+            .remark(format!("it was cut off, and continues from its last copy, {}", ckpt(copy.0)));
+        self.newest = Some(copy);
+        self.put_newest()
+    }
+
+    fn last_copy_of_cut_off(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
+        let (queue, note) = (self.own_store.take()?, note_in(&self.job.folder));
+        let was_cut_off = fs::read_to_string(&note).ok()? == name_of(run)
+            && News::of(&self.job.folder).failure().is_none();
+        let began = note.metadata().ok().filter(|_| was_cut_off)?.modified().ok()?;
+        let id = queue.wait(move |worker| again::recent(worker, began)).ok()??;
+        (id.epoch == run.epoch).then_some((id, queue))
     }
 
     /// Prepares the state folder for the next try, and tells the operator.
@@ -76,4 +105,24 @@ impl<'a> Fallback<'a> {
     fn discard(&self) -> Result<(), String> {
         memory::discard(&self.job.folder).map_err(|error| format!("its old memory: {error}"))
     }
+}
+
+/// Without this note, the next start on this board has no memory.
+pub(super) fn note_start(service: &Path, run: &Run) {
+    let _ = fs::write(note_in(service), name_of(run));
+}
+
+/// A program that has crashed or hangs must not get its memory back.
+pub(super) fn note_end(service: &Path, exit: &Exit) {
+    if *exit != Exit::Fenced {
+        let _ = fs::remove_file(note_in(service));
+    }
+}
+
+fn note_in(service: &Path) -> PathBuf {
+    service.join(FOLDER).join("run")
+}
+
+fn name_of(run: &Run) -> String {
+    format!("{} {}", run.epoch.0, run.digest)
 }
