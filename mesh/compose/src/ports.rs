@@ -1,5 +1,6 @@
 //! The ports of the services.
 
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use hedgerow::proto::containers::ContainerPort;
@@ -12,6 +13,8 @@ use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
 
 type Range = RangeInclusive<u16>;
+/// The address on the board, the ports in the container, and the published ports.
+type Entry<'a> = (&'a str, Range, Option<Range>);
 
 /// Reads the `ports` of one service. `all` gets them, too.
 pub(crate) fn read(
@@ -22,10 +25,13 @@ pub(crate) fn read(
 ) -> Result<Vec<ContainerPort>, ComposeError> {
     let mut own: Vec<ContainerPort> = Vec::new();
     for item in list.items() {
-        let (numbers, published) = match item.value {
+        let (address, numbers, published) = match item.value {
             Value::Map(_) => long(item, warnings)?,
-            _ => short(item, warnings)?,
+            _ => short(item)?,
         };
+        if !is_for_others(item, address, warnings) {
+            continue;
+        }
         let count = numbers.len();
         let published = match published {
             None => vec![None; count],
@@ -82,24 +88,23 @@ fn publish(
 }
 
 /// `ADDRESS:PUBLISHED:NUMBER/PROTOCOL`
-fn short(item: &Node, warnings: &mut Warnings) -> Result<(Range, Option<Range>), ComposeError> {
+fn short(item: &Node) -> Result<Entry<'_>, ComposeError> {
     let text = item.text()?;
     let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     check_protocol(item, protocol)?;
     let Some((before, number)) = numbers.rsplit_once(':') else {
-        return Ok((range(item, numbers)?, None));
+        return Ok(("", range(item, numbers)?, None));
     };
     let (address, published) = match before.rsplit_once(':') {
         Some((address, published)) => (address, published),
         // An address without a published port: `127.0.0.1::80`.
         None => ("", before),
     };
-    check_address(item, address, warnings);
     let published = (!published.is_empty()).then(|| range(item, published)).transpose()?;
-    Ok((range(item, number)?, published))
+    Ok((address, range(item, number)?, published))
 }
 
-fn long(item: &Node, warnings: &mut Warnings) -> Result<(Range, Option<Range>), ComposeError> {
+fn long<'a>(item: &'a Node, warnings: &mut Warnings) -> Result<Entry<'a>, ComposeError> {
     PORT.check(item, warnings)?;
     let target = item.get("target").ok_or_else(|| {
         item.error("`target` is missing: the port on which the program in the container listens")
@@ -107,11 +112,9 @@ fn long(item: &Node, warnings: &mut Warnings) -> Result<(Range, Option<Range>), 
     if let Some(protocol) = item.get("protocol") {
         check_protocol(protocol, protocol.text()?)?;
     }
-    if let Some(address) = item.get("host_ip") {
-        check_address(address, address.text()?, warnings);
-    }
+    let address = item.get("host_ip").map_or(Ok(""), Node::text)?;
     let published = item.get("published").map(|node| range(node, node.text()?)).transpose()?;
-    Ok((range(target, target.text()?)?, published))
+    Ok((address, range(target, target.text()?)?, published))
 }
 
 fn check_protocol(at: &Node, protocol: &str) -> Result<(), ComposeError> {
@@ -123,11 +126,19 @@ fn check_protocol(at: &Node, protocol: &str) -> Result<(), ComposeError> {
     }
 }
 
-fn check_address(at: &Node, address: &str, warnings: &mut Warnings) {
-    if !matches!(address.trim_matches(['[', ']']), "" | "0.0.0.0" | "::") {
-        let text = "has no effect: all computers of the network can reach this port";
-        warnings.add(&at.at, format_args!("the address `{address}` {text}"));
-    }
+/// Boards answer on all their addresses. People bind a port to loopback to hide it, so such a port stays closed.
+fn is_for_others(at: &Node, address: &str, warnings: &mut Warnings) -> bool {
+    let bare = address.trim_matches(['[', ']']);
+    let is_hidden = bare == "localhost" || bare.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let text = match bare {
+        "" | "0.0.0.0" | "::" => return true,
+        _ if is_hidden => {
+            "hides this port: only the containers reach it. Remove the address to open it to all computers"
+        }
+        _ => "has no effect: all computers of the network can reach this port",
+    };
+    warnings.add(&at.at, format_args!("the address `{address}` {text}"));
+    !is_hidden
 }
 
 /// One number, or a range such as `3000-3005`.
