@@ -544,21 +544,21 @@ pub(crate) struct ImageArgs {
     #[arg(long, conflicts_with = "file")]
     pub(crate) image: Option<String>,
     /// The name of the service. The default is the name of the image.
-    #[arg(long, requires = "image")]
+    #[arg(long, requires = "image", conflicts_with = "file")]
     pub(crate) name: Option<String>,
     /// A volume and its place in the container, such as data:/data. It is copied to the standby.
-    #[arg(long = "volume", value_name = "NAME:PATH", requires = "image")]
+    #[arg(long = "volume", value_name = "NAME:PATH", requires = "image", conflicts_with = "file")]
     pub(crate) volumes: Vec<String>,
     /// A folder with which a new volume begins, such as db=/srv/old/db. Also for a file with containers.
     #[arg(long = "import", value_name = "VOLUME=PATH")]
     pub(crate) imports: Vec<String>,
     /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.
-    #[arg(long = "port", value_name = "PORT", requires = "image")]
+    #[arg(short, long = "port", value_name = "PORT", requires = "image", conflicts_with = "file")]
     pub(crate) ports: Vec<String>,
     /// An environment variable of the container.
-    #[arg(long, value_name = "NAME=VALUE", requires = "image")]
+    #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "file")]
     pub(crate) env: Vec<String>,
     /// The command of the container, in place of that of the image.
-    #[arg(last = true, requires = "image")]
+    #[arg(last = true, requires = "image", conflicts_with = "file")]
     pub(crate) command: Vec<String>,
 }

@@ -47,8 +47,9 @@ use crate::text;
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);
-/// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
-const REMOVE_WAIT: Duration = Duration::from_secs(8);
+/// How long `rm` waits until the service is gone. After that it says what the mesh waits for. A container that ignores
+/// `SIGTERM` takes 10 s.
+const REMOVE_WAIT: Duration = Duration::from_secs(15);
 /// How long `run` waits until the service runs. After that it says what the mesh waits for.
 const RUN_WAIT: Duration = Duration::from_secs(5);
 /// How much longer it waits at most for the first health check that the service passes.
@@ -79,6 +80,13 @@ pub(crate) async fn run(
         None => containers::from_image(context, image, memory).await?,
         Some(path) if containers::is_compose(path) => {
             containers::from_compose(context, path, (options, &image.imports), memory).await?
+        }
+        Some(path) if images::is_archive(path) => {
+            let message = format!(
+                "{0} looks like an image: write `--image {0}`",
+                Path::new(".").join(path).display()
+            );
+            return Err(Failure::new(Exit::Usage, "usage", message));
         }
         Some(path) => {
             let (shown, text) = read(path)?;
@@ -208,7 +216,7 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
     let done = Done { done: done.to_owned(), object: name.to_string() };
     context.show(&done, |done| {
         let sentence = format!(
-            "{0} is removed. Its files stay in services/{0} in the data folders of its boards.",
+            "{0} is removed. Its files stay in services/{0} in the data folders of its boards, but a new service of this name begins empty.",
             done.object
         );
         text::wrap(&sentence, 2)

@@ -146,7 +146,7 @@ impl Container {
             ends.retain(|end| end.elapsed() < ENDS_WITHIN);
             let pause = PAUSES_MS.get(ends.len()).filter(|_| !at_once || self.group.has_several());
             let Some(pause) = pause else {
-                let hint = if code == 0 { ": does it need a `command`?" } else { "" };
+                let hint = if code == 0 { ": its command must stay in the foreground" } else { "" };
                 return Err(Failure::Ended(format!(
                     "container {name} ends with code {code}{hint}"
                 )));

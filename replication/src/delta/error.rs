@@ -23,7 +23,9 @@ pub enum DeltaError {
         from: ManifestHash,
     },
     /// The checksum of a frame is wrong. No part of the frame was used.
-    #[error("the frame of the delta that begins with chunk {chunk} is damaged: fetch it again")]
+    #[error(
+        "the frame of the delta that begins with chunk {chunk} is damaged or cut short: fetch it again"
+    )]
     Damaged {
         /// The number of chunks before the frame.
         chunk: u32,

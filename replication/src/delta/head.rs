@@ -38,10 +38,11 @@ impl Head {
     /// Decodes and checks bytes from a peer or a file.
     pub fn open(bytes: &[u8]) -> Result<Self, DeltaError> {
         let body = &bytes[..bytes.len().saturating_sub(SUM_BYTES)];
-        let head: Self = wire::decode::<HEAD_BYTES_MAX, _>(MAGIC, body)?;
-        if head.to_bytes() != bytes {
-            return Err(WireError::Malformed { why: "its checksum is wrong".to_owned() }.into());
-        }
+        let head = match wire::decode::<HEAD_BYTES_MAX, Self>(MAGIC, body) {
+            Ok(head) if head.to_bytes() == bytes => head,
+            Err(other @ WireError::Format { .. }) => return Err(other.into()),
+            _ => return Err(WireError::Malformed { why: "it is damaged".to_owned() }.into()),
+        };
         head.check()?;
         Ok(head)
     }

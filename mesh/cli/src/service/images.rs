@@ -48,6 +48,12 @@ pub(super) async fn find(context: &Context, containers: &mut Containers, folder:
     Ok(())
 }
 
+/// Whether a file has the name of an archive.
+pub(super) fn is_archive(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|end| ["tar", "gz", "tgz", "zst"].iter().any(|known| end == *known))
+}
+
 /// The name of an image without its place and version: `redis` for `ghcr.io/owner/redis:7` and `./redis.tar`.
 pub(super) fn short_name(image: &str) -> String {
     let last = image.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
