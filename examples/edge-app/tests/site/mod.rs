@@ -53,7 +53,17 @@ impl Site {
             ticket = ticket.or(said);
         }
         site.settled();
+        site.all_vote();
         site
+    }
+
+    /// Waits until the founder does not decide alone. Only then may it die.
+    fn all_vote(&self) {
+        let begun = Instant::now();
+        while self.door.ask("/v1/status").unwrap_or_default()["master"]["voters_up"] != 3 {
+            assert!(begun.elapsed() < PATIENCE, "three boards do not vote");
+            sleep(Duration::from_millis(50));
+        }
     }
 
     /// Starts a board with these arguments. The one that founds the mesh says a ticket.

@@ -221,7 +221,9 @@ async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_err
     shared.panics.store(true, Ordering::SeqCst);
     let why = ended(&mut events).await;
     assert!(why.contains("panicked"), "{why}");
-    until("it runs again", || async { shared.running.load(Ordering::SeqCst) == 1 }).await;
+    // A panic may lose the count.
+    shared.value.store(0, Ordering::SeqCst);
+    until("it counts again", || async { shared.value.load(Ordering::SeqCst) > 1 }).await;
 
     meshes.shutdown(0).await;
     assert_eq!(shared.running.load(Ordering::SeqCst), 0);
