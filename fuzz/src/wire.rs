@@ -2,7 +2,8 @@
 
 use hedgerow::proto::bounded::{Blob, List, Text};
 use hedgerow::proto::directory::Announcement;
-use hedgerow::proto::id::{Epoch, Incarnation, Term};
+use hedgerow::proto::drill::Drill;
+use hedgerow::proto::id::{Digest16, Epoch, Incarnation, Term};
 use hedgerow::proto::journal::{self, Durable, MAGIC, Record};
 use hedgerow::proto::machine::{Effects, Time};
 use hedgerow::proto::node::Node;
@@ -13,7 +14,7 @@ use hedgerow::proto::voters::{KnownVoters, SignedTable, VoterChange};
 use hedgerow::proto::wire::authority::{App, AppOk, PreVote, Signs, Vote};
 use hedgerow::proto::wire::codec::GROWTH_BYTES_MAX;
 use hedgerow::proto::wire::copies::Offer;
-use hedgerow::proto::wire::failover::{Claim, Claimed, Renew, Submit};
+use hedgerow::proto::wire::failover::{Claim, Claimed, Drilled, Renew, Submit, WantKey};
 use hedgerow::proto::wire::gossip::{
     Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Standing, Summary,
 };
@@ -184,6 +185,18 @@ fn about_voters() -> [Message; 2] {
     [News::from(Facts { facts: List::capped(facts) }).into(), Signs { version, signature }.into()]
 }
 
+/// The messages about secrets, drills and trials.
+fn about_services() -> [Message; 3] {
+    let (instance, node) = (|| Instance { service: service(0), ordinal: 0 }, SCENE.peer(0));
+    let drill = Drill { node, at: 1, took_ms: 300, fault: Text::capped("it has ended") };
+    let claim = Claimed::Revert(SCENE.orders[0].hash());
+    [
+        WantKey { instance: instance(), origin: node, id: Digest16::of(b"key") }.into(),
+        Drilled { instance: instance(), drill }.into(),
+        Claim { instance: instance(), epoch: Epoch(3), revision: 5, claim }.into(),
+    ]
+}
+
 /// One message of most kinds, as a member would send them.
 pub(crate) fn messages() -> Vec<Message> {
     let instance = || Instance { service: service(0), ordinal: 0 };
@@ -261,7 +274,13 @@ pub(crate) fn frame_seeds() -> Vec<Seed> {
         let frame = wire::encode(&message).expect("a small message");
         (format!("{number:02}-{}", message.name()), frame)
     };
-    messages().into_iter().chain(about_voters()).enumerate().map(seed).collect()
+    messages()
+        .into_iter()
+        .chain(about_voters())
+        .chain(about_services())
+        .enumerate()
+        .map(seed)
+        .collect()
 }
 
 pub(crate) fn journal_seeds() -> Vec<Seed> {

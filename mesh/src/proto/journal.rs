@@ -279,16 +279,7 @@ impl Durable {
     /// Adds one record.
     pub fn apply(&mut self, record: Record) {
         match record {
-            Record::Belongs { root, credential } => {
-                let mesh = MeshId::of_root(&root);
-                // An admission by the old ticket does not count for the new one.
-                let ticket = credential.ticket.digest();
-                let by_this_ticket =
-                    |by: &Signed<Admission>| by.peek().is_ok_and(|a| a.ticket == ticket);
-                self.admission = self.admission.take().filter(by_this_ticket);
-                self.belonging = Some(Belonging { root, mesh, credential });
-                self.left = false;
-            }
+            Record::Belongs { root, credential } => self.belong(root, credential),
             Record::Admission(admission) => self.admission = Some(admission),
             Record::Incarnations { upto } => self.incarnation = self.incarnation.max(upto),
             Record::Member(joined) => {
@@ -352,6 +343,16 @@ impl Durable {
             Record::Key(instance, keys) if keys.is_empty() => drop(self.keys.remove(&instance)),
             Record::Key(instance, keys) => drop(self.keys.insert(instance, keys)),
         }
+    }
+
+    fn belong(&mut self, root: PublicKey, credential: Credential) {
+        let mesh = MeshId::of_root(&root);
+        // An admission by the old ticket does not count for the new one.
+        let ticket = credential.ticket.digest();
+        let by_this_ticket = |by: &Signed<Admission>| by.peek().is_ok_and(|a| a.ticket == ticket);
+        self.admission = self.admission.take().filter(by_this_ticket);
+        self.belonging = Some(Belonging { root, mesh, credential });
+        self.left = false;
     }
 
     fn change(&mut self, instance: &Instance, what: impl FnOnce(&mut KnownAssignment)) {
