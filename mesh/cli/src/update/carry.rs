@@ -12,7 +12,9 @@ use hedgerow::net::updates::{FOLDER, Request};
 use hedgerow::net::{Home, KeyFile};
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_tuf::{Files, Trusted};
-use hedgerow_updates::{Id, METADATA_BYTES_MAX, Release, Statement, read_content, read_metadata};
+use hedgerow_updates::{
+    Id, METADATA_BYTES_MAX, Release, Statement, Status, read_content, read_metadata,
+};
 
 use super::fleet::{ask, order};
 use super::release::Scratch;
@@ -28,8 +30,12 @@ const ENTRIES_MAX: usize = 8192;
 /// For each content: its file, and where it begins there.
 type Contents = BTreeMap<Id, (PathBuf, u64)>;
 
-/// Returns the rollouts that the board knew before.
-pub(super) async fn push(context: &Context, location: &Location) -> Outcome<Vec<Release>> {
+/// Returns the rollouts that the board knew before, and its answer. That is the last request, since a new program may
+/// restart the board at once.
+pub(super) async fn push(
+    context: &Context,
+    location: &Location,
+) -> Outcome<(Vec<Release>, Status)> {
     let (files, contents) = read_repository(location)?;
     let root = String::from_utf8_lossy(files.get(FIRST_ROOT).map_or(&[], |it| it)).into_owned();
     let before = ask(context, &Request::Status).await?;
@@ -38,17 +44,21 @@ pub(super) async fn push(context: &Context, location: &Location) -> Outcome<Vec<
         order(context, Statement::Anchor(root.clone())).await?;
         context.note("From now on, the boards of this mesh trust only this repository.");
     }
-    give(context, files, contents).await?;
     // New boards take the root only from a present operator, and the first one may be revoked by now.
     let is_anchor =
         fs::read_to_string(context.home.join(FOLDER).join("root.json")).is_ok_and(|it| it == root);
     if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
-        order(context, Statement::Anchor(root)).await?;
+        // The signatures count without an operator.
+        if let Err(failure) = order(context, Statement::Anchor(root)).await {
+            context
+                .note(&format!("New boards may not learn of this repository: {}", failure.message));
+        }
     }
-    Ok(before.releases.into_iter().map(|it| it.release).collect())
+    let status = give(context, files, contents).await?;
+    Ok((before.releases.into_iter().map(|it| it.release).collect(), status))
 }
 
-pub(super) async fn import(context: &Context, file: &Path) -> Outcome {
+pub(super) async fn import(context: &Context, file: &Path) -> Outcome<Status> {
     let (files, contents) = read_archive(file).map_err(fault("import", file))?;
     give(context, files, contents).await
 }
@@ -108,12 +118,12 @@ pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path
     })
 }
 
-async fn give(context: &Context, files: Files, contents: Contents) -> Outcome {
+async fn give(context: &Context, files: Files, contents: Contents) -> Outcome<Status> {
     let files = files
         .into_iter()
         .map(|(name, bytes)| (name, String::from_utf8_lossy(&bytes).into_owned()))
         .collect();
-    ask(context, &Request::Import { files, contents }).await.map(drop)
+    ask(context, &Request::Import { files, contents }).await
 }
 
 fn read_repository(location: &Location) -> Outcome<(Files, Contents)> {

@@ -87,11 +87,17 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
     match command {
         Command::Add(add) => release::add(context, &add),
         Command::Push { wait, location } => {
-            let before = carry::push(context, &location).await?;
-            status::show(context, None, wait.then_some(&before)).await
+            let (before, now) = carry::push(context, &location).await?;
+            status::show(context, now, None, wait.then_some(&before)).await
         }
         Command::Status { name, wait } => {
-            status::show(context, name.as_deref(), wait.then_some(&[])).await
+            status::show(
+                context,
+                ask(context, &Request::Status).await?,
+                name.as_deref(),
+                wait.then_some(&[]),
+            )
+            .await
         }
         Command::Pause { name } => {
             let all = ask(context, &Request::Status).await?.releases;
@@ -101,7 +107,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
             )? {
                 order(context, Statement::Pause(release.target(), release.round)).await?;
             }
-            status::show(context, Some(&name), None).await
+            status::show(context, ask(context, &Request::Status).await?, Some(&name), None).await
         }
         Command::Resume { name, channel, location } => {
             release::resume(context, &location, &name, &channel)
@@ -113,8 +119,8 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
             carry::export(context, (!from_board).then_some(&location), &file)
         }
         Command::Import { file } => {
-            carry::import(context, &file).await?;
-            status::show(context, None, None).await
+            let now = carry::import(context, &file).await?;
+            status::show(context, now, None, None).await
         }
         Command::Describe { file, to } => everywhere::describe(context, &file, &to).await,
     }

@@ -20,15 +20,15 @@ const MISSES_MAX: u32 = 400;
 /// With `wait`, it follows the rollouts that are not in that list. If there are none, it follows all.
 pub(super) async fn show(
     context: &Context,
+    first: Status,
     name: Option<&str>,
     wait: Option<&[Release]>,
 ) -> Outcome {
-    let look = async || {
-        let mut status = ask(context, &Request::Status).await?;
+    let narrow = |mut status: Status| {
         status.releases.retain(|it| name.is_none_or(|name| it.release.name == name));
-        Ok::<_, Failure>(status)
+        status
     };
-    let (mut status, mut shown, mut misses) = (look().await?, Vec::new(), 0);
+    let (mut status, mut shown, mut misses) = (narrow(first), Vec::new(), 0);
     if let Some(name) = name {
         found(status.releases.iter().map(|it| &it.release), &format!("{name} on this board"))?;
     }
@@ -45,7 +45,7 @@ pub(super) async fn show(
         lines.iter().filter(|line| !shown.contains(*line)).for_each(|line| context.note(line));
         shown = lines;
         tokio::time::sleep(LOOK_AGAIN).await;
-        match look().await {
+        match ask(context, &Request::Status).await.map(narrow) {
             Ok(next) => (status, misses) = (next, 0),
             Err(_) if misses < MISSES_MAX => misses += 1,
             Err(failure) => return Err(failure),
