@@ -1,20 +1,24 @@
 //! Memory images of CRIU in a form that changes little from one checkpoint to the next.
 //!
 //! CRIU writes all pages of a process in a row. A single new page shifts all later ones, and then no part of the file is like
-//! the one before. Here each page has its place in a block of [`BLOCK`] bytes by its address. So a block changes only if the
-//! memory in it does, whatever else the process does, and copies to the standby are small.
+//! the one before. Here each page has its place in a block of [`BLOCK`] bytes by its address, and each block keeps its
+//! [slot](slots) in the file. So only changed memory is written, and copies to the standby are small.
+
+mod slots;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rustix::param::page_size;
 
+use self::slots::Slots;
+
 /// As large as the chunks in which states are copied.
 const BLOCK: u64 = 16 * 1024;
-/// Images are read and written in pieces of this size.
+/// Images are read in pieces of this size.
 const BUFFER: usize = 256 * 1024;
 /// Pages that are in the image, and not only mentioned.
 const PRESENT: u64 = 1 << 2;
@@ -28,7 +32,7 @@ pub(super) fn pack(from: &Path, to: &Path, skips: &[&str]) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if !name.starts_with("pages-") && !skips.contains(&&*name) {
-            rewrite(&to.join(&name), &mut File::open(from.join(&name))?)?;
+            rewrite(&to.join(&name), &fs::read(from.join(&name))?)?;
             names.insert(name);
         }
     }
@@ -36,16 +40,11 @@ pub(super) fn pack(from: &Path, to: &Path, skips: &[&str]) -> io::Result<()> {
         names.iter().filter(|name| name.starts_with("pagemap")).cloned().collect::<Vec<_>>()
     {
         let (pages, runs) = read_index(&from.join(index))?;
-        let name = format!("pages-{pages}.img");
-        let mut pages = BufReader::with_capacity(BUFFER, File::open(from.join(&name))?);
-        let mut blocks = Blocks::create(&to.join(&name))?;
-        let mut page = vec![0; piece() as usize];
-        for address in addresses(&runs) {
-            pages.read_exact(&mut page)?;
-            blocks.put(address, &page)?;
-        }
-        blocks.finish()?;
-        names.insert(name);
+        let [name, table] = names_of(pages);
+        let slots = Slots::assign(&read_table(&to.join(&table))?, addresses(&runs));
+        write_blocks(&from.join(&name), &to.join(&name), &runs, &slots)?;
+        rewrite(&to.join(&table), &slots.to_table())?;
+        names.extend([name, table]);
     }
     for entry in fs::read_dir(to)? {
         let entry = entry?;
@@ -66,21 +65,53 @@ pub(super) fn unpack(from: &Path, to: &Path) -> io::Result<()> {
         }
         if name.starts_with("pagemap") {
             let (pages, runs) = read_index(&from.join(&name))?;
-            let name = format!("pages-{pages}.img");
-            let packed = File::open(from.join(&name))?;
-            let mut out = BufWriter::with_capacity(BUFFER, File::create(to.join(&name))?);
-            let mut page = vec![0; piece() as usize];
-            let (mut block, mut number) = (None, 0);
-            for address in addresses(&runs) {
-                let own = address / BLOCK;
-                if block != Some(own) {
-                    number += u64::from(block.is_some());
-                    block = Some(own);
-                }
-                packed.read_exact_at(&mut page, number * BLOCK + address % BLOCK)?;
-                out.write_all(&page)?;
-            }
-            out.flush()?;
+            let [name, table] = names_of(pages);
+            let slots = Slots::assign(&read_table(&from.join(table))?, addresses(&runs));
+            read_blocks(&from.join(&name), &to.join(&name), &runs, &slots)?;
+        }
+    }
+    Ok(())
+}
+
+/// The file with the pages of a process, and the table of its slots.
+fn names_of(pages: u64) -> [String; 2] {
+    ["img", "slots"].map(|end| format!("pages-{pages}.{end}"))
+}
+
+/// Without a table, the blocks are in the order of their addresses.
+fn read_table(path: &Path) -> io::Result<Vec<u8>> {
+    if path.try_exists()? { fs::read(path) } else { Ok(Vec::new()) }
+}
+
+/// Leaves equal blocks alone.
+fn write_blocks(from: &Path, to: &Path, runs: &[Run], slots: &Slots) -> io::Result<()> {
+    let mut pages = BufReader::with_capacity(BUFFER, File::open(from)?);
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(to)?;
+    let (mut new, mut old) = (vec![0; BLOCK as usize], vec![0; BLOCK as usize]);
+    let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
+    while let Some(start) = places.peek().map(|place| place - place % BLOCK) {
+        new.fill(0);
+        while let Some(place) = places.next_if(|place| place / BLOCK == start / BLOCK) {
+            pages.read_exact(&mut new[(place - start) as usize..][..piece() as usize])?;
+        }
+        if file.read_exact_at(&mut old, start).is_err() || old != new {
+            file.write_all_at(&new, start)?;
+        }
+    }
+    file.set_len(slots.bytes())
+}
+
+fn read_blocks(from: &Path, to: &Path, runs: &[Run], slots: &Slots) -> io::Result<()> {
+    let (mut packed, mut pages) = (File::open(from)?, File::create(to)?);
+    let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
+    while let Some(start) = places.next() {
+        let mut bytes = piece();
+        while places.next_if_eq(&(start + bytes)).is_some() {
+            bytes += piece();
+        }
+        packed.seek(SeekFrom::Start(start))?;
+        if io::copy(&mut (&packed).take(bytes), &mut pages)? < bytes {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
     Ok(())
@@ -159,58 +190,8 @@ fn number(rest: &mut &[u8]) -> io::Result<u64> {
     Ok(value)
 }
 
-/// Writes a file block by block, and leaves equal blocks alone.
-struct Blocks {
-    file: File,
-    number: u64,
-    block: Option<u64>,
-    bytes: Vec<u8>,
-    old: Vec<u8>,
-}
-
-impl Blocks {
-    fn create(path: &Path) -> io::Result<Self> {
-        let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let empty = || vec![0; BLOCK as usize];
-        Ok(Self { file, number: 0, block: None, bytes: empty(), old: empty() })
-    }
-
-    fn put(&mut self, address: u64, page: &[u8]) -> io::Result<()> {
-        let own = address / BLOCK;
-        if self.block != Some(own) {
-            self.write()?;
-            self.block = Some(own);
-        }
-        let start = (address % BLOCK) as usize;
-        self.bytes[start..start + page.len()].copy_from_slice(page);
-        Ok(())
-    }
-
-    fn write(&mut self) -> io::Result<()> {
-        if self.block.take().is_none() {
-            return Ok(());
-        }
-        let place = self.number * BLOCK;
-        let known = self.file.read_exact_at(&mut self.old, place).is_ok() && self.old == self.bytes;
-        if !known {
-            self.file.write_all_at(&self.bytes, place)?;
-        }
-        self.number += 1;
-        self.bytes.fill(0);
-        Ok(())
-    }
-
-    fn finish(mut self) -> io::Result<()> {
-        self.write()?;
-        self.file.set_len(self.number * BLOCK)
-    }
-}
-
-/// Makes the file at `path` equal to `from`, without writing if it is.
-fn rewrite(path: &Path, from: &mut File) -> io::Result<()> {
-    let mut text = Vec::new();
-    from.read_to_end(&mut text)?;
+/// Writes a file, unless it has this content.
+fn rewrite(path: &Path, text: &[u8]) -> io::Result<()> {
     match fs::read(path) {
         Ok(known) if known == text => Ok(()),
         _ => fs::write(path, text),
@@ -259,22 +240,27 @@ mod tests {
         let [from, packed, back] = ["from", "packed", "back"].map(|name| home.join(name));
         let base = 0x7000_0000;
         let page = page_size() as u64;
-        image(&from, &[(base + page, 2), (base + 40 * page, 100)]);
-        pack(&from, &packed, &[]).unwrap();
-        unpack(&packed, &back).unwrap();
-        for name in ["pagemap-1.img", "pages-7.img", "core-1.img"] {
-            assert_eq!(
-                fs::read(from.join(name)).unwrap(),
-                fs::read(back.join(name)).unwrap(),
-                "{name}"
-            );
-        }
-        let before = fs::read(packed.join("pages-7.img")).unwrap();
-        image(&from, &[(base + page, 3), (base + 40 * page, 100)]);
-        pack(&from, &packed, &[]).unwrap();
-        let after = fs::read(packed.join("pages-7.img")).unwrap();
+        let round = |runs: &[Run]| {
+            image(&from, runs);
+            pack(&from, &packed, &[]).unwrap();
+            unpack(&packed, &back).unwrap();
+            for name in ["pagemap-1.img", "pages-7.img", "core-1.img"] {
+                let [one, other] = [&from, &back].map(|it| fs::read(it.join(name)).unwrap());
+                assert!(one == other, "{name} of {runs:?}");
+            }
+            fs::read(packed.join("pages-7.img")).unwrap()
+        };
+        let heap = (base + 40 * page, 100);
+        let before = round(&[(base + page, 2), heap]);
+        let after = round(&[(base + page, 3), (base + 20 * page, 1), heap]);
         let blocks = before.chunks(BLOCK as usize).zip(after.chunks(BLOCK as usize));
-        assert_eq!(blocks.filter(|(one, other)| one != other).count(), 1);
+        assert!(blocks.filter(|(one, other)| one != other).count() <= 1);
+        assert_eq!(
+            round(&[heap, (base + 200 * page, 1)]).len(),
+            before.len(),
+            "a slot is used again"
+        );
+        assert!(round(&[(base + 139 * page, 1)]).len() < before.len() / 10);
         fs::remove_dir_all(home).unwrap();
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustix::fs::Mode;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 
 use super::cgroup::Parent;
 use super::container::{Container, Group, State};
@@ -50,9 +50,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
     texts::write(service, &plan.files)
         .map_err(|error| cannot("write the files of the volumes", error))?;
-    if let Err(why) = network::open_the_way_out() {
-        eprintln!("hedgerow: the containers reach no other computer: {why}");
-    }
+    let way_out = spawn_blocking(network::open_the_way_out);
     let setup = Setup { service, plan: &plan, ips: &ips, cgroup, memory: memory.as_ref() };
     let _networks = setup.all().map_err(Failure::NotStarted)?;
     let news = News::of(service);
@@ -64,6 +62,9 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
         Some(memory) => memory.restore(&group).await.map_err(Failure::NotRestored)?,
         None => Default::default(),
     };
+    if let Ok(Err(why)) = way_out.await {
+        eprintln!("hedgerow: the containers reach no other computer: {why}");
+    }
     ports.forward();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
