@@ -88,7 +88,9 @@ impl StoreWorker {
         if self.fill_next.is_some_and(|at| Instant::now() < at) {
             return;
         }
-        self.fill_next = Some(Instant::now() + FILL_EVERY);
+        // Memory changes in many places, and its states are seconds apart.
+        let has_memory = spec.containers().is_some_and(|all| all.memory);
+        self.fill_next = (!has_memory).then(|| Instant::now() + FILL_EVERY);
         let link = self.service.join(&**state);
         if let Err(error) = self.fill_now(&link, engine_of(spec)) {
             self.do_without(&error);
