@@ -104,6 +104,11 @@ pub(crate) async fn run(
         }
     };
     let spec = secrets.encrypt(context, choices.apply(spec)?, path).await?;
+    order_and_show(context, spec).await
+}
+
+/// Orders a service, waits until it runs, and prints its board.
+async fn order_and_show(context: &Context, spec: ServiceSpec) -> Outcome {
     let health = &spec.later.health;
     // Its ports are told once it has passed its first health check.
     let is_checked = health.is_given() && !spec.ports.is_empty();

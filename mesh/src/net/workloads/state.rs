@@ -12,7 +12,16 @@ use crate::workload::owner::Owner;
 /// The state with which a run begins.
 pub(super) enum State {
     /// The node has chosen it. The stores must not stay open while a service runs, so this is used up at the start.
-    Chosen { stores: StoreWorkers, epoch: Epoch, begin: Begin, taken_over: bool },
+    Chosen {
+        stores: StoreWorkers,
+        epoch: Epoch,
+        begin: Begin,
+        #[cfg_attr(
+            not(feature = "containers"),
+            expect(dead_code, reason = "only containers need it")
+        )]
+        taken_over: bool,
+    },
     /// It is in the folder already, and no store knows about the run.
     InPlace,
 }

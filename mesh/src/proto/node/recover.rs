@@ -111,9 +111,8 @@ impl Node {
         let admission = durable.admission.filter(|signed| {
             signed.peek().is_ok_and(|a| a.ticket == belonging.credential.ticket.digest())
         });
-        let founded = is_founders(&belonging);
         let mut node = Self {
-            let_in: founded || admission.is_some(),
+            let_in: is_founders(&belonging) || admission.is_some(),
             me: Myself::new(config, belonging, admission, durable.incarnation),
             changed_ticket: None,
             born: now,
