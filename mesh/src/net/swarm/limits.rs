@@ -2,6 +2,7 @@
 //!
 //! Keys cost nothing, so strangers are counted by their [`Source`]. Members are counted by their key.
 
+mod backoff;
 mod conduct;
 mod guard;
 mod handshakes;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
+pub(super) use backoff::Backoff;
 pub(super) use conduct::{BAN, Conduct, Traffic, Verdict};
 pub(super) use guard::guard;
 

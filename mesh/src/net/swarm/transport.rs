@@ -25,6 +25,7 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId, identity, noise, quic, relay, tcp, yamux};
 
 use super::BULK_INBOUND_MAX;
+use super::limits::Backoff;
 use crate::proto::paths::is_private;
 
 /// From the first packet to a proven key.
@@ -73,7 +74,7 @@ pub(super) fn build(
         .timeout(HANDSHAKE_TIMEOUT)
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)));
 
-    let either = quic.or_transport(tcp).map(|output, _| match output {
+    let either = Backoff::new(quic.boxed()).or_transport(tcp).map(|output, _| match output {
         Either::Left(output) | Either::Right(output) => output,
     });
     Ok(either.boxed())
