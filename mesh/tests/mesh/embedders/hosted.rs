@@ -338,6 +338,7 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
         host(&meshes[board], number).await.declared().await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
+    until("it serves", async || !ports(&meshes[0]).await.is_empty()).await;
     assert_eq!(ports(&meshes[0]).await, ["http"]);
     assert!(shared.held.load(Ordering::SeqCst) > before, "it kept its state");
 }
