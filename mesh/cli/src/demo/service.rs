@@ -120,6 +120,8 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
             return Err(failure);
         }
     }
+    // `run` has its own limit, which includes the time for an image.
+    let since = Since { patience: since.start.elapsed() + since.patience, ..since };
     let runs = |status: &Status| {
         status.workloads.iter().any(|it| it.state == "running" && !it.endpoints.is_empty())
     };
