@@ -91,10 +91,17 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     until("another board has taken over", || {
         for board in others {
             let answer = ask(board, "GET /k/x", "").expect("no client is refused");
-            assert!(answer.ends_with("kept"), "{answer}");
+            // The old store outlives its agent. It refuses between the end of its lease and its death.
+            assert!(
+                answer.ends_with("kept") || answer.contains("the lease has run out"),
+                "{answer}"
+            );
         }
         store(&boards[others[0]])["active"] != *active
     });
+    for board in others {
+        assert!(ask(board, "GET /k/x", "").unwrap().ends_with("kept"));
+    }
 }
 
 /// Asks the LAN for the address of a name, as RFC 6762 describes it, and prints it.
