@@ -1,7 +1,7 @@
 //! A cgroup (version 2) for one instance, where one is writable.
 //!
 //! It freezes and kills all processes at once, and enforces limits if its controllers are delegated. It is
-//! only used if it is available. Version 1 is not used.
+//! only used if it is available. Only runc and CRIU use version 1.
 //!
 //! The kernel enforces limits only below a group that contains no process itself, or below the root group. The
 //! agent's own group contains the agent. So under systemd, each shim runs in a [scope](super::scope) of its own.
@@ -91,6 +91,21 @@ impl Cgroup {
 
     /// Kills all its processes: at once on Linux ≥ 5.14, else one by one.
     pub(crate) fn kill(&self) {
+        self.signal_all();
+        self.thaw_containers();
+    }
+
+    /// Lets killed containers die. CRIU freezes them with cgroup v1 if the board has it, and that freezer holds `SIGKILL` back.
+    pub(crate) fn thaw_containers(&self) {
+        let Ok(own) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return };
+        let groups = fs::read_dir(Path::new("/sys/fs/cgroup/freezer").join(own));
+        for group in groups.into_iter().flatten().flatten() {
+            // The entry may be a file, or the group may be gone.
+            let _ = fs::write(group.path().join("freezer.state"), "THAWED");
+        }
+    }
+
+    fn signal_all(&self) {
         if self.write("cgroup.kill", "1").is_ok() {
             return;
         }
@@ -156,7 +171,9 @@ pub(crate) fn sweep() {
             .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
             .is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
         if is_left {
-            Cgroup::left_at(entry.path()).remove();
+            let left = Cgroup::left_at(entry.path());
+            left.thaw_containers();
+            left.remove();
         }
     }
 }

@@ -228,6 +228,7 @@ impl Run {
                 // The init is our own child and not reaped, so its id is still valid. The kernel kills the
                 // rest. The cgroup's kill would wait for a lock that the whole board shares.
                 let _ = kill_process(self.init, Signal::KILL);
+                self.cgroup.iter().for_each(Cgroup::thaw_containers);
             }
             return;
         }

@@ -129,3 +129,23 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
     home.remembers(standby, "cold");
     assert_eq!(home.page(standby, "file"), "newest\n");
 }
+
+#[test]
+fn a_container_dies_although_criu_has_left_it_frozen() {
+    const FREEZER: &str = "/sys/fs/cgroup/freezer";
+    if !fs::exists(FREEZER).unwrap() {
+        return eprintln!("SKIPPED: only cgroup v1 holds a kill back, and this computer has none");
+    }
+    let Some(home) = Home::new("criu") else { return };
+    home.run_shell(BY_HAND);
+    home.copies("copied", "true");
+    let active = &home.boards[home.active()];
+    let config = active.home.join("services/shell/.hedgerow-containers/bundles/shell/config.json");
+    let config: serde_json::Value = serde_json::from_slice(&fs::read(config).unwrap()).unwrap();
+    let group = format!("{FREEZER}{}", config["linux"]["cgroupsPath"].as_str().unwrap());
+    fs::write(format!("{group}/freezer.state"), "FROZEN").unwrap();
+    active.signal(Signal::KILL);
+    until("it ends with its lease", || {
+        fs::read(format!("{group}/tasks")).unwrap_or_default().is_empty()
+    });
+}
