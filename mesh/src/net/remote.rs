@@ -138,7 +138,7 @@ async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, String> 
             Err("the board is busy, or runs a release before 0.3.0".into())
         }
         Err(BulkError::NotConnected) => {
-            Err("no connection: the board is off, cut off or no member any more".into())
+            Err("no connection: the board is off, has no network, or has left the mesh".into())
         }
         Err(error) => Err(error.to_string()),
     }

@@ -164,7 +164,7 @@ impl Job<'_> {
         }
         self.activate(&self.new)?;
         let began = Instant::now();
-        while let Some(why) = self.illness()? {
+        while let Some(why) = self.health_fault()? {
             if began.elapsed() > self.deadline() {
                 return Err(format!("not healthy after {:?}: {why}", self.deadline()).into());
             }
@@ -176,7 +176,7 @@ impl Job<'_> {
             thread::sleep(
                 end.saturating_duration_since(Instant::now()).clamp(CHECK_SOON, CHECK_LATE),
             );
-            match self.illness()? {
+            match self.health_fault()? {
                 Some(why) if failures + 1 == FAILURES_MAX => {
                     return Err(format!("during the soak time: {why}").into());
                 }
@@ -188,7 +188,7 @@ impl Job<'_> {
     }
 
     /// Why the new version is not healthy now. An error ends the trial at once. The network plays no part.
-    fn illness(&self) -> Outcome<Option<String>> {
+    fn health_fault(&self) -> Outcome<Option<String>> {
         if self.cancelled.load(Ordering::Relaxed) {
             return Err("the trial was cancelled".into());
         }
