@@ -6,7 +6,7 @@ use hedgerow_netsim_updates::{Publisher, START_UNIX, Seal};
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_updates::message::{self, Head, Versions};
 use hedgerow_updates::{
-    Abilities, Effect, Files, Fleet, Id, Kind, Member, Notary as _, Now, Release, Statement,
+    Abilities, Cost, Effect, Files, Fleet, Id, Kind, Member, Notary as _, Now, Release, Statement,
     Updater, encode_files, read_content,
 };
 
@@ -38,7 +38,8 @@ fn installs(input: &[u8]) -> bool {
     };
     let (mut updater, mut installs) = (open(now), false);
     let members = [ME, PEER].map(|id| (id, Member { is_up: true, ..Member::default() })).into();
-    let fleet = Fleet { members, links: [(PEER, true)].into(), is_known: true, ..Fleet::default() };
+    let fleet =
+        Fleet { members, links: [(PEER, Cost::Lan)].into(), is_known: true, ..Fleet::default() };
     updater.see(fleet, Abilities { kinds: vec![Kind::File], free_bytes: u64::MAX });
     let anchor = Statement::Anchor(String::from_utf8_lossy(&files["1.root.json"]).into());
     updater.order(&Seal::order(anchor)).expect("the operator signed it");

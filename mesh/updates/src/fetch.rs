@@ -1,6 +1,6 @@
 //! One download: which neighbour is asked for which chunk.
 //!
-//! - **LAN first.** A far neighbour is asked only for chunks that no near one has.
+//! - **LAN first.** A neighbour is asked only for chunks that no neighbour of a lower [`Cost`] has.
 //! - **Rarest first.** So neighbours have something to give to each other.
 //! - **The publisher gives each chunk once**, and again only to a board that starves.
 //! - **Queues stay short.** The window of a neighbour shrinks when its answers come later, so heartbeats pass.
@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Id;
 use crate::bits::Bits;
 use crate::content::Item;
 use crate::index::CHUNKS_MAX;
 use crate::message::Head;
+use crate::{Cost, Id};
 
 /// The most chunks on their way from one neighbour, and from all.
 const WINDOW_MAX: usize = 8;
@@ -58,7 +58,7 @@ struct Source {
     index_requests: u64,
     fastest_ms: Option<u64>,
     is_late: bool,
-    is_near: bool,
+    cost: Cost,
 }
 
 impl Download {
@@ -76,9 +76,9 @@ impl Download {
         }
     }
 
-    pub(crate) fn on_have(&mut self, from: Id, is_near: bool, bits: &[u8]) {
+    pub(crate) fn on_have(&mut self, from: Id, cost: Cost, bits: &[u8]) {
         let source = self.sources.entry(from).or_default();
-        (source.have, source.is_near) = (capped(bits), is_near);
+        (source.have, source.cost) = (capped(bits), cost);
     }
 
     pub(crate) fn on_given(&mut self, from: Id, chunk: usize, bits: &[u8], now_ms: u64) {
@@ -189,8 +189,8 @@ impl Download {
             if starves || useful == 0 {
                 return useful;
             }
-            let nearer = prompt().filter(|it| it.is_near && !source.is_near);
-            nearer.fold(useful & !source.given.byte(at), |left, it| {
+            let cheaper = prompt().filter(|it| it.cost < source.cost);
+            cheaper.fold(useful & !source.given.byte(at), |left, it| {
                 left & !(it.have.byte(at) & !it.given.byte(at))
             })
         };

@@ -41,6 +41,6 @@ pub use install::{Installed, Step, Task};
 pub use metadata::{METADATA_BYTES_MAX, decode_files, encode_files, read_metadata};
 pub use notes::{Author, Decree, Notary, Note, Phase, Report, Statement};
 pub use release::{Hooks, Kind, Release, Rollout, Wave, Window};
-pub use rollout::{Fleet, Member};
+pub use rollout::{Cost, Fleet, Member};
 pub use status::{BoardStatus, ReleaseStatus, Status};
 pub use updater::{Abilities, Effect, Error, Now, Updater};

@@ -13,8 +13,8 @@ use crate::{Id, Phase, Release, Report, Wave, Window};
 pub struct Fleet {
     /// All members, with this board and those that are down.
     pub members: BTreeMap<Id, Member>,
-    /// The members with a connection to this board. True: it is on the same LAN.
-    pub links: BTreeMap<Id, bool>,
+    /// The members with a connection to this board.
+    pub links: BTreeMap<Id, Cost>,
     /// The boards that have left the mesh.
     pub gone: BTreeSet<Id>,
     /// False while this board may not know all members. It then begins no release that has waves.
@@ -23,6 +23,20 @@ pub struct Fleet {
     pub carries_all: bool,
     /// Most super-peers are up, so the mesh can take an order for a service.
     pub takes_orders: bool,
+}
+
+/// The cost of getting bytes from a neighbour, the lowest first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Cost {
+    /// The neighbour is on the same LAN.
+    Lan,
+    /// The neighbour is in another network.
+    #[default]
+    Direct,
+    /// A third board carries the bytes, too.
+    Relayed,
+    /// Each byte of the neighbour costs money.
+    Metered,
 }
 
 /// One board.

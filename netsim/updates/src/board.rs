@@ -22,6 +22,8 @@ pub struct Board {
     pub clock_error: i64,
     /// Its LAN. The neighbours see a change at the next change of power or partition.
     pub site: u8,
+    /// Whether its bytes cost money. The neighbours see a change as they do for `site`.
+    pub is_metered: bool,
     /// All warnings so far.
     pub warnings: Vec<String>,
     /// The bytes that it has sent.
@@ -52,6 +54,7 @@ impl Board {
             hostile: None,
             clock_error: 0,
             site: 0,
+            is_metered: false,
             warnings: Vec::new(),
             sent_bytes: 0,
             received_bytes: 0,

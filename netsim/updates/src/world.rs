@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hedgerow_replication::vfs::Vfs as _;
 use hedgerow_updates::{
-    Abilities, Effect, Fleet, Id, Kind, Member, Now, Statement, Step, Task, Updater,
+    Abilities, Cost, Effect, Fleet, Id, Kind, Member, Now, Statement, Step, Task, Updater,
 };
 
 use crate::shared_disk::{Pool, SharedDisk};
@@ -265,10 +265,14 @@ impl World {
                 ..Member::default()
             };
             let links = network::neighbours(me, &up, &self.rings).into_iter();
-            let is_near = |at: usize| self.boards[at].site == self.boards[me].site;
+            let cost = |at: usize| match self.boards[at].site == self.boards[me].site {
+                _ if self.boards[at].is_metered => Cost::Metered,
+                true => Cost::Lan,
+                false => Cost::Direct,
+            };
             let fleet = Fleet {
                 members: all().map(|(at, board)| (board.id, member(at))).collect(),
-                links: links.map(|at| (self.boards[at].id, is_near(at))).collect(),
+                links: links.map(|at| (self.boards[at].id, cost(at))).collect(),
                 is_known: true,
                 ..Fleet::default()
             };

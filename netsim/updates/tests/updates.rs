@@ -283,6 +283,23 @@ fn a_board_fetches_from_its_own_lan_unless_that_gives_nothing() {
 }
 
 #[test]
+fn a_metered_board_is_not_asked_for_chunks_that_another_board_has() {
+    const BYTES: u64 = 4_000_000;
+    for (is_metered, expected) in [(true, 0..BYTES / 20), (false, BYTES / 5..BYTES)] {
+        let mut world = mesh(4);
+        world.boards[1].is_metered = is_metered;
+        world.power(3, false);
+        push(&mut world, 2, BYTES as usize, Rollout::default());
+        world.settle(2);
+        world.boards[1].sent_bytes = 0;
+        world.power(3, true);
+        world.settle(2);
+        let sent = world.boards[1].sent_bytes;
+        assert!(expected.contains(&sent), "{sent} bytes");
+    }
+}
+
+#[test]
 fn a_board_that_was_away_for_sixty_days_catches_up_from_one_neighbour() {
     let mut world = mesh(3);
     world.power(2, false);

@@ -1,6 +1,6 @@
 //! The mesh at one moment, for the thread of updates.
 
-use hedgerow_updates::{Fleet, Id, Member};
+use hedgerow_updates::{Cost, Fleet, Id, Member};
 
 use super::notary::Trust;
 use crate::clock;
@@ -8,6 +8,7 @@ use crate::net::swarm::{Path, Swarm};
 use crate::proto::id::NodeId;
 use crate::proto::machine::Time;
 use crate::proto::node::Node;
+use crate::proto::paths::is_metered;
 use crate::proto::record::NodeRecord;
 
 /// Older boards know no updates. No wave waits for them.
@@ -41,9 +42,13 @@ impl Sight {
                 fleet.members.insert(Id(id.0), describe(&member.record, members.is_up(id)));
             }
         }
-        let is_near =
-            |peer: &NodeId| seen.routes.get(peer).is_some_and(|route| route.path == Path::Lan);
-        let links = node.linked().map(|record| (Id(record.node.0), is_near(&record.node)));
+        let cost = |peer: &NodeId| match seen.routes.get(peer).map(|route| &route.path) {
+            _ if is_metered(members, peer) => Cost::Metered,
+            Some(Path::Lan) => Cost::Lan,
+            Some(Path::Relay(_)) => Cost::Relayed,
+            _ => Cost::Direct,
+        };
+        let links = node.linked().map(|record| (Id(record.node.0), cost(&record.node)));
         fleet.links = links.filter(|(id, _)| fleet.members.contains_key(id)).collect();
         let revoked = members.revocations().map(|(target, _)| *target).collect();
         Self {

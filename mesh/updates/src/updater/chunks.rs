@@ -75,10 +75,10 @@ impl Updater {
         if asks && let Some(have) = self.store.get(content).map(|item| item.have.clone()) {
             self.send(from, Head::Have { content, asks: false, starves: false }, &have.0);
         }
-        if let (Some(download), Some(is_near)) =
+        if let (Some(download), Some(cost)) =
             (self.downloads.get_mut(&content), self.fleet.links.get(&from))
         {
-            download.on_have(from, *is_near, bits);
+            download.on_have(from, *cost, bits);
         }
     }
 
