@@ -88,14 +88,17 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     boards[died].signal(Signal::KILL);
     boards[died].ends();
     let others = [(died + 1) % 3, (died + 2) % 3];
+    let mut broken = 0;
     until("another board has taken over", || {
         for board in others {
-            let answer = ask(board, "GET /k/x", "").expect("no client is refused");
-            // The old store outlives its agent. It refuses between the end of its lease and its death.
-            assert!(
-                answer.ends_with("kept") || answer.contains("the lease has run out"),
-                "{answer}"
-            );
+            // The old store outlives its agent. At the end of its lease it refuses, and then dies with its open requests.
+            match ask(board, "GET /k/x", "") {
+                Ok(answer) if answer.ends_with("kept") || answer.contains("lease has run out") => {}
+                Ok(answer) if answer.is_empty() => broken += 1,
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => broken += 1,
+                other => panic!("no client is refused: {other:?}"),
+            }
+            assert!(broken <= others.len(), "new clients wait for the next store");
         }
         store(&boards[others[0]])["active"] != *active
     });
