@@ -144,8 +144,11 @@ impl Updater {
     pub(super) fn choices(&self) -> impl Iterator<Item = &Release> {
         self.fitting().into_values().filter_map(|all| {
             let newest = newest(&all)?;
-            // A new board must not stay empty for as long as a rollout is halted or paused.
-            let is_stuck = self.version_of(&newest.name) == 0 && self.plan(newest).stop().is_some();
+            // A new board must not stay empty for as long as a rollout is halted or paused. A board that skips the
+            // release must keep saying so: otherwise it would count in its wave, and lower the share of failures.
+            let is_stuck = self.version_of(&newest.name) == 0
+                && !self.skips(newest)
+                && self.plan(newest).stop().is_some();
             let older = all.iter().copied().filter(|it| {
                 is_stuck && it.version < newest.version && !is_revoked(it.version, &all)
             });
@@ -163,12 +166,16 @@ impl Updater {
 
     /// Whether this board lacks the release. It goes down only from a revoked version.
     pub(super) fn needs(&self, release: &Release) -> bool {
-        let Release { name, version, kind, .. } = release;
+        let Release { name, version, .. } = release;
         let floor = self.version_of(name);
         (*version > floor || self.is_revoked(name, floor))
-            && self.abilities.kinds.contains(kind)
-            && !self.is_displaced(release)
+            && !self.skips(release)
             && self.journal.packages.get(name).is_none_or(|it| it.failure(release).is_none())
+    }
+
+    /// Whether this board takes no part in the rollout, although the release fits it.
+    fn skips(&self, release: &Release) -> bool {
+        !self.abilities.kinds.contains(&release.kind) || self.is_displaced(release)
     }
 
     /// Why this board does not begin with a release that it needs.

@@ -1,6 +1,7 @@
 //! Services that run everywhere, and releases of services.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use rustix::process::Signal;
 
@@ -136,4 +137,23 @@ fn a_second_operator_does_not_bring_a_removed_service_back() {
     }
     until("it has the release", || laptop.log().contains("the committed version is 1"));
     assert!(founder.json(&["ps"])[0].is_null());
+}
+
+#[test]
+fn a_board_that_gives_no_orders_does_not_count_in_a_halted_wave() {
+    let publisher = Publisher::new();
+    let guest = publisher.guest("guest");
+    publisher.write("job.toml", IDLE);
+    publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
+    publisher.installs();
+    publisher.write("job.toml", "name = 'job'\ncommand = ['/no/such/program']");
+    publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
+    publisher.push();
+    let rollout = || guest.json(&["update", "status"])["releases"][0].clone();
+    until("the guest knows of the halt", || rollout()["state"] == "halted");
+    // The guest signs its next result within this time.
+    thread::sleep(Duration::from_secs(2));
+    let why = rollout()["why"].to_string();
+    assert!(why.contains("1 of 1 boards"), "{why}");
+    stop_all(&publisher, &[&publisher.board, &guest]);
 }
