@@ -24,17 +24,17 @@ port = [{ name = "http", port = 80, publish = 8080 }]
 keep = "memory"
 "#;
 
-const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
+pub(super) const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
 
 impl Home {
-    fn run_shell(&self, keys: &str) {
+    pub(super) fn run_shell(&self, keys: &str) {
         let folder = self.place.0.join("board");
         fs::create_dir(&folder).unwrap();
         self.run("shell.toml", &(SHELL.replace("BOARD", folder.to_str().unwrap()) + keys), &[]);
     }
 
     /// Lets the shell run a line.
-    fn types(&self, line: &str) {
+    pub(super) fn types(&self, line: &str) {
         let [new, file] = ["board/new", "board/line"].map(|name| self.place.0.join(name));
         fs::write(&new, line).unwrap();
         fs::rename(new, &file).unwrap();
@@ -42,7 +42,7 @@ impl Home {
     }
 
     /// Lets the shell run a line and remember a word. Returns when the standby has a state with both.
-    fn copies(&self, word: &str, line: &str) {
+    pub(super) fn copies(&self, word: &str, line: &str) {
         self.types(&format!("{line}; word={word}; touch /has-$word"));
         self.boards[0].json(&["checkpoint", "shell"]);
         until("the standby has the word", || {
@@ -53,7 +53,7 @@ impl Home {
     }
 
     /// Waits until the running shell has this word in its memory. A copy of the page would not do.
-    fn remembers(&self, board: usize, word: &str) {
+    pub(super) fn remembers(&self, board: usize, word: &str) {
         self.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
         self.types("word=$word!");
         until("it shows the word", || self.page(board, "").ends_with("!\n"));

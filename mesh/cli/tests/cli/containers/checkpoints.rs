@@ -1,0 +1,82 @@
+//! Faults in the middle of a checkpoint: the container goes on, and its next copy is whole.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::Home;
+use super::memory::BY_HAND;
+use crate::board::{children, until};
+
+/// The process that has this data folder and this word on its command line.
+fn process(home: &Path, word: &str) -> Option<u32> {
+    let home = format!("{}/", home.display());
+    fs::read_dir("/proc").unwrap().flatten().find_map(|entry| {
+        let line = fs::read_to_string(entry.path().join("cmdline")).ok()?;
+        let is_it = line.contains(&home) && line.contains(word);
+        entry.file_name().to_str().filter(|_| is_it)?.parse().ok()
+    })
+}
+
+impl Home {
+    /// Begins a checkpoint, and stays at the point at which CRIU holds the container. Returns CRIU.
+    fn stalls_a_checkpoint(&self) -> Pid {
+        let active = &self.boards[self.active()];
+        let script = active.home.join("services/shell/.hedgerow-containers/bundles/shell/still.sh");
+        let (text, stalls) = (fs::read_to_string(&script).unwrap(), self.place.0.join("stalls"));
+        let wait = format!("[ -e {0} ] || {{ : > {0}; sleep 10; }}\n: > ", stalls.display());
+        fs::write(script, text.replacen(": > ", &wait, 1)).unwrap();
+        self.boards[0].json(&["checkpoint", "shell"]);
+        until("CRIU has written the memory", || stalls.exists());
+        let runc = process(&active.home, "--leave-running").unwrap();
+        Pid::from_raw(children(runc)[0].cast_signed()).unwrap()
+    }
+}
+
+#[test]
+fn a_container_outlives_its_criu() {
+    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    home.run_shell(BY_HAND);
+    home.types("word=kept");
+    kill_process(home.stalls_a_checkpoint(), Signal::KILL).unwrap();
+    home.remembers(home.active(), "kept");
+    home.copies("later", "true");
+    home.remembers(home.kill_active(), "later");
+}
+
+#[test]
+fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
+    let Some(home) = Home::new("criu") else { return };
+    home.run_shell(BY_HAND);
+    home.copies("copied", "true");
+    home.types("word=lost; echo lost > /www/file");
+    home.stalls_a_checkpoint();
+    let standby = home.kill_active();
+    home.remembers(standby, "copied");
+    assert_eq!(home.page(standby, "file"), "", "memory and files are of one moment");
+}
+
+#[test]
+fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
+    // The words are `PROGRAM --home FOLDER …`.
+    let mount =
+        r#"mkdir -p "$3/services" && mount -t tmpfs -o size=256M none "$3/services" && exec "$@""#;
+    let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
+    let Some(home) = Home::through("criu", &through) else { return };
+    home.run_shell(BY_HAND);
+    home.copies("before", "true");
+    home.types("word=kept; more=$(busybox seq 500000)");
+
+    let active = &home.boards[home.active()];
+    let agent = active.daemon.as_ref().unwrap().id();
+    let filler = format!("/proc/{agent}/root{}/services/filler", active.home.display());
+    home.lan.shell(0, &format!("cat /dev/zero > {filler}; truncate -s -1M {filler}"));
+    home.boards[0].ask(&["checkpoint", "shell"]);
+    home.until_why(0, "No space left");
+
+    fs::remove_file(filler).unwrap();
+    home.remembers(home.active(), "kept");
+    home.copies("later", "true");
+    home.remembers(home.kill_active(), "later");
+}
