@@ -126,7 +126,10 @@ pub(super) fn containers(_: &Board) -> Vec<Found> {
         .filter_map(|(program, package)| (!has(program)).then_some(package))
         .collect();
     vec![match (missing.is_empty(), geteuid().is_root()) {
-        (true, true) => Found::ok("this board can run containers"),
+        (true, true) if has("criu") => Found::ok("this board can run containers"),
+        (true, true) => Found::ok(
+            "this board can run containers; to keep their memory, install criu 4.1 or newer",
+        ),
         (true, false) => Found::ok("only an agent that runs as root can run containers"),
         // Most boards need none.
         (false, _) => Found::ok(format!("for containers, install {}", missing.join(" and "))),
