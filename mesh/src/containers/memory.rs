@@ -43,8 +43,10 @@ const MEMORY: &str = ".hedgerow-memory";
 const WHOLE: &str = ".whole";
 const SOCKET: &str = "memory.sock";
 const STILL: &[u8] = b"still\n";
+/// This file appears beside the images when they are complete.
+const DUMPED: &str = "dumped";
 /// Files of a dump that are no images.
-const NOTES: [&str; 4] = ["dump.log", "stats-dump", "restore.log", "stats-restore"];
+const NOTES: [&str; 5] = [DUMPED, "dump.log", "stats-dump", "restore.log", "stats-restore"];
 /// The longest time in which all processes must stop.
 const DUMP_MAX: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -97,9 +99,10 @@ impl Memory {
     pub(super) fn settings(&self, runc: &Runc) -> io::Result<PathBuf> {
         let script = runc.bundle.join("still.sh");
         let quoted = |path: PathBuf| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        // CRIU names its folder by an open file in /proc. So a script that outlives its CRIU cannot mark a later dump as complete.
         let text = format!(
-            "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > {}\nwhile [ -e {} ]; do sleep 0.01; done\n",
-            quoted(self.reached(runc)),
+            "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > \"${{CRTOOLS_IMAGE_DIR:?}}/{DUMPED}\"\n\
+             while [ -e {} ]; do sleep 0.01; done\n",
             quoted(self.hold())
         );
         fs::write(&script, text)?;
@@ -171,7 +174,7 @@ impl Memory {
         let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
         let begun = fs::create_dir_all(&images).and_then(|()| runc.checkpoint(&images));
         let child = child.insert(begun.map_err(|error| error.to_string())?);
-        let dumped = runc.wait_for(child, &self.reached(runc), DUMP_MAX).await;
+        let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_MAX).await;
         dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
         let packed = off_thread(move || pages::pack(&images, &packed, &NOTES)).await;
         packed.map_err(|error| format!("cannot write the memory of {}: {error}", runc.name))
@@ -189,7 +192,6 @@ impl Memory {
                 runc.resume().await;
             }
             let _ = fs::remove_dir_all(self.images(&runc));
-            let _ = fs::remove_file(self.reached(&runc));
         }
     }
 
@@ -200,11 +202,6 @@ impl Memory {
     /// The processes stand still as long as this file exists.
     fn hold(&self) -> PathBuf {
         self.scratch.join(".hold")
-    }
-
-    /// This file appears when the images are complete.
-    fn reached(&self, runc: &Runc) -> PathBuf {
-        self.scratch.join(format!(".reached-{}", runc.name))
     }
 }
 

@@ -20,12 +20,16 @@ fn process(home: &Path, word: &str) -> Option<u32> {
 }
 
 impl Home {
-    /// Begins a checkpoint, and stays at the point at which CRIU holds the container. Returns CRIU.
+    /// Begins a checkpoint, and lets CRIU hold the container until CRIU dies. Returns CRIU.
     fn stalls_a_checkpoint(&self) -> Pid {
         let active = &self.boards[self.active()];
         let script = active.home.join("services/shell/.hedgerow-containers/bundles/shell/still.sh");
         let (text, stalls) = (fs::read_to_string(&script).unwrap(), self.place.0.join("stalls"));
-        let wait = format!("[ -e {0} ] || {{ : > {0}; sleep 10; }}\n: > ", stalls.display());
+        // The script goes on when the supervisor has cleaned up.
+        let wait = format!(
+            "[ -e {0} ] || {{ : > {0}; while kill -0 $PPID; do sleep 0.1; done; sleep 0.3; }}\n: > ",
+            stalls.display()
+        );
         fs::write(script, text.replacen(": > ", &wait, 1)).unwrap();
         self.boards[0].json(&["checkpoint", "shell"]);
         until("CRIU has written the memory", || stalls.exists());
@@ -47,7 +51,8 @@ fn a_container_outlives_its_criu() {
 
 #[test]
 fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
-    let Some(home) = Home::new("criu") else { return };
+    // Under cgroup v1, the frozen container would outlive this test.
+    let Some(home) = Home::with_cgroup_2("criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("copied", "true");
     home.types("word=lost; echo lost > /www/file");
