@@ -128,7 +128,7 @@ pub(super) fn containers(_: &Board) -> Vec<Found> {
     vec![match (missing.is_empty(), geteuid().is_root()) {
         (true, true) if has("criu") => Found::ok("this board can run containers"),
         (true, true) => Found::ok(
-            "this board can run containers; to keep their memory, install criu 4.1 or newer",
+            "this board can run containers; to keep their memory, install criu 4.1 or newer and restart the agent",
         ),
         (true, false) => Found::ok("only an agent that runs as root can run containers"),
         // Most boards need none.

@@ -133,8 +133,8 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
 #[test]
 fn a_container_dies_although_criu_has_left_it_frozen() {
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
-    if !fs::exists(FREEZER).unwrap() {
-        return eprintln!("SKIPPED: only cgroup v1 holds a kill back, and this computer has none");
+    if ![FREEZER, "/sys/fs/cgroup/unified"].iter().all(|it| fs::exists(it).unwrap()) {
+        return eprintln!("SKIPPED: this computer does not have cgroup v1 beside cgroup v2");
     }
     let Some(home) = Home::new("criu") else { return };
     home.run_shell(BY_HAND);
