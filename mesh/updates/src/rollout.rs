@@ -39,6 +39,15 @@ pub enum Cost {
     Metered,
 }
 
+impl Cost {
+    /// The cost of a path to a metered neighbour. Two metered boards on one LAN mostly share one uplink, so that path is free.
+    /// For any other board, the LAN may be a VPN over the neighbour's uplink.
+    #[must_use]
+    pub fn to_metered(self, from_metered: bool) -> Self {
+        if self == Self::Lan && from_metered { Self::Lan } else { Self::Metered }
+    }
+}
+
 /// One board.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Member {

@@ -265,10 +265,10 @@ impl World {
                 ..Member::default()
             };
             let links = network::neighbours(me, &up, &self.rings).into_iter();
-            let cost = |at: usize| match self.boards[at].site == self.boards[me].site {
-                _ if self.boards[at].is_metered => Cost::Metered,
-                true => Cost::Lan,
-                false => Cost::Direct,
+            let cost = |at: usize| {
+                let (me, peer) = (&self.boards[me], &self.boards[at]);
+                let path = if peer.site == me.site { Cost::Lan } else { Cost::Direct };
+                if peer.is_metered { path.to_metered(me.is_metered) } else { path }
             };
             let fleet = Fleet {
                 members: all().map(|(at, board)| (board.id, member(at))).collect(),

@@ -300,6 +300,23 @@ fn a_metered_board_is_not_asked_for_chunks_that_another_board_has() {
 }
 
 #[test]
+fn metered_boards_on_one_lan_spare_their_uplink() {
+    const BYTES: u64 = 4_000_000;
+    let mut world = mesh(4);
+    for board in &mut world.boards[2..] {
+        (board.site, board.is_metered) = (1, true);
+    }
+    world.power(3, false);
+    push(&mut world, 2, BYTES as usize, Rollout::default());
+    world.settle(2);
+    world.boards.iter_mut().for_each(|board| board.sent_bytes = 0);
+    world.power(3, true);
+    world.settle(2);
+    let from_afar: u64 = world.boards[..2].iter().map(|board| board.sent_bytes).sum();
+    assert!(from_afar < BYTES / 10, "{from_afar} bytes");
+}
+
+#[test]
 fn a_board_that_was_away_for_sixty_days_catches_up_from_one_neighbour() {
     let mut world = mesh(3);
     world.power(2, false);

@@ -42,11 +42,13 @@ impl Sight {
                 fleet.members.insert(Id(id.0), describe(&member.record, members.is_up(id)));
             }
         }
-        let cost = |peer: &NodeId| match seen.routes.get(peer).map(|route| &route.path) {
-            _ if is_metered(members, peer) => Cost::Metered,
-            Some(Path::Lan) => Cost::Lan,
-            Some(Path::Relay(_)) => Cost::Relayed,
-            _ => Cost::Direct,
+        let cost = |peer: &NodeId| {
+            let path = match seen.routes.get(peer).map(|route| &route.path) {
+                Some(Path::Lan) => Cost::Lan,
+                Some(Path::Relay(_)) => Cost::Relayed,
+                _ => Cost::Direct,
+            };
+            if is_metered(members, peer) { path.to_metered(is_metered(members, &me)) } else { path }
         };
         let links = node.linked().map(|record| (Id(record.node.0), cost(&record.node)));
         fleet.links = links.filter(|(id, _)| fleet.members.contains_key(id)).collect();
