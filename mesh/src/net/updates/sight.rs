@@ -1,10 +1,10 @@
 //! The mesh at one moment, for the thread of updates.
 
-use hedgerow_updates::{Cost, Fleet, Id, Member};
+use hedgerow_updates::{Fleet, Id, Member};
 
 use super::notary::Trust;
 use crate::clock;
-use crate::net::swarm::{Path, Swarm};
+use crate::net::swarm::Swarm;
 use crate::proto::id::NodeId;
 use crate::proto::machine::Time;
 use crate::proto::node::Node;
@@ -42,13 +42,9 @@ impl Sight {
                 fleet.members.insert(Id(id.0), describe(&member.record, members.is_up(id)));
             }
         }
+        let plan = swarm.plan();
         let cost = |peer: &NodeId| {
-            let path = match seen.routes.get(peer).map(|route| &route.path) {
-                Some(Path::Lan) => Cost::Lan,
-                Some(Path::Relay(_)) => Cost::Relayed,
-                _ => Cost::Direct,
-            };
-            if is_metered(members, peer) { path.to_metered(is_metered(members, &me)) } else { path }
+            plan.source_cost(seen.routes.get(peer).map(|it| it.path), is_metered(members, peer))
         };
         let links = node.linked().map(|record| (Id(record.node.0), cost(&record.node)));
         fleet.links = links.filter(|(id, _)| fleet.members.contains_key(id)).collect();

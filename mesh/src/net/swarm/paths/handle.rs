@@ -81,7 +81,7 @@ impl Swarm {
         let cost = |peer: &NodeId| {
             let path = seen.routes.get(peer).map(|route| route.path);
             let is_metered = plan.contacts.get(peer).is_some_and(|it| it.is_metered);
-            2 * u32::from(is_metered) + u32::from(matches!(path, Some(super::Path::Relay(_))))
+            plan.source_cost(path, is_metered) as u32
         };
         let extra = cost(peer).saturating_sub(plan.contacts.keys().map(cost).min().unwrap_or(0));
         if extra > 0 {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
 
+use hedgerow_updates::Cost;
 use serde::{Deserialize, Serialize};
 
 use crate::proto::id::NodeId;
@@ -118,6 +119,16 @@ impl Plan {
         !self.relays.is_empty()
     }
 
+    /// The cost of getting an image or a release from a peer.
+    pub(crate) fn source_cost(&self, path: Option<Path>, is_metered: bool) -> Cost {
+        let cost = match path {
+            Some(Path::Lan) => Cost::Lan,
+            Some(Path::Relay(_)) => Cost::Relayed,
+            Some(Path::Direct | Path::Punched) | None => Cost::Direct,
+        };
+        if is_metered { cost.to_metered(self.settings.metered) } else { cost }
+    }
+
     /// How much speaks against a relay. A metered one is worse than the master.
     pub(super) fn cost_of_relay(&self, relay: &NodeId) -> u8 {
         let is_metered = self.contacts.get(relay).is_some_and(|it| it.is_metered);
@@ -138,5 +149,22 @@ impl Plan {
         };
         let has = |(own, prefix): &(IpAddr, u8)| equal_bits(*own) >= Some(u32::from(*prefix));
         is_private(ip) || self.networks.iter().any(has)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metered_source_is_last_unless_it_shares_the_uplink() {
+        let mut plan = Plan::default();
+        let paths = [Path::Lan, Path::Punched, Path::Relay(crate::proto::id::PublicKey([1; 32]))];
+        let costs =
+            |plan: &Plan, is_metered| paths.map(|it| plan.source_cost(Some(it), is_metered));
+        assert_eq!(costs(&plan, false), [Cost::Lan, Cost::Direct, Cost::Relayed]);
+        assert_eq!(costs(&plan, true), [Cost::Metered; 3]);
+        plan.settings.metered = true;
+        assert_eq!(costs(&plan, true), [Cost::Lan, Cost::Metered, Cost::Metered]);
     }
 }
