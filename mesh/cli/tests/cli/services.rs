@@ -157,14 +157,11 @@ fn a_leave_that_is_refused_moves_nothing() {
         (it["state"] == "running" && it["ready"] == true && it["active"] == "founder")
             .then(|| it["epoch"].clone())
     };
-    until("it runs where it is to run, and is protected", || {
-        if on_founder().is_some() {
-            return true;
-        }
-        // Refused while no other board could take over.
-        founder.ask(&["failover", "talks"]);
-        false
-    });
+    until("it is protected", || founder.json(&["ps"])[0]["ready"] == true);
+    if founder.json(&["ps"])[0]["active"] != "founder" {
+        founder.json(&["failover", "talks"]);
+    }
+    until("it runs on the founder, and is protected", || on_founder().is_some());
     let before = on_founder();
     let told = founder.ask(&["leave"]).failure(1, "decides-alone");
     assert!(told.contains("needed to decide"), "{told}");
