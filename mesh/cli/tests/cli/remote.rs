@@ -148,10 +148,12 @@ fn an_operator_behind_one_nat_manages_a_board_behind_another() -> anyhow::Result
     let ended = finish(laptop.command(&["exec", "barn", "sh", "-c", "seq 100000; ip address"]), "");
     assert!(ended.out.contains(&barn.host.address().to_string()), "{}", ended.err);
     until("the order counts", || laptop.json(&["drain", "barn"]).is_ok());
+    // The order may come before or after the barn has become a voter.
+    let drained = ["hosts and decides nothing", "hosts nothing any more"];
     until("the barn says that it is drained", || {
         laptop
             .json(&["status", "barn"])
-            .is_ok_and(|it| it["nodes"].to_string().contains("hosts nothing"))
+            .is_ok_and(|it| drained.iter().any(|words| it["nodes"].to_string().contains(words)))
     });
     Ok(())
 }
