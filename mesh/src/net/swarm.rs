@@ -285,15 +285,7 @@ impl Swarm {
     /// protocol refuses at once.
     #[cfg(feature = "containers")]
     pub(crate) async fn open_parts(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
-        self.let_cheaper_sources_answer(&peer).await;
         self.open(peer, Goods::Parts).await
-    }
-
-    /// The peers that are admitted now.
-    #[cfg(feature = "containers")]
-    pub(crate) fn admitted(&self) -> Vec<NodeId> {
-        let peers = self.hub.peers().into_iter();
-        peers.filter(|peer| peer.standing().admitted).map(|peer| peer.id).collect()
     }
 
     async fn open(&self, peer: NodeId, goods: Goods) -> Result<BulkStream, BulkError> {

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::id::NodeId;
+
 /// The largest description, bytes.
 pub const CONTAINERS_BYTES_MAX: usize = 24 * 1024;
 /// The most containers of one service.
@@ -161,6 +163,9 @@ pub struct Seed {
     pub digest: String,
     /// Its size.
     pub bytes: u64,
+    /// The board that has packed it. Only that board is asked: each member that hears the digest can fetch the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packer: Option<NodeId>,
 }
 
 /// Something that is mounted in a container.
@@ -470,7 +475,8 @@ mod tests {
     fn an_outline_leads_to_no_credentials_and_no_files() {
         let all = Containers {
             logins: [("ghcr.io".into(), ("user".into(), "password".into()))].into(),
-            seeds: [("data".into(), Seed { digest: "sha256:1".into(), bytes: 1 })].into(),
+            seeds: [("data".into(), Seed { digest: "sha256:1".into(), bytes: 1, packer: None })]
+                .into(),
             ..Containers::default()
         };
         assert_eq!(all.outline(), Containers::default());

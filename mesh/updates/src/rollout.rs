@@ -40,11 +40,11 @@ pub enum Cost {
 }
 
 impl Cost {
-    /// The cost of a path to a metered neighbour. Two metered boards on one LAN mostly share one uplink, so that path is free.
-    /// For any other board, the LAN may be a VPN over the neighbour's uplink.
+    /// The cost of a path to a metered neighbour. The path is free if both boards share one uplink: both are metered, and are
+    /// at one site. For any other board, the LAN may be a VPN over the neighbour's uplink.
     #[must_use]
-    pub fn to_metered(self, from_metered: bool) -> Self {
-        if self == Self::Lan && from_metered { Self::Lan } else { Self::Metered }
+    pub fn to_metered(self, shares_uplink: bool) -> Self {
+        if self == Self::Lan && shares_uplink { Self::Lan } else { Self::Metered }
     }
 }
 

@@ -43,9 +43,8 @@ impl Sight {
             }
         }
         let plan = swarm.plan();
-        let cost = |peer: &NodeId| {
-            plan.source_cost(seen.routes.get(peer).map(|it| it.path), is_metered(members, peer))
-        };
+        let cost =
+            |peer: &NodeId| plan.source_cost(seen.routes.get(peer), is_metered(members, peer));
         let links = node.linked().map(|record| (Id(record.node.0), cost(&record.node)));
         fleet.links = links.filter(|(id, _)| fleet.members.contains_key(id)).collect();
         let revoked = members.revocations().map(|(target, _)| *target).collect();

@@ -14,7 +14,7 @@ use rustix::process::geteuid;
 use crate::containers::memory::probe::installed;
 use crate::containers::plan::{Defaults, FOLDER, Plan, Planned};
 use crate::net::copies::parts::Found;
-use crate::net::copies::parts::fetch::Seeker;
+use crate::net::copies::parts::fetch::{Seeker, Wanted};
 use crate::net::home::IMAGES;
 use crate::net::swarm::Swarm;
 use crate::proto::containers::{self, Containers, Logins, Seed, VOLUMES};
@@ -41,12 +41,13 @@ pub(crate) struct Images {
     tidied: Mutex<Instant>,
 }
 
-/// The boards of a swarm, for the store.
-struct Others<'a>(&'a Seeker, &'a Swarm);
+/// The boards of a swarm, for the store. With a third field: only that board.
+struct Others<'a>(&'a Seeker, &'a Swarm, Option<NodeId>);
 
 impl Blobs for Others<'_> {
     fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
-        self.0.copy(self.1, digest, size, to)
+        let Self(seeker, swarm, only) = *self;
+        seeker.copy(swarm, Wanted { digest, size, only }, to)
     }
 }
 
@@ -82,7 +83,7 @@ impl Images {
         let packed = self.store().and_then(|store| store.pack_files(path));
         self.put_off_tidying();
         packed
-            .map(|it| Seed { digest: it.digest, bytes: it.bytes })
+            .map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
             .map_err(|error| error.to_string())
     }
 
@@ -103,7 +104,7 @@ impl Images {
             store.with_logins(logins).load(
                 &image.name,
                 &image.digest,
-                &Others(&self.seeker, swarm),
+                &Others(&self.seeker, swarm, None),
                 &progress,
             )
         };
@@ -161,7 +162,9 @@ impl Images {
             Containers::parse(&spec.later.containers).map_err(|error| error.to_string())?;
         let images = self.get(&containers, swarm)?;
         let store = self.store().map_err(|error| error.to_string())?;
-        seeds::fill(&containers, &folder.join(VOLUMES), &store, &Others(&self.seeker, swarm))?;
+        seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
+            Others(&self.seeker, swarm, packer)
+        })?;
         let planned = containers.in_order().into_iter().map(|container| {
             let image = images.iter().find(|image| image.digest == container.image.digest)?;
             Some(Planned {
@@ -235,7 +238,7 @@ impl Images {
             let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
             store
                 .with_logins(&containers.logins)
-                .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm), &progress)
+                .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm, None), &progress)
                 .map_err(|error| error.to_string())
         };
         containers.containers.iter().map(one).collect()

@@ -1,8 +1,9 @@
 //! Gets parts of images from other boards.
 //!
-//! All members with a connection are asked at once, and one that has the part sends it. If a board is about to have it, that
-//! board is asked again, so that a registry sends each part once. A board that is slow, dies, or sends something else costs a
-//! limited time, and then the next one is asked.
+//! The members with the cheapest paths are asked first, and one that has the part sends it. If a board is about to have it, that
+//! board is asked again, so that a registry or an uplink carries each part once.
+//!
+//! A board that is slow, dies, or sends something else costs a limited time, and then the next one is asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -44,6 +45,16 @@ pub(crate) struct Seeker {
     doubted: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
+/// A part that is looked for.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) digest: &'a str,
+    /// The most bytes that it can have.
+    pub(crate) size: u64,
+    /// No other board may hear the digest. None: all members are asked.
+    pub(crate) only: Option<NodeId>,
+}
+
 /// Why a board did not give a part.
 #[derive(Debug, thiserror::Error)]
 enum NoPart {
@@ -71,22 +82,20 @@ impl Seeker {
         self.sought().contains(digest)
     }
 
-    /// Writes the part to `to`. It has at most `size` bytes. False: no board gives it. Blocks.
+    /// Writes the part to `to`. False: no board gives it. Blocks.
     ///
     /// # Errors
     /// The system is out of resources.
     pub(crate) fn copy(
         &self,
         swarm: &Swarm,
-        digest: &str,
-        size: u64,
+        wanted: Wanted<'_>,
         to: &mut File,
     ) -> io::Result<bool> {
         // The runtime of the board may end before this thread.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        self.sought().insert(digest.to_owned());
-        let found = runtime.block_on(self.search(swarm, digest, size, to));
-        self.sought().remove(digest);
+        let found = runtime.block_on(self.search(swarm, wanted, to));
+        self.sought().remove(wanted.digest);
         Ok(found)
     }
 
@@ -111,67 +120,116 @@ impl Seeker {
         !doubted.contains_key(&peer)
     }
 
-    async fn search(&self, swarm: &Swarm, digest: &str, size: u64, to: &mut File) -> bool {
-        let question = Question::Has(Digest::capped(digest));
-        let mut useless = BTreeSet::new();
-        let mut promises = BTreeMap::new();
-        loop {
-            let Ok(turn) = self.turns.acquire().await else { return false };
-            let mut peers = swarm.admitted();
-            peers.retain(|peer| !useless.contains(peer));
-            let ask = |peer| {
-                let question = &question;
-                async move { (peer, ask(swarm, peer, question).await) }
-            };
-            let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
-            let (mut source, mut coming) = (None, false);
-            while let Some((peer, answer)) = answers.next().await {
-                match answer {
-                    Ok((channel, Answer::Here(bytes))) if bytes <= size => {
-                        source = Some((peer, channel, bytes));
-                        // A doubted board is the last choice, but it may be the only one with the part.
-                        if !self.doubted().contains_key(&peer) {
-                            break;
-                        }
-                    }
-                    Ok((_, Answer::Later(bytes))) => {
-                        let promise =
-                            promises.entry(peer).or_insert_with(|| Promise::new(Instant::now()));
-                        if bytes == BUSY {
-                            promise.queued(Instant::now());
-                        }
-                        coming |= self.waits_for(peer, promise, bytes.min(size));
-                    }
-                    Ok((_, Answer::No)) => {}
-                    Ok((_, Answer::Here(_))) => drop(useless.insert(peer)),
-                    Err(error) => {
-                        tracing::debug!(peer = %peer.short(), %error, "a board does not say which parts of images it has");
-                        useless.insert(peer);
-                    }
-                }
-            }
-            drop(answers);
-            if let Some((peer, channel, bytes)) = source {
-                match receive(channel, digest, bytes, to).await {
-                    Ok(()) => {
-                        tracing::debug!(peer = %peer.short(), digest, bytes, "a board gave a part of an image");
-                        return true;
-                    }
-                    Err(error) => {
-                        tracing::warn!(peer = %peer.short(), digest, %error, "a board does not give a part of an image");
-                    }
-                }
-                useless.insert(peer);
-                self.doubted().insert(peer, Instant::now());
-                promises.clear();
-                continue;
-            }
-            drop(turn);
-            if !coming {
-                return false;
-            }
-            sleep(ASK_AGAIN).await;
+    async fn search(&self, swarm: &Swarm, wanted: Wanted<'_>, to: &mut File) -> bool {
+        let digest = wanted.digest;
+        // In a large mesh, that board may have no link to this one.
+        if let Some(peer) = wanted.only
+            && swarm.reach(peer).await.is_err()
+        {
+            return false;
         }
+        let (useless, promises) = Default::default();
+        let mut search = Search { seeker: self, swarm, wanted, useless, promises };
+        loop {
+            self.sought().insert(digest.to_owned());
+            let Ok(turn) = self.turns.acquire().await else { return false };
+            let (peer, channel, bytes) = match search.ask_all().await {
+                Offer::Here(peer, channel, bytes) => (peer, channel, bytes),
+                Offer::Nothing => return false,
+                Offer::Coming => {
+                    drop(turn);
+                    sleep(ASK_AGAIN).await;
+                    continue;
+                }
+            };
+            // This board waits for no promise now, so each neighbour may wait for this board.
+            self.sought().remove(digest);
+            let Err(error) = receive(*channel, digest, bytes, to).await else {
+                tracing::debug!(peer = %peer.short(), digest, bytes, "a board gave a part of an image");
+                return true;
+            };
+            tracing::warn!(peer = %peer.short(), digest, %error, "a board does not give a part of an image");
+            search.useless.insert(peer);
+            self.doubted().insert(peer, Instant::now());
+            search.promises.clear();
+        }
+    }
+}
+
+/// The search for one part.
+struct Search<'a> {
+    seeker: &'a Seeker,
+    swarm: &'a Swarm,
+    wanted: Wanted<'a>,
+    /// These boards are not asked again.
+    useless: BTreeSet<NodeId>,
+    promises: BTreeMap<NodeId, Promise>,
+}
+
+/// The best answer of some boards.
+enum Offer {
+    /// This board has the part with so many bytes.
+    Here(NodeId, Box<Channel>, u64),
+    /// A board is about to have the part.
+    Coming,
+    Nothing,
+}
+
+impl Search<'_> {
+    /// The members with a connection, in the order in which they are asked. The boards of one group are asked at once.
+    fn groups(&self) -> Vec<Vec<NodeId>> {
+        let doubted = self.seeker.doubted();
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (peer, cost) in self.swarm.sources() {
+            if !self.useless.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
+                // A doubted board is the last choice, but it may be the only one with the part.
+                groups.entry((doubted.contains_key(&peer), cost)).or_default().push(peer);
+            }
+        }
+        groups.into_values().collect()
+    }
+
+    /// The offer of the cheapest group that has one.
+    async fn ask_all(&mut self) -> Offer {
+        for peers in self.groups() {
+            match self.ask_group(peers).await {
+                Offer::Nothing => {}
+                offer => return offer,
+            }
+        }
+        Offer::Nothing
+    }
+
+    async fn ask_group(&mut self, peers: Vec<NodeId>) -> Offer {
+        let (swarm, size) = (self.swarm, self.wanted.size);
+        let question = &Question::Has(Digest::capped(self.wanted.digest));
+        let ask = |peer| async move { (peer, ask(swarm, peer, question).await) };
+        let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
+        let mut offer = Offer::Nothing;
+        while let Some((peer, answer)) = answers.next().await {
+            match answer {
+                Ok((channel, Answer::Here(bytes))) if bytes <= size => {
+                    return Offer::Here(peer, Box::new(channel), bytes);
+                }
+                Ok((_, Answer::Later(bytes))) => {
+                    let now = Instant::now();
+                    let promise = self.promises.entry(peer).or_insert_with(|| Promise::new(now));
+                    if bytes == BUSY {
+                        promise.queued(now);
+                    }
+                    if self.seeker.waits_for(peer, promise, bytes.min(size)) {
+                        offer = Offer::Coming;
+                    }
+                }
+                Ok((_, Answer::No)) => {}
+                Ok((_, Answer::Here(_))) => drop(self.useless.insert(peer)),
+                Err(error) => {
+                    tracing::debug!(peer = %peer.short(), %error, "a board does not say which parts of images it has");
+                    self.useless.insert(peer);
+                }
+            }
+        }
+        offer
     }
 }
 

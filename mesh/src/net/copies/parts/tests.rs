@@ -12,9 +12,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::super::messages::{Incoming, Outgoing, Request, WireError, halves};
-use super::fetch::Seeker;
+use super::fetch::{Seeker, Wanted};
 use super::*;
-use crate::net::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
+use crate::net::swarm::{self, Contact, Plan, Swarm, SwarmConfig, SwarmEvent};
 use crate::proto::id::{Keypair, NodeId};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -121,10 +121,16 @@ fn noise() -> Vec<u8> {
 
 /// The content that arrives, if a board gives it.
 async fn wanted(swarm: &Swarm, content: &[u8]) -> Option<Vec<u8>> {
+    wanted_of(None, swarm, content).await
+}
+
+async fn wanted_of(only: Option<NodeId>, swarm: &Swarm, content: &[u8]) -> Option<Vec<u8>> {
     let (swarm, digest, size) = (swarm.clone(), digest(content), content.len() as u64);
     let copy = spawn_blocking(move || {
         let to = Part::new(b"");
-        let given = Seeker::default().copy(&swarm, &digest, size, &mut to.open()).unwrap();
+        let given = Seeker::default()
+            .copy(&swarm, Wanted { digest: &digest, size, only }, &mut to.open())
+            .unwrap();
         given.then(|| fs::read(&to.0).unwrap())
     });
     timeout(PATIENCE, copy).await.expect("in time").unwrap()
@@ -261,10 +267,42 @@ async fn a_board_that_only_promises_delays_one_part_and_no_further_ones() {
     let search = spawn_blocking(move || {
         let (seeker, to) = (Seeker::default(), Part::new(b""));
         [b"one", b"two"].map(|part| {
-            assert!(!seeker.copy(&swarm, &digest(part), 5 << 20, &mut to.open()).unwrap());
+            let wanted = Wanted { digest: &digest(part), size: 5 << 20, only: None };
+            assert!(!seeker.copy(&swarm, wanted, &mut to.open()).unwrap());
             questions.swap(0, Ordering::SeqCst)
         })
     });
     let [first, second] = timeout(PATIENCE, search).await.expect("in time").unwrap();
     assert!(first > 1 && second == 1, "{first} questions, then {second}");
+}
+
+/// Lets a board get a part after so many questions. Returns the counter of the questions.
+fn has_after(board: Board, questions: u32) -> Arc<AtomicU32> {
+    board.swarm.admit(swarm_id());
+    let (part, asked) = (Arc::new(Part::new(b"part")), Arc::new(AtomicU32::new(0)));
+    let counted = asked.clone();
+    board.serve(move || match counted.fetch_add(1, Ordering::SeqCst) < questions {
+        true => Found::Some(1),
+        false => Found::All(part.open()),
+    });
+    asked
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_metered_board_is_not_asked_while_another_board_is_getting_the_part() {
+    let (swarm, _events, mut others) = mesh(2).await;
+    let contacts = [(others[0].id, Contact { is_metered: true, ..Contact::default() })].into();
+    swarm.set_plan(&Plan { contacts, ..Plan::default() });
+    let (metered, free) = (has_after(others.remove(0), 0), has_after(others.remove(0), 3));
+    assert_eq!(wanted(&swarm, b"part").await.unwrap(), b"part");
+    assert_eq!([metered, free].map(|asked| asked.load(Ordering::SeqCst)), [0, 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_packer_hears_the_digest_of_imported_files() {
+    let (swarm, _events, mut others) = mesh(2).await;
+    let id = others[0].id;
+    let (packer, other) = (has_after(others.remove(0), 2), has_after(others.remove(0), 0));
+    assert_eq!(wanted_of(Some(id), &swarm, b"part").await.unwrap(), b"part");
+    assert_eq!([packer, other].map(|asked| asked.load(Ordering::SeqCst)), [3, 0]);
 }

@@ -73,19 +73,15 @@ impl Swarm {
         self.open(peer, Goods::Tunnel).await
     }
 
-    /// Waits while peers with cheaper paths are asked. The first source that answers is taken.
+    /// The peers that are admitted now, each with the cost of getting bytes from it.
     #[cfg(feature = "containers")]
-    pub(in crate::net::swarm) async fn let_cheaper_sources_answer(&self, peer: &NodeId) {
-        const HEAD_START: Duration = Duration::from_millis(500);
+    pub(crate) fn sources(&self) -> Vec<(NodeId, hedgerow_updates::Cost)> {
         let (plan, seen) = (self.plan(), self.seen());
         let cost = |peer: &NodeId| {
-            let path = seen.routes.get(peer).map(|route| route.path);
             let is_metered = plan.contacts.get(peer).is_some_and(|it| it.is_metered);
-            plan.source_cost(path, is_metered) as u32
+            plan.source_cost(seen.routes.get(peer), is_metered)
         };
-        let extra = cost(peer).saturating_sub(plan.contacts.keys().map(cost).min().unwrap_or(0));
-        if extra > 0 {
-            sleep(HEAD_START * extra).await;
-        }
+        let peers = self.hub.peers().into_iter();
+        peers.filter(|peer| peer.standing().admitted).map(|it| (it.id, cost(&it.id))).collect()
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use hedgerow_updates::Cost;
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::proto::id::NodeId;
 use crate::proto::paths::is_private;
 use crate::proto::record::Reachability;
+
+/// Boards at one site answer each other within this time. A VPN over two mobile links looks like a LAN, but is slower.
+const ONE_SITE_RTT: Duration = Duration::from_millis(15);
 
 /// How a board behaves behind a NAT.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -82,6 +86,8 @@ pub(crate) struct Route {
     pub(crate) direct_failure: Option<String>,
     /// How often the two boards have tried to punch a hole.
     pub(crate) punches: u32,
+    /// The shortest round trip so far.
+    pub(crate) shortest_rtt: Option<Duration>,
 }
 
 /// The kind of a path.
@@ -120,13 +126,14 @@ impl Plan {
     }
 
     /// The cost of getting an image or a release from a peer.
-    pub(crate) fn source_cost(&self, path: Option<Path>, is_metered: bool) -> Cost {
-        let cost = match path {
+    pub(crate) fn source_cost(&self, route: Option<&Route>, is_metered: bool) -> Cost {
+        let cost = match route.map(|it| it.path) {
             Some(Path::Lan) => Cost::Lan,
             Some(Path::Relay(_)) => Cost::Relayed,
             Some(Path::Direct | Path::Punched) | None => Cost::Direct,
         };
-        if is_metered { cost.to_metered(self.settings.metered) } else { cost }
+        let is_beside = route.and_then(|it| it.shortest_rtt).is_some_and(|it| it < ONE_SITE_RTT);
+        if is_metered { cost.to_metered(self.settings.metered && is_beside) } else { cost }
     }
 
     /// How much speaks against a relay. A metered one is worse than the master.
@@ -156,15 +163,29 @@ impl Plan {
 mod tests {
     use super::*;
 
+    fn route(path: Path, rtt_ms: u64) -> Route {
+        Route {
+            path,
+            address: String::new(),
+            ends_at_nat: false,
+            direct_failure: None,
+            punches: 0,
+            shortest_rtt: Some(Duration::from_millis(rtt_ms)),
+        }
+    }
+
     #[test]
     fn a_metered_source_is_last_unless_it_shares_the_uplink() {
         let mut plan = Plan::default();
-        let paths = [Path::Lan, Path::Punched, Path::Relay(crate::proto::id::PublicKey([1; 32]))];
-        let costs =
-            |plan: &Plan, is_metered| paths.map(|it| plan.source_cost(Some(it), is_metered));
-        assert_eq!(costs(&plan, false), [Cost::Lan, Cost::Direct, Cost::Relayed]);
-        assert_eq!(costs(&plan, true), [Cost::Metered; 3]);
+        let relayed = Path::Relay(crate::proto::id::PublicKey([1; 32]));
+        let (lan, vpn) = (route(Path::Lan, 2), route(Path::Lan, 60));
+        let routes = [lan, vpn, route(Path::Punched, 2), route(relayed, 2)];
+        let costs = |plan: &Plan, is_metered| {
+            routes.each_ref().map(|it| plan.source_cost(Some(it), is_metered))
+        };
+        assert_eq!(costs(&plan, false), [Cost::Lan, Cost::Lan, Cost::Direct, Cost::Relayed]);
+        assert_eq!(costs(&plan, true), [Cost::Metered; 4]);
         plan.settings.metered = true;
-        assert_eq!(costs(&plan, true), [Cost::Lan, Cost::Metered, Cost::Metered]);
+        assert_eq!(costs(&plan, true), [Cost::Lan, Cost::Metered, Cost::Metered, Cost::Metered]);
     }
 }

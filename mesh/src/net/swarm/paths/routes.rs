@@ -48,6 +48,7 @@ struct Connection {
     since: Instant,
     heard: Instant,
     rtt: Duration,
+    shortest_rtt: Option<Duration>,
     /// When it was asked for a sign of life that has not come yet.
     asked: Option<Instant>,
     look: Option<Look>,
@@ -83,9 +84,18 @@ impl Routes {
             bundle.was_relayed = true;
             bundle.peer.set_relayed(id);
         }
-        let (since, heard, rtt, looks) = (now, now, Duration::ZERO, (0, now));
-        let (asked, look) = (None, None);
-        let new = Connection { relay, address, ip, since, heard, rtt, asked, look, looks };
+        let new = Connection {
+            relay,
+            address,
+            ip,
+            since: now,
+            heard: now,
+            rtt: Duration::ZERO,
+            shortest_rtt: None,
+            asked: None,
+            look: None,
+            looks: (0, now),
+        };
         bundle.all.insert(id, new);
     }
 
@@ -108,6 +118,7 @@ impl Routes {
     pub(super) fn on_pong(&mut self, id: ConnectionId, rtt: Duration) {
         if let Some(it) = self.0.values_mut().find_map(|bundle| bundle.all.get_mut(&id)) {
             it.rtt = rtt;
+            it.shortest_rtt = Some(it.shortest_rtt.map_or(rtt, |known| known.min(rtt)));
             it.hear(Instant::now());
         }
     }
@@ -195,7 +206,11 @@ impl Routes {
             };
             let (address, direct_failure) = (it.address.clone(), bundle.direct_failure.clone());
             let ends_at_nat = it.look.is_none_or(|look| !look.is_own);
-            Some((*peer, Route { path, address, ends_at_nat, direct_failure, punches: 0 }))
+            let (punches, shortest_rtt) = (0, it.shortest_rtt);
+            Some((
+                *peer,
+                Route { path, address, ends_at_nat, direct_failure, punches, shortest_rtt },
+            ))
         };
         self.0.iter().filter_map(route).collect()
     }

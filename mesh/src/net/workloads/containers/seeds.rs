@@ -13,6 +13,7 @@ use hedgerow_images::{Blobs, Packed, Store};
 
 use crate::net::write_durably;
 use crate::proto::containers::Containers;
+use crate::proto::id::NodeId;
 
 /// The folder of the notes, beside the volumes. No volume has a name that begins with a dot.
 const NOTES: &str = ".hedgerow-seeds";
@@ -20,16 +21,17 @@ const NOTES: &str = ".hedgerow-seeds";
 const WRITABLE: &str = "writable";
 
 /// Fills the volumes that are new, and the read-only volumes whose files have changed. No container may run. Blocks.
-pub(super) fn fill(
+pub(super) fn fill<B: Blobs>(
     containers: &Containers,
     volumes: &Path,
     store: &Store,
-    others: &dyn Blobs,
+    source: impl Fn(Option<NodeId>) -> B,
 ) -> Result<(), String> {
     for (name, seed) in &containers.seeds {
         let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
         let wanted = if containers.can_write(name) { WRITABLE } else { &seed.digest };
-        fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, others, into)?))
+        let packer = source(seed.packer);
+        fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, &packer, into)?))
             .map_err(|error| format!("cannot import the volume {name}: {error}"))?;
     }
     let notes = fs::read_dir(volumes.join(NOTES)).into_iter().flatten().flatten();
