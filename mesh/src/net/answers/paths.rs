@@ -125,7 +125,13 @@ impl Client {
             let must_call =
                 member.state == "down" && plan.has_relays() && !plan.relays.contains(&member.node);
             let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
-            return hints.into_iter().flatten().map(str::to_owned).collect();
+            let unlinked = (member.state == "up").then(|| {
+                format!(
+                    "this board has no link to it now: `hedgerow ping {name}` makes one, and shows \
+                     its path"
+                )
+            });
+            return hints.into_iter().flatten().map(str::to_owned).chain(unlinked).collect();
         };
         let meaning = match route.path {
             Path::Lan => "both boards are in one network",
