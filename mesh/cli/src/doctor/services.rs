@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use hedgerow::net::faults::as_root;
 use hedgerow::workload::process::{ProcessRuntime, Runtime as _};
@@ -126,7 +127,9 @@ pub(super) fn containers(_: &Board) -> Vec<Found> {
         .filter_map(|(program, package)| (!has(program)).then_some(package))
         .collect();
     vec![match (missing.is_empty(), geteuid().is_root()) {
-        (true, true) if has("criu") => Found::ok("this board can run containers"),
+        (true, true) if criu_version() >= Some((4, 1)) => {
+            Found::ok("this board can run containers")
+        }
         (true, true) => Found::ok(
             "this board can run containers; to keep their memory, install criu 4.1 or newer and restart the agent",
         ),
@@ -134,4 +137,12 @@ pub(super) fn containers(_: &Board) -> Vec<Found> {
         // Most boards need none.
         (false, _) => Found::ok(format!("for containers, install {}", missing.join(" and "))),
     }]
+}
+
+/// The first two numbers in the version of CRIU. Debian 12 has one that is too old.
+fn criu_version() -> Option<(u32, u32)> {
+    let text =
+        String::from_utf8(Command::new("criu").arg("--version").output().ok()?.stdout).ok()?;
+    let mut numbers = text.lines().next()?.strip_prefix("Version: ")?.split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
