@@ -353,12 +353,13 @@ fn health(
         }
     };
     let time = |key, default| node.get(key).map_or(Ok(default), time);
+    let usual = ContainerHealth::default();
     Ok(Some(ContainerHealth {
         command,
-        every_ms: time("interval", 30_000)?,
-        timeout_ms: time("timeout", 30_000)?,
-        retries: node.get("retries").map_or(Ok(3), Node::number)?,
-        start_ms: time("start_period", 0)?,
+        every_ms: time("interval", usual.every_ms)?,
+        timeout_ms: time("timeout", usual.timeout_ms)?,
+        retries: node.get("retries").map_or(Ok(usual.retries), Node::number)?,
+        start_ms: time("start_period", 0)?.max(usual.start_ms),
     }))
 }
 

@@ -76,7 +76,11 @@ fn a_shop_waits_for_its_database_and_takes_its_passwords_from_files() {
     );
     let health = database.health.as_ref().unwrap();
     assert_eq!((health.every_ms, health.timeout_ms), (10_000, 5_000));
-    assert_eq!((health.retries, health.start_ms), (5, 60_000));
+    assert_eq!(
+        (health.retries, health.start_ms),
+        (5, 120_000),
+        "a slow first start must not be killed"
+    );
     let web = container(&compose, "web");
     assert_eq!(
         web.after.iter().map(|it| it.until).collect::<Vec<_>>(),

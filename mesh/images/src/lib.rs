@@ -17,6 +17,7 @@ mod entries;
 mod error;
 mod fetch;
 mod files;
+mod health;
 mod recipe;
 mod registry;
 mod room;
@@ -31,6 +32,7 @@ pub use entries::HEADER_BYTES_MAX;
 pub use error::ImageError;
 pub use fetch::Progress;
 pub use files::Packed;
+pub use health::HealthCheck;
 pub use oci_spec::image::ImageConfiguration;
 pub use recipe::{LAYERS_MAX, MANIFEST_BYTES_MAX};
 pub use registry::{

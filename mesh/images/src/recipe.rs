@@ -6,7 +6,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::digest::Digest;
 use crate::unpack::UNPACKED_BYTES_MAX;
-use crate::{ImageError, variant};
+use crate::{HealthCheck, ImageError, variant};
 
 /// The largest manifest, and the largest configuration, bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -46,6 +46,7 @@ pub(crate) struct Recipe {
     /// The manifest of the variant for this processor.
     pub(crate) manifest: Digest,
     pub(crate) configuration: ImageConfiguration,
+    pub(crate) health: Option<HealthCheck>,
     /// The layers, lowest first, each with the digest of its plain content.
     pub(crate) layers: Vec<(Part, Digest)>,
     /// Manifests and configuration. They are small, and the unpacked image is of no use without them.
@@ -81,9 +82,16 @@ impl Recipe {
                 Manifest::Image(manifest) => {
                     let configuration = Part::new(manifest.config(), false)?;
                     small.push(configuration.digest.clone());
-                    let configuration = parse(&what, &read(&configuration)?)?;
+                    let json = read(&configuration)?;
+                    let (configuration, health) = (parse(&what, &json)?, HealthCheck::of(&json));
                     let layers = layers(&what, &manifest, &configuration)?;
-                    return Ok(Recipe { manifest: part.digest, configuration, layers, small });
+                    return Ok(Recipe {
+                        manifest: part.digest,
+                        configuration,
+                        health,
+                        layers,
+                        small,
+                    });
                 }
             }
         }

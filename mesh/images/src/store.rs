@@ -22,7 +22,7 @@ use crate::digest::Digest;
 use crate::fetch::{Fetch, Progress};
 use crate::files::{self, Packed};
 use crate::recipe::{Part, Recipe};
-use crate::{ImageError, Logins, blobs, tree};
+use crate::{HealthCheck, ImageError, Logins, blobs, tree};
 
 /// The images of one board. Clones share them. All methods block: call them from a thread that may.
 #[derive(Clone)]
@@ -38,6 +38,8 @@ pub struct Image {
     pub root: PathBuf,
     /// How its program starts.
     pub config: ImageConfiguration,
+    /// Its own health check.
+    pub health: Option<HealthCheck>,
     /// The digest by which it was asked for.
     pub digest: String,
 }
@@ -212,6 +214,7 @@ impl Folder {
         Image {
             root: self.root(&recipe.manifest).join("root"),
             config: recipe.configuration,
+            health: recipe.health,
             digest: digest.to_string(),
         }
     }

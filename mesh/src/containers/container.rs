@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::news::Failure;
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
-use crate::proto::containers::{ENDS_WITHIN, RestartContainer, Until};
+use crate::proto::containers::{ENDS_WITHIN, RestartContainer, Until, is_awaited};
 
 /// The pauses before a container is started again, milliseconds. They leave a database the time to come up. One more end
 /// within [`ENDS_WITHIN`] ends the service. Then its board starts it again, or another one.
@@ -228,6 +228,13 @@ impl Container {
     /// Checks the container again and again. Returns the last error when it does not work.
     async fn check(&self) -> String {
         let Some(health) = self.planned.health() else {
+            let all = self.group.plan.containers.iter().map(|planned| &planned.container);
+            if is_awaited(all, &self.planned.container) {
+                let name = &self.runc.name;
+                eprintln!(
+                    "hedgerow: container {name} has no health check, so the others start at once"
+                );
+            }
             self.set(State::Healthy);
             return pending().await;
         };

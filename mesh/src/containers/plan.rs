@@ -49,6 +49,9 @@ pub(crate) struct Defaults {
     /// Paths at which the image expects a volume.
     pub(crate) volumes: Vec<String>,
     pub(crate) stop_signal: Option<String>,
+    /// Its health check, if that counts.
+    #[serde(default)]
+    pub(crate) health: Option<ContainerHealth>,
 }
 
 impl Plan {
@@ -96,6 +99,7 @@ impl Planned {
 
     /// The check that tells whether the container works, if there is one.
     pub(super) fn health(&self) -> Option<&ContainerHealth> {
-        self.container.health.as_ref().filter(|health| !health.command.is_empty())
+        let health = self.container.health.as_ref().or(self.image.health.as_ref());
+        health.filter(|health| !health.command.is_empty())
     }
 }

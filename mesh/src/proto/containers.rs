@@ -23,6 +23,9 @@ pub const COMMAND: &str = "@containers";
 pub const VOLUMES: &str = "volumes";
 /// A container that ends again and again within this time ends its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
+/// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,
+/// so authors do not allow for a database that sets itself up on a slow board.
+pub const START_MS_MIN: u64 = 120_000;
 /// The time that docker gives a container to end.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The most time that all containers of a service get to end.
@@ -136,7 +139,7 @@ pub struct Container {
     /// The time that it then has, milliseconds. 0: ten seconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stop_grace_ms: u64,
-    /// How to find out whether it works. None: it is not checked.
+    /// How to find out whether it works. None: the check of its image counts if [`is_awaited`], and else none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<ContainerHealth>,
 }
@@ -276,6 +279,19 @@ pub struct ContainerHealth {
     pub start_ms: u64,
 }
 
+/// The times of docker, with [`START_MS_MIN`].
+impl Default for ContainerHealth {
+    fn default() -> Self {
+        Self {
+            command: Vec::new(),
+            every_ms: 30_000,
+            timeout_ms: 30_000,
+            retries: 3,
+            start_ms: START_MS_MIN,
+        }
+    }
+}
+
 /// Why the containers cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -360,7 +376,11 @@ impl Containers {
     /// The longest time from a start until a container that does not work has ended the service, milliseconds. The container
     /// itself is started again first.
     pub(super) fn noticed_after_ms(&self) -> u32 {
-        let checks = self.containers.iter().filter_map(|container| container.health.as_ref());
+        // Only the board of the service knows the times in an image.
+        let usual = ContainerHealth::default();
+        let checks = self.containers.iter().filter_map(|it| {
+            it.health.as_ref().or(is_awaited(&self.containers, it).then_some(&usual))
+        });
         let longest = checks.map(|health| {
             let round = health.every_ms.saturating_add(health.timeout_ms);
             health.start_ms.saturating_add(round.saturating_mul(health.retries.into()))
@@ -415,6 +435,15 @@ impl Container {
             ms => Duration::from_millis(ms).min(STOP_GRACE_MAX),
         }
     }
+}
+
+/// Whether one of the containers waits until `first` is healthy.
+pub fn is_awaited<'a>(
+    containers: impl IntoIterator<Item = &'a Container>,
+    first: &Container,
+) -> bool {
+    let mut all = containers.into_iter().flat_map(|container| &container.after);
+    all.any(|after| after.container == first.name && after.until == Until::Healthy)
 }
 
 /// The time that containers have to end by themselves, one after the other.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use hedgerow_images::{Blobs, Image, ImageConfiguration, ImageError, Progress, Store};
+use hedgerow_images::{Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Progress, Store};
 use rustix::process::geteuid;
 
 use crate::containers::memory::probe::installed;
@@ -17,7 +17,7 @@ use crate::net::copies::parts::Found;
 use crate::net::copies::parts::fetch::{Seeker, Wanted};
 use crate::net::home::IMAGES;
 use crate::net::swarm::Swarm;
-use crate::proto::containers::{self, Containers, Logins, Seed, VOLUMES};
+use crate::proto::containers::{self, ContainerHealth, Containers, Logins, Seed, VOLUMES};
 use crate::proto::id::NodeId;
 use crate::proto::spec::ServiceSpec;
 use crate::workload::init::SELF;
@@ -167,10 +167,13 @@ impl Images {
         })?;
         let planned = containers.in_order().into_iter().map(|container| {
             let image = images.iter().find(|image| image.digest == container.image.digest)?;
+            // Docker stops no container for its check, so many images have one that fails with other settings.
+            let is_awaited = containers::is_awaited(&containers.containers, container);
+            let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
             Some(Planned {
                 container: container.clone(),
                 root: image.root.clone(),
-                image: defaults(&image.config),
+                image: Defaults { health, ..defaults(&image.config) },
             })
         });
         let plan = Plan {
@@ -255,5 +258,18 @@ fn defaults(config: &ImageConfiguration) -> Defaults {
         user: config.user().clone(),
         volumes: config.volumes().clone().unwrap_or_default(),
         stop_signal: config.stop_signal().clone(),
+        health: None,
+    }
+}
+
+fn health_of(check: &HealthCheck) -> ContainerHealth {
+    let usual = ContainerHealth::default();
+    let ms = |time: Option<Duration>, usual| time.map_or(usual, |time| time.as_millis() as u64);
+    ContainerHealth {
+        command: check.command.clone(),
+        every_ms: ms(check.interval, usual.every_ms),
+        timeout_ms: ms(check.timeout, usual.timeout_ms),
+        retries: check.retries.unwrap_or(usual.retries),
+        start_ms: ms(check.start_period, 0).max(usual.start_ms),
     }
 }
