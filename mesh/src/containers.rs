@@ -13,6 +13,7 @@ mod bundle;
 mod cgroup;
 mod container;
 pub(crate) mod memory;
+mod names;
 mod network;
 pub(crate) mod news;
 mod output;

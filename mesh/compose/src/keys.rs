@@ -29,10 +29,12 @@ pub(crate) const SERVICE: Keys = Keys {
         "command",
         "configs",
         "container_name",
+        "cpus",
         "depends_on",
         "deploy",
         "develop",
         "devices",
+        "dns",
         "entrypoint",
         "env_file",
         "environment",
@@ -51,6 +53,7 @@ pub(crate) const SERVICE: Keys = Keys {
         "mem_limit",
         "network_mode",
         "networks",
+        "pids_limit",
         "ports",
         "privileged",
         "profiles",
@@ -59,6 +62,7 @@ pub(crate) const SERVICE: Keys = Keys {
         "restart",
         "scale",
         "secrets",
+        "security_opt",
         "shm_size",
         "stop_grace_period",
         "stop_signal",
@@ -71,23 +75,21 @@ pub(crate) const SERVICE: Keys = Keys {
         "working_dir",
     ],
     no_effect: &[
-        ("blkio_config", MEMORY_ONLY),
+        ("blkio_config", NO_DISK_LIMITS),
         ("cgroup", OWN_NAMESPACES),
         ("cgroup_parent", OWN_NAMESPACES),
-        ("cpu_count", MEMORY_ONLY),
-        ("cpu_percent", MEMORY_ONLY),
-        ("cpu_period", MEMORY_ONLY),
-        ("cpu_quota", MEMORY_ONLY),
-        ("cpu_rt_period", MEMORY_ONLY),
-        ("cpu_rt_runtime", MEMORY_ONLY),
-        ("cpu_shares", MEMORY_ONLY),
-        ("cpus", MEMORY_ONLY),
-        ("cpuset", MEMORY_ONLY),
+        ("cpu_count", "use `cpus`"),
+        ("cpu_percent", "use `cpus`"),
+        ("cpu_period", "use `cpus`"),
+        ("cpu_quota", "use `cpus`"),
+        ("cpu_rt_period", "use `cpus`"),
+        ("cpu_rt_runtime", "use `cpus`"),
+        ("cpu_shares", "use `cpus`"),
+        ("cpuset", "use `cpus`"),
         ("credential_spec", "it is for Windows"),
         ("device_cgroup_rules", "name each device in `devices`"),
-        ("dns", BOARD_DNS),
-        ("dns_opt", BOARD_DNS),
-        ("dns_search", BOARD_DNS),
+        ("dns_opt", ONLY_DNS),
+        ("dns_search", ONLY_DNS),
         ("domainname", "use `hostname`"),
         ("external_links", "only the services of this file reach each other by name"),
         ("gpus", "name the devices of the GPU in `devices`"),
@@ -100,23 +102,21 @@ pub(crate) const SERVICE: Keys = Keys {
         ("oom_kill_disable", "use `mem_limit`"),
         ("oom_score_adj", "use `mem_limit`"),
         ("pid", OWN_NAMESPACES),
-        ("pids_limit", MEMORY_ONLY),
         ("platform", "each board takes the variant of the image for its own processor"),
         ("post_start", "put the command into the image, or into `entrypoint`"),
         ("pre_stop", "put the command into the image, or into `entrypoint`"),
         ("runtime", "Hedgerow uses the runtime of the board"),
-        ("security_opt", "the container runs with the usual protection"),
         ("stdin_open", "the container has no terminal"),
-        ("storage_opt", MEMORY_ONLY),
+        ("storage_opt", NO_DISK_LIMITS),
         ("tty", "the container has no terminal"),
         ("userns_mode", OWN_NAMESPACES),
         ("uts", OWN_NAMESPACES),
     ],
 };
 
-const MEMORY_ONLY: &str = "Hedgerow limits only the memory of a container";
+const NO_DISK_LIMITS: &str = "Hedgerow does not limit the use of disks";
 const OWN_NAMESPACES: &str = "each container is on its own";
-const BOARD_DNS: &str = "containers use the name servers of the board";
+const ONLY_DNS: &str = "use `dns`, and full names";
 
 /// Those of `healthcheck`.
 pub(crate) const HEALTH: Keys = Keys {
@@ -133,6 +133,9 @@ pub(crate) const DEPLOY: Keys = Keys {
         ("rollback_config", "it is for Docker Swarm"),
     ],
 };
+
+/// Those of `deploy.resources.limits`.
+pub(crate) const LIMITS: Keys = Keys { known: &["cpus", "memory", "pids"], no_effect: &[] };
 
 /// Those of an item of `volumes`.
 pub(crate) const MOUNT: Keys = Keys {

@@ -6,6 +6,7 @@ mod error;
 mod extends;
 mod file;
 mod keys;
+mod limits;
 mod mounts;
 mod names;
 mod ports;

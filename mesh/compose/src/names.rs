@@ -53,6 +53,12 @@ pub(crate) fn check_networks(file: &Node, warnings: &mut Warnings) -> Result<(),
             let text = "has no effect: the containers of this file have a network of their own. Others reach their published ports";
             warnings.add(&key.at, format_args!("the network `{}` {text}", key.name));
         }
+        if let Some(node) = network.get("internal").filter(|node| node.flag() != Ok(false)) {
+            warnings.add(
+                &node.at,
+                "`internal` has no effect: all containers can reach other computers",
+            );
+        }
     }
     Ok(())
 }

@@ -9,7 +9,8 @@ use hedgerow::proto::containers::{
 
 use crate::env_file;
 use crate::error::ComposeError;
-use crate::keys::{DEPLOY, HEALTH, SERVICE};
+use crate::keys::{HEALTH, SERVICE};
+use crate::limits;
 use crate::mounts::{Paths, size_of};
 use crate::units::milliseconds;
 use crate::warnings::Warnings;
@@ -43,7 +44,7 @@ pub(crate) fn read(
         };
         Ok(texts(key)?.into_iter().map(plain).collect())
     };
-    Ok(Container {
+    let mut container = Container {
         name: name.name.clone(),
         image: Image { name: image(name, service, warnings)?, digest: String::new() },
         command: command(service, "command")?.or(instead),
@@ -61,10 +62,8 @@ pub(crate) fn read(
         groups: texts("group_add")?,
         read_only: flag("read_only")?,
         shm_bytes: size("shm_size")?,
-        memory_bytes: match deploy(service, warnings)? {
-            0 => size("mem_limit")?,
-            bytes => bytes,
-        },
+        no_new_privileges: no_new_privileges(service, warnings)?,
+        dns: name_servers(service)?,
         sysctls: sysctls(service)?,
         ulimits: ulimits(service)?,
         hosts: hosts(service)?,
@@ -72,7 +71,8 @@ pub(crate) fn read(
         stop_grace_ms: service.get("stop_grace_period").map_or(Ok(0), time)?,
         health: health(service, warnings)?,
         ..Container::default()
-    })
+    };
+    limits::read(service, &mut container, warnings).map(|()| container)
 }
 
 /// The names of the services that start first, and what is waited for.
@@ -253,31 +253,30 @@ fn devices(service: &Node) -> Result<Vec<Device>, ComposeError> {
     service.get("devices").map_or(&[][..], Node::items).iter().map(device).collect()
 }
 
-/// The memory limit of `deploy`, bytes. 0: none.
-fn deploy(service: &Node, warnings: &mut Warnings) -> Result<u64, ComposeError> {
-    let replicas = service.get("deploy").and_then(|deploy| deploy.get("replicas"));
-    if let Some(count) = replicas.or_else(|| service.get("scale"))
-        && count.number::<u32>()? != 1
-    {
-        warnings.add(&count.at, "each service of the file runs once, not several times");
-    }
-    let Some(deploy) = service.get("deploy") else { return Ok(0) };
-    DEPLOY.check(deploy, warnings)?;
-    let Some(resources) = deploy.get("resources") else { return Ok(0) };
-    if let Some(devices) = resources.get("reservations").and_then(|all| all.get("devices")) {
-        warnings.add(
-            &devices.at,
-            "`devices` has no effect here: name the devices in `devices` of the service",
-        );
-    }
-    let Some(limits) = resources.get("limits") else { return Ok(0) };
-    for (key, _) in limits.map()? {
-        if key.name != "memory" {
-            let text = "has no effect: Hedgerow limits only the memory of a container";
-            warnings.add(&key.at, format_args!("`{}` {text}", key.name));
+fn no_new_privileges(service: &Node, warnings: &mut Warnings) -> Result<bool, ComposeError> {
+    let mut is_set = false;
+    for item in service.get("security_opt").map_or(&[][..], Node::items) {
+        let text = item.text()?;
+        match text.split_once([':', '=']).unwrap_or((text, "true")) {
+            ("no-new-privileges", value) => is_set = value.trim() != "false",
+            ("seccomp" | "apparmor", "unconfined") => {}
+            _ => {
+                let why = "has no effect: containers run without seccomp, AppArmor and SELinux";
+                warnings.add(&item.at, format_args!("`{text}` {why}"));
+            }
         }
     }
-    limits.get("memory").map_or(Ok(0), size_of)
+    Ok(is_set)
+}
+
+fn name_servers(service: &Node) -> Result<Vec<IpAddr>, ComposeError> {
+    let address = |item: &Node| {
+        let text = item.text()?;
+        text.trim().parse().map_err(|_| item.error(format!("`{text}` must be an IP address")))
+    };
+    let items = service.get("dns").map_or(&[][..], Node::items).iter();
+    // An unset variable leaves an empty text.
+    items.filter(|item| item.text() != Ok("")).map(address).collect()
 }
 
 fn sysctls(service: &Node) -> Result<BTreeMap<String, String>, ComposeError> {

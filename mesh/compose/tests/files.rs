@@ -48,6 +48,8 @@ fn an_error_names_the_place_and_what_to_write() {
         ("user: ${USER_ID", "4:11: `${` has no `}`: write `$$` for a dollar sign"),
         ("command: sh -c 'ls", "4:14: the closing ' is missing in this command"),
         ("mem_limit: much", "4:16: `much` must be a size, such as `512m`"),
+        ("cpus: 0,5", "4:11: `0,5` must be a number of cores"),
+        ("dns: pi.hole", "4:10: `pi.hole` must be an IP address"),
         ("stop_grace_period: 30", "4:24: `30` must be a time with a unit, such as `30s`"),
         ("restart: sometimes", "4:14: write `always`"),
         ("network_mode: service:vpn", "4:19: Hedgerow cannot use the network `service:vpn`"),
@@ -102,7 +104,8 @@ fn an_error_names_the_place_and_what_to_write() {
 #[test]
 fn a_key_without_effect_is_named() {
     for (lines, expected) in [
-        ("cpus: 0.5", "4:5: `cpus` has no effect: Hedgerow limits only the memory"),
+        ("cpu_shares: 512", "4:5: `cpu_shares` has no effect: use `cpus`"),
+        ("security_opt: [seccomp=own.json]", "4:20: `seccomp=own.json` has no effect"),
         ("tty: true", "4:5: `tty` has no effect: the container has no terminal"),
         ("frobnicate: 1", "4:5: `frobnicate` is unknown and has no effect"),
         ("user: ${NOBODY}", "4:11: the variable `NOBODY` has no value"),
@@ -126,6 +129,20 @@ fn a_key_without_effect_is_named() {
     for silent in ["labels: [a=b]", "x-note: 1", "logging: {driver: local}", "init: false"] {
         assert_eq!(read("silent", service(silent)).unwrap().warnings, [""; 0], "{silent}");
     }
+    let internal = read("internal", service("") + "networks: {back: {internal: true}}").unwrap();
+    assert!(internal.warnings[0].contains("`internal` has no effect"));
+}
+
+#[test]
+fn limits_of_deploy_come_before_those_of_the_service() {
+    let limits = |lines: &str| {
+        let web = read("limits", service(lines)).unwrap().containers.containers.remove(0);
+        (web.memory_bytes, web.millicores, web.pids)
+    };
+    let plain = "mem_limit: 1m\ncpus: 1.5\npids_limit: -1";
+    assert_eq!(limits(plain), (1 << 20, 1500, 0));
+    let deploy = "deploy: {resources: {limits: {cpus: '0.25', pids: 9}}}";
+    assert_eq!(limits(&format!("{plain}\n{deploy}")), (1 << 20, 250, 9));
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn pi_hole_answers_over_tcp_and_udp_on_one_port() {
     // The second folder is in the first one, so both are one volume.
     assert_eq!(source(container, "/etc/pihole"), &volume("etc-pihole"));
     assert_eq!(source(container, "/etc/dnsmasq.d"), &volume("etc-pihole/dnsmasq.d"));
-    assert!(compose.warnings[0].contains("`dns` has no effect"));
+    assert_eq!(compose.containers.containers[0].dns[0].to_string(), "127.0.0.1");
 }
 
 #[test]

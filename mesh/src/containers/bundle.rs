@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::cgroup::Parent;
 use super::plan::Planned;
 use super::user::User;
-use crate::proto::containers::{Device, Mount, Source};
+use crate::proto::containers::{Container, Device, Mount, Source};
 
 /// What a container is given beside its own settings.
 pub(super) struct Surroundings<'a> {
@@ -78,6 +78,7 @@ const FURTHER_CAPABILITIES: [&str; 27] = [
     "WAKE_ALARM",
 ];
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const CPU_PERIOD_US: u64 = 100_000;
 const SHM_BYTES: u64 = 64 << 20;
 /// Files that would show the container more of the board than it needs.
 const MASKED: [&str; 9] = [
@@ -130,11 +131,11 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
         json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
     });
     let mut resources = json!({"devices": allowed});
-    if container.memory_bytes > 0 {
-        match given.cgroup.limits_memory {
-            true => resources["memory"] = json!({"limit": container.memory_bytes}),
+    for (controller, limit) in limits(container) {
+        match given.cgroup.has(controller) {
+            true => resources[controller] = limit,
             false => eprintln!(
-                "hedgerow: the memory limit of container {} is not enforced: `hedgerow doctor` says why",
+                "hedgerow: the {controller} limit of container {} is not enforced: `hedgerow doctor` says why",
                 container.name
             ),
         }
@@ -153,7 +154,7 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "cwd": working_dir.map_or("/", String::as_str),
             "capabilities": capability_sets(planned, &user),
             "rlimits": rlimits.collect::<Vec<_>>(),
-            "noNewPrivileges": false,
+            "noNewPrivileges": container.no_new_privileges,
         },
         "root": {"path": given.root, "readonly": container.read_only},
         "hostname": container.hostname.as_ref().unwrap_or(&container.name),
@@ -168,6 +169,18 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "readonlyPaths": hidden(&READ_ONLY),
         },
     }))
+}
+
+/// The limits that the container has, each with the name of its controller.
+fn limits(container: &Container) -> impl Iterator<Item = (&'static str, Value)> {
+    let Container { memory_bytes, millicores, pids, .. } = *container;
+    let quota = millicores.saturating_mul(CPU_PERIOD_US / 1000);
+    let all = [
+        (memory_bytes, "memory", json!({"limit": memory_bytes})),
+        (millicores, "cpu", json!({"quota": quota, "period": CPU_PERIOD_US})),
+        (pids, "pids", json!({"limit": pids})),
+    ];
+    all.into_iter().filter(|(most, ..)| *most > 0).map(|(_, controller, limit)| (controller, limit))
 }
 
 fn environment(planned: &Planned, user: &User) -> Vec<String> {
@@ -311,7 +324,6 @@ fn devices(wanted: &[Device]) -> Result<(Vec<Value>, Vec<Value>), String> {
 mod tests {
     use super::*;
     use crate::containers::plan::Defaults;
-    use crate::proto::containers::Container;
 
     fn planned(change: impl FnOnce(&mut Container)) -> Planned {
         let mut container = Container { name: "web".to_owned(), ..Container::default() };

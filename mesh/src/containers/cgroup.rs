@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::plan::Plan;
 use crate::clock;
 use crate::workload::cgroup::{self, Cgroup, PREFIX};
 
@@ -13,12 +14,16 @@ const ROOT: &str = "/sys/fs/cgroup";
 pub(super) struct Parent {
     /// As runc names groups: without the mount point.
     path: PathBuf,
-    /// Whether a container can have a memory limit of its own.
-    pub(super) limits_memory: bool,
+    /// The controllers with which a container can have limits of its own.
+    controllers: Vec<&'static str>,
 }
 
 impl Parent {
-    pub(super) fn prepare(service: &str) -> Self {
+    pub(super) fn prepare(plan: &Plan) -> Self {
+        let service = &plan.service;
+        // The controller `cpu` changes how the kernel schedules, so it stays off unless a container needs it.
+        let limits_cpu = plan.containers.iter().any(|it| it.container.millicores > 0);
+        let wanted = ["memory", "pids"].into_iter().chain(limits_cpu.then_some("cpu"));
         let text = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let own = text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from);
         let own = own.filter(|own| is_ours(own));
@@ -26,20 +31,32 @@ impl Parent {
         let path = own.unwrap_or_else(|| format!("/{PREFIX}{service}").into());
         if !Path::new(ROOT).join("cgroup.controllers").exists() {
             sweep_version_1(&path, folder.as_deref());
-            return Self { path, limits_memory: Path::new(ROOT).join("memory").exists() };
+            let controllers = wanted.filter(|it| Path::new(ROOT).join(it).exists()).collect();
+            return Self { path, controllers };
         }
         // The kernel enforces limits only below a group that has no processes itself.
-        let limits_memory = folder.is_some_and(|folder| {
-            cgroup::make_room(&folder).is_ok()
-                && fs::write(folder.join("cgroup.subtree_control"), "+memory").is_ok()
-        });
-        Self { path, limits_memory }
+        let folder = folder.filter(|folder| cgroup::make_room(folder).is_ok());
+        let controllers = wanted.filter(|it| folder.as_ref().is_some_and(|own| enable(own, it)));
+        Self { path, controllers: controllers.collect() }
+    }
+
+    /// Whether this controller enforces the limits of containers.
+    pub(super) fn has(&self, controller: &str) -> bool {
+        self.controllers.contains(&controller)
     }
 
     /// Each run has a new group: if a container was killed while it stood still, its old group may be frozen for good.
     pub(super) fn group(&self, container: &str) -> PathBuf {
         self.path.join(format!("{container}-{:x}", clock::now_ns()))
     }
+}
+
+/// Gives a controller to the groups below `own`. It must come from the group above.
+fn enable(own: &Path, controller: &str) -> bool {
+    let pass_on =
+        |group: &Path| fs::write(group.join("cgroup.subtree_control"), format!("+{controller}"));
+    let _ = own.parent().map(pass_on);
+    pass_on(own).is_ok()
 }
 
 fn is_ours(group: &Path) -> bool {

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::bundle::{self, Surroundings};
 use super::cgroup::Parent;
 use super::memory::Memory;
-use super::network::{GATEWAY, Network};
+use super::network::Network;
 use super::plan::{Plan, Planned};
-use super::root;
 use super::runc::Runc;
+use super::{names, root};
 use crate::proto::containers::Source;
 
 /// The parts that all containers of a service share.
@@ -42,6 +42,7 @@ impl Setup<'_> {
             let place = match &mount.source {
                 Source::Volume(name) => Some(root::volume(service, planned, name, &mount.target)?),
                 Source::Board(path) if Path::new(path).exists() => Some(PathBuf::from(path)),
+                Source::Board(_) if mount.source.is_optional() => continue,
                 Source::Board(path) => return Err(format!("this board has no {path}")),
                 Source::Tmpfs(_) => None,
             };
@@ -62,43 +63,12 @@ impl Setup<'_> {
             mounts: &mounts,
             network: network.as_ref().map(Network::path),
             names: [
-                write("hosts", hosts(plan, planned, self.ips))?,
-                write("resolv.conf", resolvers())?,
+                write("hosts", names::hosts(plan, planned, self.ips))?,
+                write("resolv.conf", names::resolvers(container))?,
             ],
             cgroup: &self.cgroup,
         };
         write("config.json", bundle::describe(planned, &given)?.to_string())?;
         Ok(network)
     }
-}
-
-/// `/etc/hosts`: the containers know each other by name.
-fn hosts(plan: &Plan, own: &Planned, ips: &[Ipv4Addr]) -> String {
-    let mut text = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned();
-    for (planned, ip) in plan.containers.iter().zip(ips) {
-        let container = &planned.container;
-        let ip = match (container.host_network, own.container.host_network) {
-            (true, true) => Ipv4Addr::LOCALHOST,
-            (true, false) => GATEWAY,
-            (false, _) => *ip,
-        };
-        let hostname = container.hostname.as_deref().unwrap_or_default();
-        let aliases = container.aliases.join(" ");
-        text.push_str(&format!("{ip} {} {hostname} {aliases}\n", container.name));
-    }
-    for (name, ip) in &own.container.hosts {
-        let ip = if ip == "host-gateway" { GATEWAY.to_string() } else { ip.clone() };
-        text.push_str(&format!("{ip} {name}\n"));
-    }
-    text
-}
-
-/// `/etc/resolv.conf`: a resolver on the board's loopback interface cannot be reached from a container, so its own resolvers
-/// are named.
-fn resolvers() -> String {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let own = read("/etc/resolv.conf");
-    let is_near = own.lines().any(|line| line.starts_with("nameserver 127."));
-    let behind = read("/run/systemd/resolve/resolv.conf");
-    if is_near && !behind.is_empty() { behind } else { own }
 }

@@ -44,7 +44,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let ips = network::free_addresses(&plan.service, plan.containers.len());
     let ips = ips.map_err(Failure::NotStarted)?;
     let ports = Ports::open(&plan, &ips);
-    let cgroup = Parent::prepare(&plan.service);
+    let cgroup = Parent::prepare(&plan);
     let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
     let memory = memory.map_err(|error| cannot("keep memory", error))?;
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;

@@ -109,6 +109,9 @@ pub struct Container {
     /// Capabilities that it does not get. `ALL` removes all usual ones.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cap_drop: BTreeSet<String>,
+    /// Whether programs such as `sudo` cannot give it further rights.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub no_new_privileges: bool,
     /// Devices of the board.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
@@ -124,6 +127,12 @@ pub struct Container {
     /// The most memory, bytes. 0: no limit of its own.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
+    /// The most processor time, in thousandths of a core. 0: no limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub millicores: u64,
+    /// The most processes and threads. 0: no limit of its own.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pids: u64,
     /// Kernel settings of its network and its shared memory, such as `net.core.somaxconn`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
@@ -133,6 +142,9 @@ pub struct Container {
     /// Further names and their addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hosts: BTreeMap<String, String>,
+    /// Its name servers. Empty: those of the board.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns: Vec<IpAddr>,
     /// The signal that asks it to end. None: that of the image, or `SIGTERM`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
@@ -202,6 +214,11 @@ impl Source {
     pub fn volume(&self) -> Option<&str> {
         let Self::Volume(path) = self else { return None };
         path.split('/').next()
+    }
+
+    /// Whether a board can do without it. Many compose files mount the time zone, and new systems lack its files.
+    pub fn is_optional(&self) -> bool {
+        matches!(self, Self::Board(path) if path == "/etc/timezone" || path == "/etc/localtime")
     }
 }
 

@@ -98,7 +98,7 @@ impl Oci {
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
             let paths = container.mounts.iter().filter_map(|mount| match &mount.source {
-                Source::Board(path) => Some(path),
+                Source::Board(path) => (!mount.source.is_optional()).then_some(path),
                 Source::Volume(_) | Source::Tmpfs(_) => None,
             });
             if let Some(path) = devices.chain(paths).find(|path| !Path::new(path).exists()) {
