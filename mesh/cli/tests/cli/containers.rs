@@ -2,11 +2,12 @@
 
 mod checkpoints;
 mod memory;
+mod settings;
 mod supervisor;
 
 use std::fs;
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Command};
 
 use serde_json::Value;
 
@@ -123,11 +124,17 @@ impl Home {
     fn try_run(&self, name: &str, text: &str, options: &[&str]) -> Ended {
         let file = self.place.0.join(name);
         fs::write(&file, text).unwrap();
-        // The command must reach the registry, too.
+        let mut run = self.command_run();
+        run.arg(file).args(options);
+        finish(run, "")
+    }
+
+    /// `hedgerow run` on the first board. The command must reach the registry, too.
+    fn command_run(&self) -> Command {
         let mut run = self.lan.enter(0);
         run.arg(&self.boards[0].program).arg("--home").arg(&self.boards[0].home);
-        run.args(["-o", "json", "run"]).arg(file).args(options);
-        finish(run, "")
+        run.args(["-o", "json", "run"]);
+        run
     }
 
     /// The same, and waits until the service is protected.

@@ -81,6 +81,49 @@ fn memory_survives_a_planned_move_and_the_death_of_its_board() {
     home.remembers(home.kill_active(), "copied");
 }
 
+/// Each container makes up a word at its start, and has it only in its memory. `web` shows both words.
+const PAIR: &str = r#"
+name: pair
+services:
+  db:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: sh -c "word=$$(cat /proc/sys/kernel/random/uuid); exec nc -ll -p 7000 -e sh -c \"echo $$word\""
+    healthcheck: { test: "nc localhost 7000", interval: 1s }
+  web:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: >
+      sh -c "word=$$(cat /proc/sys/kernel/random/uuid); httpd -p 80 -h /www;
+      while true; do [ -e /www/ask/now ] && echo $$word $$(nc db 7000) > /www/ask/now && mv /www/ask/now /www/ask/words; sleep 0.05; done"
+    depends_on: { db: { condition: service_healthy } }
+    ports: ["8080:80"]
+    volumes: ["ask:/www/ask"]
+volumes: { ask: }
+"#;
+
+#[test]
+fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
+    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    home.run("compose.yaml", PAIR, &["--keep", "memory", "--drill", "2s"]);
+    let words = |board: usize| {
+        home.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
+        let folder = home.boards[board].home.join("services/pair/volumes/ask");
+        let mut words = String::new();
+        // A copy closes the connection between the containers.
+        until("both containers answer", || {
+            fs::write(folder.join("now"), "").unwrap();
+            until("web has asked", || !folder.join("now").exists());
+            words = home.page(board, "ask/words");
+            words.split_whitespace().count() == 2
+        });
+        words
+    };
+    until("it answers", || !home.page(0, "").is_empty());
+    let first = words(home.active());
+    home.boards[0].keeps_all("pair");
+    home.until(0, "the copy has passed a drill", |it| it["drill"]["fault"] == "");
+    assert_eq!(words(home.kill_active()), first);
+}
+
 #[test]
 fn memory_survives_a_lost_lease_on_the_same_board() {
     let Some(home) = Home::new("criu") else { return };
