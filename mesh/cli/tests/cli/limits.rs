@@ -14,6 +14,7 @@ use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::Message;
 use hedgerow::proto::wire::gossip::{Probe, Publication};
 use hedgerow_lab::{Lab, Link, Nat};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -85,9 +86,13 @@ async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
 
 /// A TCP connection to the target, from another address of loopback than that of the boards.
 async fn socket(scene: &Scene) -> TcpStream {
+    socket_from(scene, [127, 0, 0, 2]).await
+}
+
+async fn socket_from(scene: &Scene, source: [u8; 4]) -> TcpStream {
     let port = scene.tcp.rsplit('/').next().unwrap().parse().unwrap();
     let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+    socket.bind(SocketAddr::from((source, 0))).unwrap();
     socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.unwrap()
 }
 
@@ -178,6 +183,28 @@ fn many_connections() {
             framed(&dice.flipped(&encoded(forged)))
         };
         strangers(scene, size(100, 10_000), hello).await;
+    });
+}
+
+#[test]
+fn many_connections_at_once() {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    withstands(async |scene| {
+        let held = stream::iter(0..size(300, 10_000)).map(async |number: u32| {
+            // Many sources, so that the limit for one source does not do all the work.
+            let mut socket =
+                socket_from(scene, [127, 1, (number / 250) as u8, 1 + (number % 250) as u8]).await;
+            let _ = socket.write_all(b"\x13/multi").await;
+            socket
+        });
+        let held: Vec<TcpStream> = held.buffer_unordered(24).collect().await;
+        print!("{} connected, ", held.len());
+        let deadline = Instant::now() + PATIENCE;
+        while member(&scene.ticket, &Dice(1).key(), &scene.tcp).await.is_none() {
+            assert!(Instant::now() < deadline, "a board must still get in");
+            sleep(Duration::from_millis(100)).await;
+        }
     });
 }
 

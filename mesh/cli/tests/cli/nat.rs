@@ -72,6 +72,9 @@ fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
 
     car.host.move_to(&lab.site(Nat::Double, Link::WAN).unwrap()).unwrap();
     has_path(&barn, "car", "punched");
+    car.host.site().forget_mappings().unwrap();
+    car.sleep(Duration::from_secs(3)).unwrap();
+    wait(&barn, "car answers again", || barn.ping("car", 1).is_ok());
     car.host.move_to(barn.host.site()).unwrap();
     has_path(&barn, "car", "lan");
     let unknown = barn.ping("bus", 1).unwrap_err().to_string();
