@@ -126,12 +126,8 @@ impl Images {
         if let Some(file) = store.blob(digest) {
             return Found::All(file);
         }
-        // Two boards that ask each other would wait for each other. So only one of them waits.
-        let waits_for_others = self.seeker.seeks(digest) && self.me > *peer;
-        match store.arriving(digest) {
-            Some(bytes) if !waits_for_others => Found::Some(bytes),
-            _ => Found::Nothing,
-        }
+        let promise = |downloaded| self.seeker.promise(digest, downloaded, self.me < *peer);
+        store.arriving(digest).map_or(Found::Nothing, promise)
     }
 
     /// This board is the only source of a new part, so other boards need time to fetch it.

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::super::fetch::Channel;
 use super::super::messages::{WireError, halves};
 use super::promise::Promise;
-use super::{Answer, BUSY, Digest, Question, READ_BYTES};
+use super::{Answer, BUSY, Digest, Found, Question, READ_BYTES};
 use crate::net::swarm::{BulkError, Swarm};
 use crate::proto::id::NodeId;
 
@@ -40,9 +40,18 @@ const DOUBTED_FOR: Duration = Duration::from_secs(600);
 pub(crate) struct Seeker {
     turns: Semaphore,
     /// The parts that are looked for now.
-    sought: Mutex<BTreeSet<String>>,
+    sought: Mutex<BTreeMap<String, Stage>>,
     /// The boards that have broken a promise, and when.
     doubted: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+/// How far the search for a part has come. Boards that wait for this board need to see progress.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// This board asks others, or waits for a board that has promised so many bytes.
+    Waits(u64),
+    /// A board sends the part. The count goes on from that of the wait, so it can reach twice the size.
+    Receives(u64),
 }
 
 /// A part that is looked for.
@@ -77,9 +86,15 @@ impl Default for Seeker {
 }
 
 impl Seeker {
-    /// Whether other boards are asked for this part now. This board may wait for them.
-    pub(crate) fn seeks(&self, digest: &str) -> bool {
-        self.sought().contains(digest)
+    /// The answer for a peer while this board is getting a part, of which a registry has sent `downloaded` bytes.
+    ///
+    /// Two boards that ask each other would wait for each other. So a board that waits makes a promise only if it `leads`.
+    pub(crate) fn promise(&self, digest: &str, downloaded: u64, leads: bool) -> Found {
+        match self.sought().get(digest) {
+            None => Found::Some(downloaded),
+            Some(Stage::Waits(_)) if !leads => Found::Nothing,
+            Some(Stage::Waits(bytes) | Stage::Receives(bytes)) => Found::Some(*bytes),
+        }
     }
 
     /// Writes the part to `to`. False: no board gives it. Blocks.
@@ -99,7 +114,7 @@ impl Seeker {
         Ok(found)
     }
 
-    fn sought(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn sought(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
         self.sought.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -110,10 +125,9 @@ impl Seeker {
         doubted
     }
 
-    /// Whether to wait for a board that has got so many bytes of a part.
-    fn waits_for(&self, peer: NodeId, promise: &mut Promise, bytes: u64) -> bool {
+    /// Whether to wait for a board that has promised a part.
+    fn waits_for(&self, peer: NodeId, promise: &Promise) -> bool {
         let (now, mut doubted) = (Instant::now(), self.doubted());
-        promise.reached(bytes, now);
         if now >= promise.deadline() {
             doubted.entry(peer).or_insert(now);
         }
@@ -130,21 +144,26 @@ impl Seeker {
         }
         let (useless, promises) = Default::default();
         let mut search = Search { seeker: self, swarm, wanted, useless, promises };
+        let note = |stage| self.sought().insert(digest.to_owned(), stage);
+        let mut waited = 0;
+        note(Stage::Waits(waited));
         loop {
-            self.sought().insert(digest.to_owned());
             let Ok(turn) = self.turns.acquire().await else { return false };
             let (peer, channel, bytes) = match search.ask_all().await {
                 Offer::Here(peer, channel, bytes) => (peer, channel, bytes),
                 Offer::Nothing => return false,
-                Offer::Coming => {
+                Offer::Coming(bytes) => {
+                    note(Stage::Waits(bytes));
+                    if bytes != BUSY {
+                        waited = bytes.min(wanted.size);
+                    }
                     drop(turn);
                     sleep(ASK_AGAIN).await;
                     continue;
                 }
             };
-            // This board waits for no promise now, so each neighbour may wait for this board.
-            self.sought().remove(digest);
-            let Err(error) = receive(*channel, digest, bytes, to).await else {
+            let progress = |received| _ = note(Stage::Receives(waited + received));
+            let Err(error) = receive(*channel, digest, bytes, to, progress).await else {
                 tracing::debug!(peer = %peer.short(), digest, bytes, "a board gave a part of an image");
                 return true;
             };
@@ -152,6 +171,7 @@ impl Seeker {
             search.useless.insert(peer);
             self.doubted().insert(peer, Instant::now());
             search.promises.clear();
+            note(Stage::Waits(waited));
         }
     }
 }
@@ -170,8 +190,8 @@ struct Search<'a> {
 enum Offer {
     /// This board has the part with so many bytes.
     Here(NodeId, Box<Channel>, u64),
-    /// A board is about to have the part.
-    Coming,
+    /// A board is about to have the part, and has promised so many bytes.
+    Coming(u64),
     Nothing,
 }
 
@@ -205,7 +225,7 @@ impl Search<'_> {
         let question = &Question::Has(Digest::capped(self.wanted.digest));
         let ask = |peer| async move { (peer, ask(swarm, peer, question).await) };
         let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
-        let mut offer = Offer::Nothing;
+        let mut coming = None;
         while let Some((peer, answer)) = answers.next().await {
             match answer {
                 Ok((channel, Answer::Here(bytes))) if bytes <= size => {
@@ -214,11 +234,12 @@ impl Search<'_> {
                 Ok((_, Answer::Later(bytes))) => {
                     let now = Instant::now();
                     let promise = self.promises.entry(peer).or_insert_with(|| Promise::new(now));
-                    if bytes == BUSY {
-                        promise.queued(now);
+                    match bytes {
+                        BUSY => promise.queued(now),
+                        _ => promise.reached(bytes.min(size.saturating_mul(2)), now),
                     }
-                    if self.seeker.waits_for(peer, promise, bytes.min(size)) {
-                        offer = Offer::Coming;
+                    if self.seeker.waits_for(peer, promise) {
+                        coming = coming.max(Some(bytes));
                     }
                 }
                 Ok((_, Answer::No)) => {}
@@ -229,7 +250,7 @@ impl Search<'_> {
                 }
             }
         }
-        offer
+        coming.map_or(Offer::Nothing, Offer::Coming)
     }
 }
 
@@ -253,12 +274,14 @@ async fn receive(
     digest: &str,
     bytes: u64,
     to: &mut File,
+    progress: impl Fn(u64),
 ) -> Result<(), NoPart> {
     to.set_len(0)?;
     to.rewind()?;
     channel.outgoing.send(&Question::Send).await?;
     let (mut promise, mut hash, mut received) = (Promise::new(Instant::now()), Sha256::new(), 0);
     while received < bytes {
+        progress(received);
         let length = (bytes - received).min(READ_BYTES as u64);
         let piece = channel.take(length as usize);
         let piece = timeout_at(promise.deadline(), piece).await??;

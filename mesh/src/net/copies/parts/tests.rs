@@ -306,3 +306,42 @@ async fn only_the_packer_hears_the_digest_of_imported_files() {
     assert_eq!(wanted_of(Some(id), &swarm, b"part").await.unwrap(), b"part");
     assert_eq!([packer, other].map(|asked| asked.load(Ordering::SeqCst)), [3, 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_shows_progress_while_it_waits_for_a_part_and_while_it_receives() {
+    let (swarm, _events, mut others) = mesh(1).await;
+    let mut source = others.pop().unwrap();
+    source.swarm.admit(swarm_id());
+    let (seeker, digest) = (Arc::new(Seeker::default()), digest(b"part"));
+    let (own, name) = (seeker.clone(), digest.clone());
+    let copy = spawn_blocking(move || {
+        let wanted = Wanted { digest: &name, size: BYTES as u64, only: None };
+        own.copy(&swarm, wanted, &mut Part::new(b"").open()).unwrap()
+    });
+    let promise = |leads| match seeker.promise(&digest, 0, leads) {
+        Found::Some(bytes) => Some(bytes),
+        _ => None,
+    };
+    let mut question = async || {
+        let (mut incoming, outgoing) = halves(source.stream().await);
+        let _: Option<Question> = incoming.receive(PATIENCE).await.unwrap();
+        (incoming, outgoing)
+    };
+
+    let mut first = question().await;
+    first.1.send(&Answer::Later(700)).await.unwrap();
+    let (mut incoming, mut outgoing) = question().await;
+    assert_eq!([true, false].map(promise), [Some(700), None], "only one of two boards waits");
+
+    outgoing.send(&Answer::Here(BYTES as u64)).await.unwrap();
+    assert_eq!(incoming.receive(PATIENCE).await.unwrap(), Some(Question::Send));
+    outgoing.raw(&[7; READ_BYTES]).await.unwrap();
+    let grown = async {
+        while promise(false) != Some(700 + READ_BYTES as u64) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, grown).await.expect("each board may wait for one that receives");
+    drop((incoming, outgoing));
+    assert!(!copy.await.unwrap());
+}
