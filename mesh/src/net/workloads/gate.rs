@@ -13,7 +13,7 @@ use super::worker::Thread;
 use super::workers::{Order, Workers};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// The trial fails after this time and the `start_period` of each container.
+/// The trial fails after this time and the longest time that a container has for its start.
 const TRIAL_MAX: Duration = Duration::from_secs(120);
 
 /// A report that waits is lost when this is dropped.
@@ -55,7 +55,8 @@ impl Gate {
 fn longest(job: &Job) -> Duration {
     let containers = job.spec.containers().unwrap_or_default().containers;
     let checks = containers.into_iter().filter_map(|container| container.health);
-    checks.map(|it| Duration::from_millis(it.start_ms)).fold(TRIAL_MAX, Duration::saturating_add)
+    let start_ms = checks.map(|it| it.start_ms).max().unwrap_or(0);
+    TRIAL_MAX.saturating_add(Duration::from_millis(start_ms))
 }
 
 impl Drop for Gate {
