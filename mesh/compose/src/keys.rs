@@ -116,7 +116,7 @@ pub(crate) const SERVICE: Keys = Keys {
 
 const NO_DISK_LIMITS: &str = "Hedgerow does not limit the use of disks";
 const OWN_NAMESPACES: &str = "each container is on its own";
-const ONLY_DNS: &str = "use `dns`, and full names";
+const ONLY_DNS: &str = "name the servers in `dns`, and write host names with their domain";
 
 /// Those of `healthcheck`.
 pub(crate) const HEALTH: Keys = Keys {

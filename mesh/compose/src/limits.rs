@@ -56,10 +56,9 @@ fn millicores(node: &Node) -> Result<u64, ComposeError> {
         Ok(cores) if cores == 0.0 || (0.01..=4096.0).contains(&cores) => {
             Ok((cores * 1000.0).round() as u64)
         }
-        _ => {
-            Err(node
-                .error(format!("`{text}` must be a number of cores from 0.01 on, such as `1.5`")))
-        }
+        _ => Err(node.error(format!(
+            "`{text}` must be a number of cores, such as `1.5`, and at least 0.01"
+        ))),
     }
 }
 

@@ -333,7 +333,7 @@ fn health(
     let command = match node.get("test") {
         _ if disabled => Vec::new(),
         None => {
-            warnings.add(&node.at, "`healthcheck` has no effect without `test`");
+            warnings.add(&node.at, "`healthcheck` has no effect without `test`: write the command, also if the image has one");
             return Ok(None);
         }
         Some(Node { value: Value::Text(line), .. }) => shell(line.clone()),

@@ -27,7 +27,7 @@ pub enum ImageError {
     OnlyOnBoards(String),
     /// No other board gives packed files.
     #[error(
-        "no board that answers has these files. Start the board on which `hedgerow run` read them, and run the service there again"
+        "the board with these files does not answer, or has removed them. Start the board on which `hedgerow run` read them, and run the service there again"
     )]
     FilesGone,
     /// A program writes into files that are being packed.
