@@ -188,9 +188,14 @@ fn many_connections() {
 
 #[test]
 fn many_connections_at_once() {
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
     withstands(async |scene| {
+        // The boards are running, so they keep the usual limit.
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(
+            Resource::Nofile,
+            Rlimit { current: size(files.current, files.maximum), ..files },
+        )
+        .unwrap();
         let held = stream::iter(0..size(300, 10_000)).map(async |number: u32| {
             // Many sources, so that the limit for one source does not do all the work.
             let mut socket =
@@ -200,11 +205,11 @@ fn many_connections_at_once() {
         });
         let held: Vec<TcpStream> = held.buffer_unordered(24).collect().await;
         print!("{} connected, ", held.len());
-        let deadline = Instant::now() + PATIENCE;
-        while member(&scene.ticket, &Dice(1).key(), &scene.tcp).await.is_none() {
-            assert!(Instant::now() < deadline, "a board must still get in");
-            sleep(Duration::from_millis(100)).await;
-        }
+        // Each source has at most one handshake, so no handshake makes room before it is one second old.
+        sleep(Duration::from_millis(1500)).await;
+        let newcomer = member(&scene.ticket, &Dice(1).key(), &scene.tcp).await;
+        assert!(newcomer.is_some(), "the first attempt of a board must succeed");
+        setrlimit(Resource::Nofile, files).unwrap();
     });
 }
 

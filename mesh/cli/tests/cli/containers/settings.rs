@@ -56,6 +56,11 @@ fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
         for (controller, limit) in [("memory", "50331648"), ("cpu", "75000"), ("pids", "43")] {
             let warned = log.contains(&format!("the {controller} limit of container web is not"));
             assert_ne!(has(limit), warned, "{controller}: {seen}\n{log}");
+            if warned {
+                // Version 1 asks nothing of the group in which the test runs.
+                assert!(!fs::exists(format!("/sys/fs/cgroup/{controller}")).unwrap(), "{log}");
+                eprintln!("SKIPPED: the {controller} limit cannot be enforced on this computer");
+            }
         }
     };
     check();
