@@ -13,7 +13,7 @@ use tokio::process::Child;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
-use super::news::Failure;
+use super::news::{Failure, News};
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
 use crate::proto::containers::{ENDS_WITHIN, RestartContainer, Until, is_awaited};
@@ -25,6 +25,8 @@ const PAUSES_MS: [u64; 6] = [500, 1_000, 2_000, 4_000, 8_000, 8_000];
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// A container is checked at least this often until it passes: other containers may wait for that.
 const FIRST_EVERY: Duration = Duration::from_secs(1);
+/// The operator learns after this time that a container has not passed its first check.
+const LATE_AFTER: Duration = Duration::from_secs(5);
 
 /// What a container is doing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug, Serialize, Deserialize)]
@@ -242,7 +244,7 @@ impl Container {
         let longest = Duration::from_millis(health.timeout_ms.max(100));
         // Failures count from this time on. The quicker checks at the start must not use up the retries.
         let mut counts = Duration::from_millis(health.start_ms).max(every);
-        let (began, mut failures) = (Instant::now(), 0);
+        let (began, mut failures, mut is_late) = (Instant::now(), 0, false);
         loop {
             let starts = self.state() == State::Runs;
             sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
@@ -252,11 +254,28 @@ impl Container {
                     failures = 0;
                     self.set(State::Healthy);
                 }
-                Err(_) if starts && began.elapsed() < counts => {}
+                Err(why) if starts && began.elapsed() < counts => {
+                    if !is_late && began.elapsed() > LATE_AFTER {
+                        is_late = true;
+                        self.tell_late(&why);
+                    }
+                }
                 Err(why) if failures + 1 >= health.retries => return why,
                 Err(_) => (failures, counts) = (failures + 1, began.elapsed() + every),
             }
         }
+    }
+
+    fn tell_late(&self, why: &str) {
+        let name = &self.runc.name;
+        let mut text = format!("container {name} has not passed its health check yet: {why}");
+        for Planned { container: other, .. } in &self.group.plan.containers {
+            if is_awaited([other], &self.planned.container) {
+                text.push_str(&format!(". Container {} waits for it", other.name));
+            }
+        }
+        eprintln!("hedgerow: {text}");
+        News::of(&self.group.service).tell_late(name, Some(&text));
     }
 
     fn state(&self) -> State {
@@ -265,7 +284,9 @@ impl Container {
 
     fn set(&self, state: State) {
         let name = self.runc.name.clone();
-        self.group.states.send_if_modified(|states| states.insert(name, state) != Some(state));
+        if self.group.states.send_if_modified(|states| states.insert(name, state) != Some(state)) {
+            News::of(&self.group.service).tell_late(&self.runc.name, None);
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use super::plan::FOLDER;
 
 const ADDRESS: &str = "address";
 const WORKS: &str = "works";
+const LATE: &str = "late";
 const FAILURE: &str = "failure.json";
 
 /// Why the supervisor has ended the service. The texts are for users.
@@ -48,6 +49,12 @@ impl News {
         self.0.join(WORKS).exists()
     }
 
+    /// The containers that need long for their first health check, for users.
+    pub(crate) fn late(&self) -> Vec<String> {
+        let files = fs::read_dir(self.0.join(LATE)).into_iter().flatten().flatten();
+        files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
+    }
+
     pub(crate) fn failure(&self) -> Option<Failure> {
         serde_json::from_slice(&fs::read(self.0.join(FAILURE)).ok()?).ok()
     }
@@ -59,6 +66,15 @@ impl News {
     pub(super) fn tell_works(&self, works: bool) {
         let path = self.0.join(WORKS);
         let _ = if works { fs::write(path, "") } else { fs::remove_file(path) };
+    }
+
+    /// None: the container is not late.
+    pub(super) fn tell_late(&self, container: &str, why: Option<&str>) {
+        let (folder, file) = (self.0.join(LATE), self.0.join(LATE).join(container));
+        let _ = match why {
+            Some(why) => fs::create_dir_all(folder).and_then(|()| fs::write(file, why)),
+            None => fs::remove_file(file),
+        };
     }
 
     pub(super) fn tell_failure(&self, failure: &Failure) {

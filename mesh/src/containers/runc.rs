@@ -92,7 +92,7 @@ impl Runc {
         }
     }
 
-    /// Runs a health check in the container. The error does not show the command, which may have a password.
+    /// Runs a health check in the container. The error does not show the arguments, which may have a password.
     pub(super) async fn check(&self, words: &[String], longest: Duration) -> Result<(), String> {
         let started = self.bundle.join("check.pid");
         let _ = fs::remove_file(&started);
@@ -111,7 +111,10 @@ impl Runc {
         };
         match ended.map_err(|error| error.to_string())? {
             status if status.success() => Ok(()),
-            _ if !started.exists() => Err("the container cannot run the command".to_owned()),
+            _ if !started.exists() => {
+                let program = words.first().map_or("", String::as_str);
+                Err(format!("the container cannot run `{program}`"))
+            }
             status => Err(format!("the command failed ({status})")),
         }
     }

@@ -213,6 +213,11 @@ impl Client {
         let known =
             known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
         let known = known.chain(self.workers.remark(&view.instance)).chain(failed_drill(view));
+        #[cfg(feature = "containers")]
+        let known = {
+            let runs = runs_here && view.state == "running";
+            known.chain(runs.then(|| home.late_containers(&view.instance)).into_iter().flatten())
+        };
         let known = known.chain(view.update.as_ref().map(update));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
     }

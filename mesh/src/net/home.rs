@@ -220,6 +220,12 @@ impl Home {
         folder::fault(&self.path.join(SERVICES).join(service))
     }
 
+    /// The containers of a service here that need long for their first health check, for its operator.
+    #[cfg(feature = "containers")]
+    pub(crate) fn late_containers(&self, service: &str) -> Vec<String> {
+        crate::containers::news::News::of(&self.path.join(SERVICES).join(service)).late()
+    }
+
     /// How this board holds the state of a service, for its operator.
     pub fn engine_of_state(&self, service: &str) -> Option<String> {
         snapshots::told(&self.path.join(SERVICES).join(service))

@@ -122,5 +122,5 @@ fn a_container_waits_for_the_check_in_the_image_of_a_slow_one() {
     until("it answers", || !home.page(0, "").is_empty());
     assert_eq!(home.page(0, "found"), "ready\n");
     let log = home.boards[home.active()].text(&["logs", "waiting"]).out;
-    assert!(!log.contains("health check"), "a first start may be slow: {log}");
+    assert!(!log.contains("fails its health check"), "a first start may be slow: {log}");
 }

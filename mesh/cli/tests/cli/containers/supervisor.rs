@@ -1,6 +1,7 @@
 //! How containers start, are checked, are copied and stop.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 
 use super::Home;
 use crate::board::until;
@@ -64,4 +65,24 @@ fn a_container_that_does_not_work_says_why_and_is_tried_on_another_board() {
 
     run("command = ['nginx']");
     home.until_why(0, "executable file not found");
+}
+
+#[test]
+fn a_container_that_others_wait_for_in_vain_is_named() {
+    let Some(home) = Home::new("") else { return };
+    let check = "    healthcheck: { test: [CMD, /data/check], interval: 1s }\n  web:";
+    let file =
+        SHOP.replace("  web:", check).replace("[db]", "{ db: { condition: service_healthy } }");
+    home.run("compose.yaml", &file, &[]);
+    let active = home.active();
+    home.until_why(active, "the container cannot run `/data/check`. Container web waits for it");
+
+    let volume = home.boards[active].home.join("services/shop/volumes/data");
+    fs::write(volume.join("new"), "#!/bin/sh\n").unwrap();
+    fs::set_permissions(volume.join("new"), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::rename(volume.join("new"), volume.join("check")).unwrap();
+    until("web has started", || !home.page(0, "moved").is_empty());
+    home.until(active, "no container is late", |it| {
+        !it["why"].to_string().contains("health check")
+    });
 }
