@@ -38,6 +38,8 @@ pub use answers::{AskError, Network, PathView, Pings, Status};
 pub use board::outlives_power_cut;
 pub use client::Client;
 pub(crate) use client::TryTellError;
+#[cfg(feature = "containers")]
+pub(crate) use copies::capture::BEING_STARTED;
 pub use copies::efforts::DeltaView;
 pub use disk::JournalError;
 pub(crate) use driver::unix_now;

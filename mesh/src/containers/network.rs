@@ -101,11 +101,12 @@ pub(super) fn free_addresses(service: &str, count: usize) -> Result<Vec<Ipv4Addr
 pub(super) fn open_the_way_out() -> Result<(), String> {
     fs::write("/proc/sys/net/ipv4/ip_forward", "1")
         .map_err(|error| format!("this board may not forward packets ({error})"))?;
+    // All cables have the same address on the board. The kernel drops its own packets to them if it must translate those.
     let rules = format!(
         "add table ip hedgerow\n\
          add chain ip hedgerow out {{ type nat hook postrouting priority 100 ; }}\n\
          flush chain ip hedgerow out\n\
-         add rule ip hedgerow out ip saddr {ALL} ip daddr != {ALL} masquerade\n"
+         add rule ip hedgerow out ip saddr {ALL} ip saddr != {GATEWAY} ip daddr != {ALL} masquerade\n"
     );
     let mut nft = Command::new("nft")
         .args(["-f", "-"])

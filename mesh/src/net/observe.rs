@@ -15,7 +15,9 @@ use tracing::Level;
 pub(crate) use rate::Kind;
 use rate::Rate;
 
+use super::copies::capture::BEING_STARTED;
 use super::publish::Places;
+use crate::proto::exit::Exit;
 use crate::proto::id::NodeId;
 use crate::proto::io::{Event, PublishedView};
 
@@ -308,6 +310,9 @@ fn is_alike(new: &Event, old: &Event) -> bool {
 /// How much an event matters to whoever reads the log.
 fn level(event: &Event) -> Level {
     match event {
+        // These two belong to each planned move.
+        Event::Ended { why, .. } if *why == Exit::Stopped.to_string() => Level::INFO,
+        Event::CopyFailed { why, .. } if why.ends_with(BEING_STARTED) => Level::DEBUG,
         Event::Halted { .. }
         | Event::SplitRan { .. }
         | Event::Orphaned { .. }

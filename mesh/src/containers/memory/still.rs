@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{DUMP_MAX, STILL, at_socket};
+use crate::net::BEING_STARTED;
 
 /// The longest answer of the supervisor that is read, bytes.
 const ANSWER_BYTES_MAX: usize = 4096;
@@ -20,7 +21,7 @@ impl Still {
     /// They run on, for users.
     pub(crate) fn new(service: &Path) -> Result<Self, String> {
         let connected = at_socket(service, UnixStream::connect);
-        let mut supervisor = connected.map_err(|_| "its containers are being started")?;
+        let mut supervisor = connected.map_err(|_| BEING_STARTED)?;
         let mut answer = [0; ANSWER_BYTES_MAX];
         let limited = supervisor.set_read_timeout(Some(DUMP_MAX * 2));
         match limited.and_then(|()| supervisor.read(&mut answer)).map(|count| &answer[..count]) {

@@ -25,6 +25,9 @@ use crate::proto::id::Epoch;
 use crate::proto::io::Capture;
 use crate::proto::table::CheckpointId;
 
+/// Why a service cannot be frozen yet. The next capture follows soon.
+pub(crate) const BEING_STARTED: &str = "it is being started";
+
 /// Freezes a service.
 pub(crate) trait Freezer {
     /// The files to which the service can write at this moment.

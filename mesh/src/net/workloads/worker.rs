@@ -18,6 +18,7 @@ use super::Reported;
 use super::health::{Checks, Target, Verdict};
 use super::shims::Ports;
 use super::workers::{Order, Shared, Stands};
+use crate::net::copies::capture::BEING_STARTED;
 use crate::proto::id::Epoch;
 use crate::proto::io::{CommitOutcome, Exit, Report};
 use crate::proto::order::Instance;
@@ -114,8 +115,7 @@ impl Thread {
             match order {
                 Order::Stop | Order::Kill | Order::Unhealthy(_) => stopped = true,
                 Order::Freeze(answer) => {
-                    let why = "it is being started".to_owned();
-                    let _ = answer.try_send(Err(why));
+                    let _ = answer.try_send(Err(BEING_STARTED.to_owned()));
                 }
                 Order::Thaw | Order::Commit { .. } => {}
             }
