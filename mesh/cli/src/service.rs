@@ -42,14 +42,15 @@ use crate::encoding::decode;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::names::ShortName;
-use crate::schema::{Done, Instance, Moved, Version};
+use crate::schema::{Done, Instance, Moved, Node, Version};
 use crate::text;
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);
-/// How long `rm` waits until the service is gone. After that it says what the mesh waits for. A container that ignores
-/// `SIGTERM` takes 10 s.
+/// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
+/// The same while the board of the service is up. Each container that ignores `SIGTERM` takes 10 s.
+const REMOVE_WAIT_UP: Duration = Duration::from_secs(60);
 /// How long `run` waits until the service runs. After that it says what the mesh waits for.
 const RUN_WAIT: Duration = Duration::from_secs(5);
 /// How much longer it waits at most for the first health check that the service passes.
@@ -188,7 +189,7 @@ pub(crate) async fn stop(context: &Context, name: &ShortName) -> Outcome {
         let is = if done.done == "stopped" { "is stopped" } else { "is being stopped" };
         let sentence =
             format!(
-                "{} {is}. Its state is kept. To start it, run its file again; if an application hosts it, the application calls `Service::start`.",
+                "{} {is}. Its state is kept. To start it, repeat its `run`; if an application hosts it, the application calls `Service::start`.",
                 done.object
             );
         text::wrap(&sentence, 2)
@@ -208,7 +209,12 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
     let (done, why) = loop {
         match find(context, &name.to_string()).await? {
             Some(it) if it.state == "removing" && begun.elapsed() > REMOVE_WAIT => {
-                break ("removing", it.why);
+                let nodes: Vec<Node> = context.client().get("/v1/nodes").await?;
+                let is_up = nodes.iter().any(|node| node.name == it.active && node.state == "up");
+                if !is_up || begun.elapsed() > REMOVE_WAIT_UP {
+                    break ("removing", it.why);
+                }
+                sleep(LOOK_AGAIN).await;
             }
             // The order may not have reached this board yet.
             Some(_) if begun.elapsed() <= REMOVE_WAIT => sleep(LOOK_AGAIN).await,

@@ -37,6 +37,11 @@ pub(in crate::service) fn mount(text: &str) -> Result<Mount, String> {
     if !target.starts_with('/') || source.is_empty() || !["rw", "ro"].contains(&mode) {
         return Err(wrong());
     }
+    if source.starts_with(['.', '~']) {
+        return Err(format!(
+            "`{source}` is a folder, and no name of a volume: write data:{target}, and add `--import data={source}` to `run`"
+        ));
+    }
     let source = match source.starts_with('/') {
         true => Source::Board(source.to_owned()),
         false => Source::Volume(source.to_owned()),
