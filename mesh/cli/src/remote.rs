@@ -74,6 +74,10 @@ pub(crate) async fn fetch(context: &Context, board: &Node, task: Task) -> Outcom
 }
 
 async fn begin(context: &Context, board: &Node, task: Task) -> Outcome<Channel> {
+    if board.state == "left" {
+        let message = format!("{} has left the mesh, or was revoked", board.name);
+        return Err(Failure::new(Exit::Failed, "unreachable", message));
+    }
     let Operator { key, credential, .. } = Operator::of(context).await?;
     let unreachable = |why: &str| {
         let (name, advice) = (&board.name, context.command(&format!("why {}", board.name)));

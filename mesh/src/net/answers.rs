@@ -127,6 +127,8 @@ impl Client {
             let node = seen.nodes.iter().find(|node| node.node == *peer);
             node.map_or_else(|| peer.short(), |node| node.name.clone())
         });
+        let mut warnings = faults::lasting(&self.home);
+        warnings.extend(self.cut_off(&seen.nodes));
         Ok(Status {
             network: self.network(&seen.nodes),
             deltas,
@@ -134,7 +136,7 @@ impl Client {
             workloads: self.instances().await?,
             exposed: exposed.collect(),
             published: self.places().to_vec(),
-            warnings: faults::lasting(&self.home),
+            warnings,
         })
     }
 

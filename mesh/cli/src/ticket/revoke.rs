@@ -25,6 +25,7 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
     let client = context.client();
     let status: Status = client.get("/v1/status").await?;
     same_mesh(&root, &status)?;
+    let operator = what.operator.as_ref().map(|key| format!("operator {}", key.trim()));
     let (target, effect) = match what {
         RevokeArgs { node: Some(node), .. } => (
             Revoked::Node(which_node(context, node.trim()).await?),
@@ -58,7 +59,8 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
         .map_err(|error| Failure::failed(format!("cannot sign the revocation: {error}")))?;
     client.post("/v1/revoke", body).await?;
     let done = Done { done: "revoked".to_owned(), object: target.to_string() };
-    context.show(&done, |done| text::wrap(&format!("Revoked: {}. {effect}", done.object), 2))
+    let object = operator.as_ref().unwrap_or(&done.object);
+    context.show(&done, |_| text::wrap(&format!("Revoked: {object}. {effect}"), 2))
 }
 
 fn which_ticket(context: &Context, given: &str) -> Outcome<Digest16> {

@@ -64,7 +64,7 @@ fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
     has_path(&barn, "car", "relay via hub");
     says(&barn, &["status"], "relay via hub");
 
-    let _spare = hub.invite(host(&lab, Nat::Public, "spare"), &[]).unwrap();
+    let mut spare = hub.invite(host(&lab, Nat::Public, "spare"), &[]).unwrap();
     says(&barn, &["why", "car"], "the NAT of car uses another port for each peer");
     has_path(&barn, "spare", "direct");
     hub.power_off().unwrap();
@@ -79,6 +79,9 @@ fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
     has_path(&barn, "car", "lan");
     let unknown = barn.ping("bus", 1).unwrap_err().to_string();
     assert!(unknown.contains("no board is called"), "{unknown}");
+
+    spare.power_off().unwrap();
+    says(&barn, &["status"], "this board has no relay");
 }
 
 #[test]

@@ -112,6 +112,13 @@ impl Client {
         }
     }
 
+    /// Boards that seem to be down may only be out of reach. The operator must know that before a `recover`.
+    pub(super) fn cut_off(&self, nodes: &[NodeView]) -> Option<String> {
+        let misses_boards = nodes.iter().any(|member| member.state == "down");
+        (misses_boards && has_no_relay(&self.tunnels.swarm().seen()))
+            .then(|| format!("boards that are down here may be running: {NO_RELAY}"))
+    }
+
     /// The path to a member, what was tried, and what would make the path direct.
     pub(super) async fn path_findings(&self, member: &NodeView, nodes: &[NodeView]) -> Vec<String> {
         let swarm = self.tunnels.swarm();
@@ -121,7 +128,7 @@ impl Client {
             return own_findings(&seen, nodes).into_iter().chain(metered).collect();
         }
         let Some(route) = seen.routes.get(&member.node).filter(|_| member.path == "linked") else {
-            let is_cut_off = seen.reachability == Reachability::Private && seen.relays.is_empty();
+            let is_cut_off = has_no_relay(&seen);
             let must_call =
                 member.state == "down" && plan.has_relays() && !plan.relays.contains(&member.node);
             let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
@@ -151,6 +158,11 @@ impl Client {
             if seen.nat == Nat::Unknown || answer.is_some_and(|(_, nat)| nat == Nat::Unknown) {
                 all.push(UNKNOWN_NAT.to_owned());
             }
+            let both_keep_ports =
+                seen.nat == Nat::OnePort && answer.is_some_and(|(_, nat)| nat == Nat::OnePort);
+            if both_keep_ports && route.punches > 0 {
+                all.push(NO_FIREWALL.to_owned());
+            }
             all.extend(upnp(&seen));
             all.push(format!(
                 "for a direct path, let a router forward the port of this board or of {name} (UDP \
@@ -164,8 +176,14 @@ impl Client {
 const MUST_CALL: &str = "if it is behind another NAT, it must connect to a relay by itself: check its power and its uplink";
 const UNKNOWN_NAT: &str = "the kind of a NAT shows only when two members in other networks see the board directly. \
                            The usual obstacle is a symmetric NAT, as in mobile networks";
+const NO_FIREWALL: &str = "both NATs should allow a hole punch. On a Linux router it fails if the router itself accepts \
+                           new packets from outside: let its input chain drop them";
 const NO_RELAY: &str = "this board has no relay. At least one member must accept connections from \
                         other networks: start that member, or let a router forward the port of a board";
+
+fn has_no_relay(seen: &Seen) -> bool {
+    seen.reachability == Reachability::Private && seen.relays.is_empty()
+}
 
 fn own_findings(seen: &Seen, nodes: &[NodeView]) -> Vec<String> {
     let mut all = match seen.reachability {
