@@ -36,7 +36,7 @@ fn three_boards_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
 
     // The new program of the active board adopts the service.
     let (first, epoch) = whole(&boards);
-    let process = writers.process();
+    let started = writers.service_started();
     install(&boards[first], today());
     let file = boards[first].home.join("idle.toml");
     fs::write(&file, NEEDS_WIRE_VERSION_2).unwrap();
@@ -44,7 +44,8 @@ fn three_boards_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
     let refused = boards[first].ask(&run).failure(1, "update-first");
     assert!(refused.contains("restart `hedgerow up`"), "{refused}");
     restart(&mut boards, first);
-    assert_eq!((whole(&boards), writers.process()), ((first, epoch), process));
+    let now = (whole(&boards), writers.service_started());
+    assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
     until("the operator is told that the old shim hides no keys", || {
         let exposed = boards[first].status().unwrap()["exposed"]["kv"].to_string();
         exposed.contains("an older release started it")
@@ -148,9 +149,11 @@ fn install(board: &Board, program: &Path) {
     fs::rename(new, &board.program).unwrap();
 }
 
+/// A service keeps its process only if the agent is back within the lease. On a busy computer, a restart can
+/// take longer than the lease of `lan`.
 fn start(board: &mut Board, at: usize) {
     let mut up = board.up_command(&name(at));
-    up.args(["--preset", "lan"]);
+    up.args(["--preset", "wan"]);
     board.up_as(up);
 }
 

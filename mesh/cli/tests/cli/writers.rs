@@ -64,10 +64,11 @@ impl Writers {
         });
     }
 
-    /// The id of the process that serves.
-    pub(crate) fn process(&self) -> Value {
-        let told = Client::new(self.boards.clone()).call("GET", "/epoch", "").1;
-        serde_json::from_str::<Value>(&told).unwrap()["pid"].clone()
+    /// The start time of the process that serves. The process id would not tell two processes apart: it is the
+    /// same in each PID namespace.
+    pub(crate) fn service_started(&self) -> u64 {
+        let told = Client::new(self.boards.clone()).get("/epoch").1;
+        serde_json::from_str::<Value>(&told).unwrap()["started_ms"].as_u64().unwrap()
     }
 
     /// Stops the clients, and reads back every write that was acknowledged.
@@ -78,13 +79,8 @@ impl Writers {
         let (mut all, mut lost) = (0, Vec::new());
         for (writer, count) in self.counts().into_iter().enumerate() {
             for count in 1..=count {
-                let mut answer = (0, String::new());
-                until("the service answers", || {
-                    answer = client.call("GET", &key(writer, count), "");
-                    matches!(answer.0, 200 | 404)
-                });
                 all += 1;
-                if answer != (200, value(writer, count)) {
+                if client.get(&key(writer, count)) != (200, value(writer, count)) {
                     lost.push(key(writer, count));
                 }
             }
@@ -106,6 +102,16 @@ impl Drop for Writers {
 impl Client {
     fn new(boards: Vec<PathBuf>) -> Self {
         Self { boards, address: None }
+    }
+
+    /// Asks until the service answers.
+    fn get(&mut self, path: &str) -> (u16, String) {
+        let mut answer = (0, String::new());
+        until("the service answers", || {
+            answer = self.call("GET", path, "");
+            matches!(answer.0, 200 | 404)
+        });
+        answer
     }
 
     /// The answer to one request; status 0: there was none.
