@@ -413,11 +413,15 @@ async fn a_shutdown_waits_for_no_board_that_is_off() {
 async fn a_program_starts_although_the_other_boards_are_off() {
     let mut meshes = Mesh::memory(3).await.unwrap();
     let (number, shared) = counter();
+    // At first, the founder is the only voter.
+    let master = async || meshes[0].status().await.unwrap().master.clone();
+    until("three boards decide", async || master().await.is_some_and(|it| it.voters_up == 3)).await;
     (0..3).for_each(|board| meshes.crash(board));
     meshes.restart(0).await.unwrap();
     let service = host(&meshes[0], number).await;
-    let waits = tokio::time::timeout(Duration::from_millis(100), service.declared()).await;
-    assert!(waits.is_err(), "one of three boards decides nothing");
+    // Long enough for a single voter to end its restart silence and to elect itself.
+    let waits = tokio::time::timeout(Duration::from_secs(4), service.declared()).await;
+    assert!(waits.is_err(), "one of three boards decides nothing: {waits:?}");
     for board in [1, 2] {
         meshes.restart(board).await.unwrap();
         host(&meshes[board], number).await;
