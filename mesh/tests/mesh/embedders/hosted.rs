@@ -106,7 +106,10 @@ impl Hosted for Counter {
                     () = ctx.fenced() => return Ok(()),
                     () = tokio::time::sleep(Duration::from_millis(20)) => {}
                 }
-                assert!(!shared.panics.swap(false, Ordering::SeqCst), "as the test wanted");
+                if shared.panics.swap(false, Ordering::SeqCst) {
+                    // `panic!` may print a backtrace. On a busy computer, that takes longer than the lease.
+                    std::panic::resume_unwind(Box::new("as the test wanted"));
+                }
                 // The runtime continues, but this is still one step of the future.
                 tokio::task::block_in_place(|| shared.block());
                 let value = self.value.fetch_add(1, Ordering::SeqCst) + 1;
