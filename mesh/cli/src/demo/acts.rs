@@ -39,7 +39,7 @@ pub(super) async fn begin(play: &mut Play) -> Outcome<bool> {
 /// Kills the agent of the active and starts it again. The service must not notice.
 pub(super) async fn agent(play: &mut Play) -> Outcome<bool> {
     let seen = service::seen(&play.stage).await.ok_or_else(nowhere)?;
-    let (active, bounds) = (seen.active, play.stage.bounds);
+    let (active, epoch, bounds) = (seen.active, seen.epoch, play.stage.bounds);
     let name = play.stage.boards[active].name.clone();
     let before = service::process(play).await;
     let status = play.stage.boards[active].status().await;
@@ -50,34 +50,36 @@ pub(super) async fn agent(play: &mut Play) -> Outcome<bool> {
     play.stage.boards[active].kill();
     play.timeline.now(&format!("the agent of {name} is killed (kill -9) and started again"))?;
     play.stage.boards[active].start()?;
-    // The new agent must have adopted the service and got a lease for it.
-    let holds = move |status: &Status| {
+    // The new agent has a lease for the service, or it knows that the standby has taken over.
+    let is_back = move |status: &Status| {
         Some(status.incarnation) > incarnation_before
-            && status.workloads.iter().any(|it| it.lease_ms > Some(0))
+            && status.workloads.iter().any(|it| it.lease_ms > Some(0) || it.epoch > epoch)
     };
-    let times = play.stage.watch_one(since, active, holds).await?;
-    let in_time = times.last().is_some_and(|last| last < bounds.fence());
-    let what = format!("{name} holds the lease of kv again");
-    if !in_time {
-        // On a busy computer, the lease may end first. The service is then killed as it should be, and runs
-        // on somewhere.
-        play.timeline.now("the agent took longer to start than the lease lasts")?;
-    } else if !play.timeline.step("agent", Some(&name), &times, &what)? {
+    let times = play.stage.watch_one(since, active, is_back).await?;
+    let what = format!("the agent of {name} is back");
+    if !play.timeline.step("agent", Some(&name), &times, &what)? {
         return Ok(false);
     }
     let on = play.caller.goes_on(bounds.takeover()).await;
     let same = before.is_some() && before == service::process(play).await;
     let figures = play.caller.figures(at);
-    if in_time {
-        let what = "kv is the same process as before";
-        play.timeline.fact("agent", Some(&name), same, what)?;
+    // On a busy computer, the lease may end first. The service is then killed as it should be, and runs on
+    // somewhere.
+    let fenced = !same && times.last() > Some(bounds.absence());
+    // Later steps do not depend on these results, so the demo goes on. The report has all of them.
+    if fenced {
+        let absence = seconds(bounds.absence());
+        let what = format!("kv started again: the preset lets an agent be away for {absence}");
+        play.timeline.now(&what)?;
+    } else {
+        play.timeline.fact("agent", Some(&name), same, "kv is the same process as before")?;
     }
     let audit = play.audit(from.saturating_sub(LOOK_BACK), |_| true).await?;
     let what = format!("{} acknowledged writes read back, {} lost", audit.all, audit.lost.len());
-    // Later steps do not depend on these results, so the demo goes on. The report has all of them.
-    play.timeline.fact("agent", None, audit.lost.is_empty() || !in_time, &what)?;
+    let may_lose = fenced && play.commit == CommitArg::Async;
+    play.timeline.fact("agent", None, audit.lost.is_empty() || may_lose, &what)?;
     // A commit waits for the agent. The client may wait, but not long.
-    let short = figures.longest < bounds.request() * 2 || !in_time;
+    let short = figures.longest < bounds.request() * 2 || fenced;
     play.timeline.called("agent", on && short, figures, "the caller meanwhile")?;
     Ok(on && standby(play, "agent").await?)
 }

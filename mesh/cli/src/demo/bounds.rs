@@ -65,8 +65,9 @@ impl Bounds {
         self.0.heartbeat * 2
     }
 
-    /// If an agent is away for longer than this, its services are killed, as they should be.
-    pub(super) fn fence(self) -> Duration {
-        self.0.lease.saturating_sub(self.0.kill_bound)
+    /// An agent may be away for this long, and its services keep running. The time is shorter than a lease: a
+    /// part of the lease is over when the agent dies, and the new agent must renew it.
+    pub(super) fn absence(self) -> Duration {
+        self.0.stall_max()
     }
 }
