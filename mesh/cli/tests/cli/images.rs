@@ -36,7 +36,7 @@ pub(crate) fn can_run() -> bool {
 /// Starts the board with its own address.
 fn up(board: &mut Board, number: u8) {
     let name = format!("pi-{number}");
-    let flags = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "-o", "json"];
+    let flags = ["up", "--name", &name, "--no-mdns", "--preset", "sd", "-o", "json"];
     let mut command = board.command(&flags);
     command.args(["--listen", &format!("/ip4/127.0.0.{}/tcp/0", FIRST + number)]);
     board.up_as(command);

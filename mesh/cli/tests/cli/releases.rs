@@ -42,7 +42,7 @@ impl Release {
                 board.joins(&first.ticket());
             }
             let mut up = board.up_command(name);
-            up.args(["--preset", "lan"]);
+            up.args(["--preset", "sd"]);
             board.up_as(up);
             boards.push(board);
         }

@@ -22,7 +22,7 @@ fn start(board: &mut Board, name: &str) {
     // In one test, a file that grows beyond the limit must give an error, not kill the process.
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]).arg(up.get_program());
-    command.args(up.get_args()).args(["--preset", "lan"]);
+    command.args(up.get_args()).args(["--preset", "sd"]);
     board.up_as(command);
 }
 
