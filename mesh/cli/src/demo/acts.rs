@@ -41,7 +41,7 @@ pub(super) async fn agent(play: &mut Play) -> Outcome<bool> {
     let seen = service::seen(&play.stage).await.ok_or_else(nowhere)?;
     let (active, epoch, bounds) = (seen.active, seen.epoch, play.stage.bounds);
     let name = play.stage.boards[active].name.clone();
-    let before = service::process(play).await;
+    let before = service::started(play).await?;
     let status = play.stage.boards[active].status().await;
     let incarnation_before = status.map(|status| status.incarnation);
     let (from, at) = (play.caller.ledger().len(), unix_us());
@@ -61,22 +61,24 @@ pub(super) async fn agent(play: &mut Play) -> Outcome<bool> {
         return Ok(false);
     }
     let on = play.caller.goes_on(bounds.takeover()).await;
-    let same = before.is_some() && before == service::process(play).await;
+    let same = before == service::started(play).await?;
     let figures = play.caller.figures(at);
     // On a busy computer, the lease may end first. The service is then killed as it should be, and runs on
     // somewhere.
     let fenced = !same && times.last() > Some(bounds.absence());
+    let what = match fenced {
+        true => format!(
+            "kv started again: the agent was away for longer than the {} that the preset allows",
+            seconds(bounds.absence())
+        ),
+        false => "kv is the same process as before".to_owned(),
+    };
     // Later steps do not depend on these results, so the demo goes on. The report has all of them.
-    if fenced {
-        let absence = seconds(bounds.absence());
-        let what = format!("kv started again: the preset lets an agent be away for {absence}");
-        play.timeline.now(&what)?;
-    } else {
-        play.timeline.fact("agent", Some(&name), same, "kv is the same process as before")?;
-    }
+    play.timeline.fact("agent", Some(&name), same || fenced, &what)?;
     let audit = play.audit(from.saturating_sub(LOOK_BACK), |_| true).await?;
     let what = format!("{} acknowledged writes read back, {} lost", audit.all, audit.lost.len());
-    let may_lose = fenced && play.commit == CommitArg::Async;
+    let taken_over = fenced && play.caller.ledger().first_after(epoch).is_some();
+    let may_lose = taken_over && play.commit == CommitArg::Async;
     play.timeline.fact("agent", None, audit.lost.is_empty() || may_lose, &what)?;
     // A commit waits for the agent. The client may wait, but not long.
     let short = figures.longest < bounds.request() * 2 || fenced;

@@ -12,13 +12,12 @@ use std::time::Instant;
 
 use hedgerow::proto::io::{StateView, StatesView};
 use hyper::Method;
-use hyper::body::Bytes;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::play::Play;
 use super::report::ms;
-use super::service::{self, NAME};
+use super::service::{self, NAME, ask, started};
 use super::{acts, script};
 use crate::exit::{Exit, Failure, Outcome};
 
@@ -178,32 +177,6 @@ async fn check(play: &mut Play, step: &'static str, start: Option<u64>) -> Outco
 
 fn paths(step: &str) -> impl Iterator<Item = String> {
     (0..VALUES).map(move |number| format!("/k/{step}-{number}"))
-}
-
-async fn started(play: &Play) -> Outcome<u64> {
-    let told: Value =
-        serde_json::from_slice(&ask(play, Method::GET, "/epoch").await?).unwrap_or_default();
-    told["started_ms"].as_u64().ok_or_else(|| Failure::failed("kv does not tell its start time"))
-}
-
-/// Repeats a request until the service answers. The value of each key is its path.
-async fn ask(play: &Play, method: Method, path: &str) -> Outcome<Bytes> {
-    let (guide, bounds, begun) = (play.caller.guide(), play.stage.bounds, Instant::now());
-    let body = if method == Method::PUT { Bytes::from(path.to_owned()) } else { Bytes::new() };
-    while begun.elapsed() < bounds.takeover() {
-        if let Some(mut connection) = guide.connect().await
-            && let Some(answer) =
-                connection.call(method.clone(), path, body.clone(), bounds.request()).await
-            && !answer.status.is_server_error()
-        {
-            return Ok(answer.body);
-        }
-        guide.doubt().await;
-        sleep(play.stage.round()).await;
-    }
-    Err(Failure::failed(
-        "kv does not answer; run the demo again with --keep, and look at the boards' logs",
-    ))
 }
 
 /// What a program says about its version. None: it is not installed.

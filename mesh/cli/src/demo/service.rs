@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::Instant;
 
+use hyper::Method;
+use hyper::body::Bytes;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -202,11 +204,37 @@ pub(super) async fn reigning(stage: &Stage) -> Option<usize> {
     None
 }
 
-/// The process of the service: its id and its start time.
-pub(super) async fn process(play: &Play) -> Option<(Value, Value)> {
-    let body = play.caller.guide().get("/epoch", play.stage.bounds.request()).await?;
-    let mut told: Value = serde_json::from_slice(&body).ok()?;
-    Some((told["pid"].take(), told["started_ms"].take()))
+/// The start time of the service's process. Its id proves nothing: it is the same in each PID namespace.
+///
+/// # Errors
+/// The service does not answer in time.
+pub(super) async fn started(play: &Play) -> Outcome<u64> {
+    let told: Value =
+        serde_json::from_slice(&ask(play, Method::GET, "/epoch").await?).unwrap_or_default();
+    told["started_ms"].as_u64().ok_or_else(|| Failure::failed("kv does not tell its start time"))
+}
+
+/// Repeats a request until the service answers. The value of each key is its path.
+///
+/// # Errors
+/// The service does not answer in time.
+pub(super) async fn ask(play: &Play, method: Method, path: &str) -> Outcome<Bytes> {
+    let (guide, bounds, begun) = (play.caller.guide(), play.stage.bounds, Instant::now());
+    let body = if method == Method::PUT { Bytes::from(path.to_owned()) } else { Bytes::new() };
+    while begun.elapsed() < bounds.takeover() {
+        if let Some(mut connection) = guide.connect().await
+            && let Some(answer) =
+                connection.call(method.clone(), path, body.clone(), bounds.request()).await
+            && !answer.status.is_server_error()
+        {
+            return Ok(answer.body);
+        }
+        guide.doubt().await;
+        sleep(play.stage.round()).await;
+    }
+    Err(Failure::failed(
+        "kv does not answer; run the demo again with --keep, and look at the boards' logs",
+    ))
 }
 
 /// Any living board, because all of them have the operator's key.

@@ -118,13 +118,6 @@ impl Guide {
         }
     }
 
-    /// The answer to `GET path`.
-    pub(in crate::demo) async fn get(&self, path: &str, patience: Duration) -> Option<Bytes> {
-        let mut connection = self.connect().await?;
-        let answer = connection.call(Method::GET, path, Bytes::new(), patience).await?;
-        (answer.status == StatusCode::OK).then_some(answer.body)
-    }
-
     async fn ask(&self, home: &std::path::Path) -> Option<String> {
         let client = Client::new(home.to_owned(), String::new());
         let path = format!("/v1/resolve/{}", self.name);
