@@ -66,11 +66,14 @@ fn a_demo_that_is_interrupted_or_killed_leaves_no_process_behind() {
 #[test]
 fn the_timeline_fits_the_screen_and_keep_keeps_the_folders() {
     let place = Place::new();
-    let words = ["--commit", "async", "--keep"];
+    // A debug build on a busy machine may need longer for a restart than a lease of the default preset lasts.
+    let words = ["--commit", "async", "--keep", "--nodes", "3", "--preset", "wan"];
     let ended = finish_within(demo(&place, &words), "", DEMO_PATIENCE);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     fits(&ended.out);
-    assert!(ended.out.contains("steps held"), "{}", ended.out);
+    for line in ["kv is the same process as before", "steps held"] {
+        assert!(ended.prose().contains(line), "{line}: {}", ended.out);
+    }
     let folder = std::fs::read_dir(&place.0).unwrap().next().unwrap().unwrap().path();
     assert!(folder.join("pi-1/log").exists() && folder.join("acknowledged.log").exists());
 }
