@@ -141,7 +141,16 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
 /// # Errors
 /// The order is refused, or its result is unknown.
 pub(super) async fn order_move(stage: &Stage) -> Outcome<Moved> {
-    operator(stage)?.command(&["failover", NAME], "").await
+    let begun = Instant::now();
+    loop {
+        let moved = operator(stage)?.command(&["failover", NAME], "").await;
+        // The master may choose a better standby at any time, and refuses a move until that board has the state.
+        let is_early = |failure: &Failure| failure.message.contains(r#""code":"not-ready""#);
+        if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > stage.bounds.fill() {
+            return moved;
+        }
+        sleep(stage.round()).await;
+    }
 }
 
 /// Stops and removes the service. Nothing of it may be left.
