@@ -82,5 +82,5 @@ pub use mesh::{
 
 /// Compiles the programs in docs/embedding.md.
 #[cfg(all(doctest, feature = "net"))]
-#[doc = include_str!("../../docs/embedding.md")]
+#[doc = include_str!("../../docs/guides/embedding.md")]
 struct Embedding;

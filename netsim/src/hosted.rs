@@ -7,7 +7,7 @@
 //! T: Hosted ──────────────┘    .run()       └─ Log: what your service did, in order
 //! ```
 //!
-//! `docs/hosted-simulation.md` shows how to write such a test. Your service may only wait for tokio's time,
+//! `docs/guides/hosted-simulation.md` shows how to write such a test. Your service may only wait for tokio's time,
 //! for its [`Active`](hedgerow::hosted::Active), or for another task of its own. The world has no sockets and
 //! no files.
 //!
@@ -90,7 +90,7 @@ impl Simulation {
         Self { plan, hosted: BTreeMap::new(), commit: Commit::Standby, commit_timeout_ms: 5000 }
     }
 
-    /// A simulation of a scenario. `text` is the content of a file as `docs/scenarios.md` describes it.
+    /// A simulation of a scenario. `text` is the content of a file as `docs/develop/scenarios.md` describes it.
     ///
     /// # Errors
     /// Says what is wrong in the text, and where.

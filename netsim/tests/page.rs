@@ -9,7 +9,7 @@ use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::scenario;
 use hedgerow_netsim::world::run;
 
-const PAGE: &str = include_str!("../../docs/scenarios.md");
+const PAGE: &str = include_str!("../../docs/develop/scenarios.md");
 const HEAD: &str = "about = \"x\"\nnodes = 3\nhorizon = \"40s\"\n";
 
 fn examples() -> Vec<Plan> {

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 5] = ["membership", "authority", "failover", "copies", "remote"];
+const PAGES: [&str; 5] =
+    ["design/membership", "design/authority", "design/failover", "design/copies", "guides/remote"];
 
 /// Rules that no change of one place in the core can break, and why.
 const WITHOUT_MUTANT: [(&str, &str); 3] = [

@@ -7,7 +7,7 @@
 //!
 //! Hosts and routers are Linux namespaces without names. No cable leads to the computer's own network. Each
 //! namespace ends with this process, also after `kill -9`. The crate does not depend on the mesh: it runs any
-//! `hedgerow` program. `docs/lab.md` is the manual.
+//! `hedgerow` program. `docs/develop/lab.md` is the manual.
 
 mod board;
 pub mod experiments;
