@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use hedgerow::proto::id::{NodeId, OpId};
 use hedgerow::proto::journal::{self, Durable, Record, ScanError};
 
-use crate::law;
+use crate::distribution;
 use crate::seed::Stream;
 use crate::time::{MILLI, Nanos, SECOND};
 
@@ -392,7 +392,7 @@ impl Disk {
 
     /// How long an fsync of other data on this disk takes, and whether a fault made it slow.
     pub fn latency_of(&self, draws: &mut Stream) -> (Nanos, bool) {
-        let usual = law::fsync(draws);
+        let usual = distribution::fsync(draws);
         let slow = draws.between(SLOW_FSYNC.0, SLOW_FSYNC.1);
         if self.slow { (slow, true) } else { (usual, false) }
     }

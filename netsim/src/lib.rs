@@ -19,6 +19,7 @@ pub mod board;
 pub mod campaign;
 pub mod cue;
 pub mod disk;
+pub mod distribution;
 pub mod evidence;
 pub mod exam;
 pub mod expect;
@@ -29,7 +30,6 @@ pub mod host;
 #[cfg(feature = "hosted")]
 pub mod hosted;
 pub mod invariant;
-pub mod law;
 pub mod net;
 pub mod observe;
 pub mod plan;
@@ -50,3 +50,6 @@ pub mod timeline;
 pub mod told;
 pub mod trace;
 pub mod world;
+
+#[doc(hidden)]
+pub use self::distribution as law;

@@ -24,7 +24,7 @@ use self::memory::Memory;
 use self::nat::Nats;
 use self::weather::Weather;
 
-use crate::law::LinkLaw;
+use crate::distribution::LinkLaw;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};

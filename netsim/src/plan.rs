@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use hedgerow::proto::config::MembershipTiming;
 use hedgerow::proto::promises::Preset;
 
+use crate::distribution::LinkLaw;
 use crate::expect::Expect;
 use crate::faults::Timed;
-use crate::law::LinkLaw;
 use crate::net::IDLE_TIMEOUT;
 use crate::net::datagram::Carrier;
 use crate::observe::Finding;

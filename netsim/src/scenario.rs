@@ -34,9 +34,9 @@ use serde::de::DeserializeOwned;
 use toml::{Spanned, Table, Value};
 
 use crate::cue::Cue;
+use crate::distribution::LinkLaw;
 use crate::expect::Expect;
 use crate::faults::{Fault, LOSS_PERCENT_MAX, Timed};
-use crate::law::LinkLaw;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::Service;

@@ -22,8 +22,8 @@ mod relays;
 mod rough;
 mod services;
 
+use crate::distribution::LinkLaw;
 use crate::faults::{Fault, Timed};
-use crate::law::LinkLaw;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};

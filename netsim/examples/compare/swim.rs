@@ -12,7 +12,7 @@ use foca::{
     AccumulatingRuntime, Config, Foca, Identity, Member, NoCustomBroadcast, OwnedNotification,
     PostcardCodec, Timer,
 };
-use hedgerow_netsim::law::LinkLaw;
+use hedgerow_netsim::distribution::LinkLaw;
 use hedgerow_netsim::net::Net;
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::seed::{self, Purpose, Stream};

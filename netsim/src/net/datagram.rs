@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::Net;
-use crate::law;
+use crate::distribution;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::Nanos;
@@ -120,7 +120,7 @@ impl Net {
             let good_mean = (bad_mean as f64 * good_share / (1.0 - good_share)) as Nanos;
             line.is_bad = !line.is_bad;
             let mean = if line.is_bad { bad_mean } else { good_mean };
-            line.until += law::exponential(line.changes.bits(), mean).max(1);
+            line.until += distribution::exponential(line.changes.bits(), mean).max(1);
         }
         line.is_bad
     }
@@ -171,7 +171,7 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::LinkLaw;
+    use crate::distribution::LinkLaw;
     use crate::time::MILLI;
 
     fn arrivals(loss: u64, bytes: usize) -> Vec<Option<Nanos>> {

@@ -225,7 +225,7 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::LinkLaw;
+    use crate::distribution::LinkLaw;
     use crate::net::{Arrival, Load};
     use crate::queue::Due;
 
