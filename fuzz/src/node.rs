@@ -10,24 +10,27 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use hedgerow::proto::bounded::{Blob, List, Text};
-use hedgerow::proto::failover::active::Found;
-use hedgerow::proto::id::{Epoch, Incarnation, NodeId, OpId};
-use hedgerow::proto::io::{
+use hedgerow_core::base::bounded::{Blob, List, Text};
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::{Epoch, Incarnation, NodeId, OpId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::interface::effects::Effects;
+use hedgerow_core::interface::io::{
     Capture, Command, Effect, Event, Exit, Input, NotFetched, Report, Transferred,
 };
-use hedgerow::proto::journal;
-use hedgerow::proto::machine::{Effects, Time};
-use hedgerow::proto::node::Node;
-use hedgerow::proto::order::{Action, Endpoint, Instance, Serving};
-use hedgerow::proto::record::Leave;
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::table::CheckpointId;
-use hedgerow::proto::wire::authority::{AppOk, PreVoteOk, VoteOk};
-use hedgerow::proto::wire::copies::{Stored, Unstorable};
-use hedgerow::proto::wire::failover::{Claim, Claimed, Grant, Pass, Submit};
-use hedgerow::proto::wire::gossip::{Answer, Fact, Facts, ProbeAck};
-use hedgerow::proto::wire::{self, FrameError, Message, codec};
+use hedgerow_core::interface::journal;
+use hedgerow_core::node::Node;
+use hedgerow_core::parts::failover::active::Found;
+use hedgerow_core::service::order::{Action, Endpoint, Instance, Serving};
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Leave;
+use hedgerow_core::wire;
+use hedgerow_core::wire::authority::{AppOk, PreVoteOk, VoteOk};
+use hedgerow_core::wire::copies::{Stored, Unstorable};
+use hedgerow_core::wire::failover::{Claim, Claimed, Grant, Pass, Submit};
+use hedgerow_core::wire::gossip::{Answer, Fact, Facts, ProbeAck};
+use hedgerow_core::wire::{FrameError, Message};
 
 use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
@@ -514,7 +517,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::wire::failover::Spec;
+    use hedgerow_core::wire::failover::Spec;
 
     use super::*;
 

@@ -1,16 +1,16 @@
 //! Fuzzes signed values: a value counts as genuine only if its signer made exactly these bytes.
 
-use hedgerow::proto::admission;
-use hedgerow::proto::config::Belonging;
-use hedgerow::proto::id::{CellId, Incarnation, Keypair, PublicKey};
-use hedgerow::proto::members::Members;
-use hedgerow::proto::myself::Myself;
-use hedgerow::proto::order::{Action, Instance, Order, Serving, SignedOrder};
-use hedgerow::proto::record::{Admission, Leave};
-use hedgerow::proto::signed::{Signable, Signed};
-use hedgerow::proto::ticket::{Credential, Revocation, Revoked};
-use hedgerow::proto::wire::codec;
-use hedgerow::proto::wire::hello::Hello;
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::{CellId, Incarnation, Keypair, PublicKey};
+use hedgerow_core::base::signed::{Signable, Signed};
+use hedgerow_core::interface::config::Belonging;
+use hedgerow_core::service::order::{Action, Instance, Order, Serving, SignedOrder};
+use hedgerow_core::state::members::Members;
+use hedgerow_core::trust::admission;
+use hedgerow_core::trust::myself::Myself;
+use hedgerow_core::trust::record::{Admission, Leave};
+use hedgerow_core::trust::ticket::{Credential, Revocation, Revoked};
+use hedgerow_core::wire::hello::Hello;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

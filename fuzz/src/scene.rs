@@ -2,18 +2,20 @@
 
 use std::sync::LazyLock;
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::config::{Config, MembershipTiming};
-use hedgerow::proto::id::{CellId, Incarnation, Keypair, MeshId, NodeId};
-use hedgerow::proto::order::{Action, Order, SignedOrder};
-use hedgerow::proto::promises::Preset;
-use hedgerow::proto::record::{Board, Class, Name, NodeRecord, Reachability};
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::spec::{Commit, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec};
-use hedgerow::proto::ticket::{Address, Bootstrap, Credential, Role, Ticket, TicketRequest};
-use hedgerow::proto::wire::gossip::Joined;
-use hedgerow::proto::wire::hello::Hello;
-use hedgerow::proto::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::{CellId, Incarnation, Keypair, MeshId, NodeId};
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::interface::config::{Config, MembershipTiming};
+use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::service::spec::{
+    Commit, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec,
+};
+use hedgerow_core::trust::record::{Board, Class, Name, NodeRecord, Reachability};
+use hedgerow_core::trust::ticket::{Address, Bootstrap, Credential, Role, Ticket, TicketRequest};
+use hedgerow_core::wire::gossip::Joined;
+use hedgerow_core::wire::hello::Hello;
+use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use zeroize::Zeroizing;
 
 /// The time of day, unix seconds.

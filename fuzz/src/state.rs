@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use hedgerow::proto::wire::codec;
+use hedgerow_core::base::codec;
 use hedgerow_replication::chunk::{ChunkSource, MemChunks};
 use hedgerow_replication::manifest::{Kind, Manifest, ManifestBuilder, Meta};
 use hedgerow_replication::path::{Blob, RelPath};

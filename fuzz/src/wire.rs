@@ -1,25 +1,27 @@
 //! Fuzzes what the program reads from a peer, from the journal, and from a text that a person pasted.
 
-use hedgerow::proto::bounded::{Blob, List, Text};
-use hedgerow::proto::directory::Announcement;
-use hedgerow::proto::drill::Drill;
-use hedgerow::proto::id::{Digest16, Epoch, Incarnation, Term};
-use hedgerow::proto::journal::{self, Durable, MAGIC, Record};
-use hedgerow::proto::machine::{Effects, Time};
-use hedgerow::proto::node::Node;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::{CheckpointId, Generation, Row, Table, Version};
-use hedgerow::proto::ticket::Ticket;
-use hedgerow::proto::voters::{KnownVoters, SignedTable, VoterChange};
-use hedgerow::proto::wire::authority::{App, AppOk, PreVote, Signs, Vote};
-use hedgerow::proto::wire::codec::GROWTH_BYTES_MAX;
-use hedgerow::proto::wire::copies::Offer;
-use hedgerow::proto::wire::failover::{Claim, Claimed, Drilled, Renew, Submit, WantKey};
-use hedgerow::proto::wire::gossip::{
+use hedgerow_core::base::bounded::{Blob, List, Text};
+use hedgerow_core::base::codec::{self, GROWTH_BYTES_MAX};
+use hedgerow_core::base::id::{Digest16, Epoch, Incarnation, Term};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::effects::Effects;
+use hedgerow_core::interface::journal::{self, Durable, MAGIC, Record};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::drill::Drill;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::directory::Announcement;
+use hedgerow_core::state::table::{CheckpointId, Generation, Row, Table, Version};
+use hedgerow_core::state::voters::{KnownVoters, SignedTable, VoterChange};
+use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_core::wire;
+use hedgerow_core::wire::authority::{App, AppOk, PreVote, Signs, Vote};
+use hedgerow_core::wire::copies::Offer;
+use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, Renew, Submit, WantKey};
+use hedgerow_core::wire::gossip::{
     Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Standing, Summary,
 };
-use hedgerow::proto::wire::hello::{Refusal, Refused};
-use hedgerow::proto::wire::{self, FRAME_BYTES_MAX, Message, codec};
+use hedgerow_core::wire::hello::{Refusal, Refused};
+use hedgerow_core::wire::{FRAME_BYTES_MAX, Message};
 
 use crate::Seed;
 use crate::bytes::Bytes;

@@ -12,11 +12,16 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-pub use active::{Active, CommitError, Lease, Right};
+pub use active::{Active, Lease, Right};
+pub use hedgerow_core::interface::commit::CommitError;
 #[cfg(feature = "net")]
 pub(crate) use state::FOLDER;
 pub use state::{Checkpoint, Restored, StateError};
 pub use tasks::perform;
+
+/// The program of a hosted service, as its specification names it.
+#[cfg(feature = "net")]
+pub(crate) const COMMAND: &str = "@hosted";
 
 /// A future on the heap.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -51,36 +51,43 @@
 //!
 //! # Inside
 //!
-//! [`proto`] is the core: it uses no clock, socket or file, and the simulator runs it too. [`net`] drives the
-//! core with real ones, [`workload`] runs services as processes, and [`mesh`] is the interface for
-//! applications. `docs/architecture.md` explains more.
+//! `docs/design/architecture.md` describes the crates below this one, and the modules of this one.
 
-#[cfg(any(feature = "net", feature = "workloads"))]
-pub mod clock;
-#[cfg(feature = "containers")]
-mod containers;
-#[cfg(feature = "control")]
-pub mod control;
 #[cfg(feature = "net")]
-pub mod error;
+mod agent;
+#[cfg(feature = "control")]
+mod api;
+#[cfg(feature = "net")]
+mod board;
+mod compat;
+#[cfg(feature = "net")]
+mod copies;
 #[cfg(feature = "hosted")]
 pub mod hosted;
 #[cfg(feature = "net")]
 pub mod mesh;
 #[cfg(feature = "net")]
-pub mod net;
-pub mod proto;
-pub mod words;
+mod runtime;
+#[cfg(feature = "net")]
+mod updates;
 #[cfg(feature = "workloads")]
 pub mod workload;
 
+/// Errors of starting and running a board.
+#[cfg(feature = "net")]
+pub mod error {
+    pub use crate::agent::error::{Gone, RunError, StartError};
+}
+
+#[doc(hidden)]
+pub use compat::*;
 #[cfg(feature = "net")]
 pub use mesh::{
     Active, Builder, Checkpoint, Event, Hosted, Members, Mesh, MeshError, Meshes, OperatorKey,
     Resolved, Restored, Service, Ticket, Topic,
 };
 
-/// Compiles the programs in docs/embedding.md.
+/// Compiles the programs in docs/guides/embedding.md.
 #[cfg(all(doctest, feature = "net"))]
 #[doc = include_str!("../../docs/guides/embedding.md")]
 struct Embedding;

@@ -28,36 +28,36 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, Reply, ViewState};
+pub use hedgerow_core::interface::io::{Event, InstanceView};
+pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
+pub use hedgerow_core::service::order::Action;
+pub use hedgerow_core::trust::record::Class;
+pub use hedgerow_core::trust::ticket::Ticket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+pub use self::builder::{Builder, LeasePreset};
+pub use self::caller::Caller;
+pub use self::error::MeshError;
+pub use self::events::Events;
+pub use self::founding::OperatorKey;
+pub use self::guard::{Connection, Guarded};
+pub use self::members::{Member, Members, Standing};
+pub use self::memory::Meshes;
+pub use self::places::Resolved;
+pub use self::service::{Service, ServiceBuilder};
+pub use self::topic::{Heard, PublishError, Subscriber, Topic};
+use crate::agent::{Client, Node};
+pub use crate::agent::{Observed, Stamped, Status};
+#[cfg(feature = "control")]
+use crate::api::Control;
+use crate::board::home::Home;
 pub use crate::hosted::{
     Active, BoxFuture, Checkpoint, CommitError, Fault, Hosted, Lease, Restored, StateError,
 };
-pub use crate::net::{Observed, Stamped, Status};
-pub use crate::proto::address::{AddressError, FloatingAddress};
-pub use crate::proto::io::{Event, InstanceView};
-pub use crate::proto::order::Action;
-pub use crate::proto::record::Class;
-pub use crate::proto::ticket::Ticket;
-pub use builder::{Builder, LeasePreset};
-pub use caller::Caller;
-pub use error::MeshError;
-pub use events::Events;
-pub use founding::OperatorKey;
-pub use guard::{Connection, Guarded};
-pub use members::{Member, Members, Standing};
-pub use memory::Meshes;
-pub use places::Resolved;
-pub use service::{Service, ServiceBuilder};
-pub use topic::{Heard, PublishError, Subscriber, Topic};
-
-#[cfg(feature = "control")]
-use crate::control::Control;
-use crate::net::hosted::Hosts;
-use crate::net::{Client, Home, Node};
-use crate::proto::id::NodeId;
-use crate::proto::io::{Command, Reply, ViewState};
+use crate::runtime::hosts::Hosts;
 
 /// How long a shutdown waits until the standbys have taken over.
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);

@@ -2,21 +2,22 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::config::{Config, MembershipTiming};
-use hedgerow::proto::id::{CellId, Keypair, MeshId, NodeId, OpId, Term};
-use hedgerow::proto::io::{Command, Input, StatusView};
-use hedgerow::proto::machine::{Effects, Time};
-use hedgerow::proto::node::Node;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::promises::Preset;
-use hedgerow::proto::reason::Reason;
-use hedgerow::proto::record::{Board as Facts, Class};
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::ticket::{
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::{CellId, Keypair, MeshId, NodeId, OpId, Term};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::interface::config::{Config, MembershipTiming};
+use hedgerow_core::interface::effects::Effects;
+use hedgerow_core::interface::io::{Command, Input, StatusView};
+use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::trust::record::{Board as Facts, Class};
+use hedgerow_core::trust::ticket::{
     Address, Bootstrap, Credential, Revocation, Revoked, Role, Ticket, TicketRequest,
 };
-use hedgerow::proto::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use zeroize::Zeroizing;
 
 use crate::disk::Disk;

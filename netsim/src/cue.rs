@@ -15,10 +15,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use hedgerow::proto::io::{Effect, Input};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::wire::failover::Claimed;
-use hedgerow::proto::wire::{MESSAGE_NAMES, Message};
+use hedgerow_core::interface::io::{Effect, Input};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::wire::failover::Claimed;
+use hedgerow_core::wire::{MESSAGE_NAMES, Message};
 
 use crate::observe::{Observation, What};
 use crate::queue::BoardIndex;

@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use hedgerow::proto::id::{NodeId, OpId};
-use hedgerow::proto::journal::{self, Durable, Record, ScanError};
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::interface::journal::{self, Durable, Record, ScanError};
 
 use crate::distribution;
 use crate::seed::Stream;

@@ -5,7 +5,7 @@
 //! on every machine, but results of libm differ between machines. So `ln` and `exp` are computed here from
 //! the four basic IEEE operations, which are exact everywhere.
 
-use hedgerow::proto::promises::Preset;
+use hedgerow_core::base::promises::Preset;
 use serde::{Deserialize, Serialize};
 
 use crate::seed::{Purpose, Stream};

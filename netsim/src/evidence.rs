@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::StatusView;
-use hedgerow::proto::reason::Reason;
-use hedgerow::proto::table::Row;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::StatusView;
+use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::state::table::Row;
 
 use crate::queue::BoardIndex;
 use crate::service::Point;

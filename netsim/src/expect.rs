@@ -1,6 +1,6 @@
 //! The expectations of scenarios. They are judged only by what boards answer, as an operator would see it.
 
-use hedgerow::proto::id::NodeId;
+use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::evidence::Evidence;

@@ -1,6 +1,6 @@
 //! Replays a recording of a real board: the same core gets the same calls, and must return the same effects.
 //!
-//! `hedgerow up --record FILE` writes a recording, see [`hedgerow::proto::recording`]. The replay repeats
+//! `hedgerow up --record FILE` writes a recording, see [`hedgerow_core::interface::recording`]. The replay repeats
 //! every call and compares the digest of its effects with the recorded one. So you see what the board really
 //! did.
 
@@ -8,9 +8,10 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use hedgerow::proto::io::{Effect, Input};
-use hedgerow::proto::machine::{Effects, Time};
-use hedgerow::proto::recording::{Recording, digest};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::effects::Effects;
+use hedgerow_core::interface::io::{Effect, Input};
+use hedgerow_core::interface::recording::{Recording, digest};
 
 /// The result of a replay.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -33,10 +34,10 @@ pub struct Flight {
 pub fn is_recording(path: &Path) -> bool {
     let mut head = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| {
-        let magic = hedgerow::proto::recording::MAGIC;
+        let magic = hedgerow_core::interface::recording::MAGIC;
         std::io::Read::read_to_end(&mut std::io::Read::take(file, magic.len() as u64), &mut head)
     });
-    read.is_ok() && head == hedgerow::proto::recording::MAGIC
+    read.is_ok() && head == hedgerow_core::interface::recording::MAGIC
 }
 
 /// Replays a recording until its end, or until a call has other effects than recorded. Prints all inputs and

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hedgerow::proto::id::{Digest16, Epoch, NodeId};
-use hedgerow::proto::io::{Begin, Exit};
-use hedgerow::proto::machine::Time;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{Begin, Exit};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 
 use crate::seed::{Purpose, Stream};
 use crate::service::{Point, WRITE_INTERVAL};

@@ -27,19 +27,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow::hosted::{Checkpoint, Fault, Hosted, Restored};
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::spec::{Commit, OnIsolation};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::{Commit, OnIsolation};
 
-use crate::campaign;
-use crate::faults;
+pub use self::log::{Log, Note};
 use crate::observe::{Finding, Watcher};
 use crate::plan::{Outcome, Plan};
 use crate::scenario::{self, ScenarioError};
 use crate::swarm::{self, BOARDS, Schedule};
 use crate::timeline::Timeline;
-use crate::world;
-
-pub use log::{Log, Note};
+use crate::{campaign, faults, world};
 
 /// The rule that is broken when your own check finds something wrong, see [`Note::finding`].
 pub const OWN_CHECK: &str = "own-check";

@@ -11,8 +11,6 @@ use clap::{Parser, Subcommand};
 use hedgerow_netsim::campaign::{self, Campaign};
 use hedgerow_netsim::exam::sampled::{self, Sample};
 use hedgerow_netsim::exam::{self, Shard};
-use hedgerow_netsim::flight;
-use hedgerow_netsim::golden;
 use hedgerow_netsim::observe::{Finding, Watcher};
 use hedgerow_netsim::plan::Outcome;
 use hedgerow_netsim::queue::BoardIndex;
@@ -20,10 +18,10 @@ use hedgerow_netsim::replay::Replay;
 use hedgerow_netsim::report::Report;
 use hedgerow_netsim::scenario::{self, BOARDS_MAX};
 use hedgerow_netsim::shrink::{self, Shrunk};
-use hedgerow_netsim::story;
 use hedgerow_netsim::swarm::Schedule;
 use hedgerow_netsim::time::{SECOND, Seconds};
 use hedgerow_netsim::timeline::Timeline;
+use hedgerow_netsim::{flight, golden, story};
 
 /// Like `println`, but a closed pipe (`netsim … | head`) causes no panic, and a full disk ends the program
 /// with exit code 2.
@@ -263,7 +261,7 @@ fn fly(file: &Path, show: &Show) -> Result<bool> {
         return Ok(true);
     };
     say!("FAILED call {call} had other effects than recorded");
-    let (was, is) = (&flight.version, hedgerow::proto::recording::VERSION);
+    let (was, is) = (&flight.version, hedgerow_core::interface::recording::VERSION);
     match was == is {
         true => say!(
             "  if another commit of version {is} recorded this file, replay it with that commit"

@@ -17,13 +17,12 @@ mod weather;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use hedgerow::proto::id::NodeId;
+use hedgerow_core::base::id::NodeId;
 
 use self::datagram::Datagrams;
 use self::memory::Memory;
 use self::nat::Nats;
 use self::weather::Weather;
-
 use crate::distribution::LinkLaw;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
@@ -493,7 +492,7 @@ mod tests {
     use super::*;
 
     fn nodes() -> [(BoardIndex, NodeId); 2] {
-        [0, 1].map(|board| (board, hedgerow::proto::id::PublicKey([board as u8; 32])))
+        [0, 1].map(|board| (board, hedgerow_core::base::id::PublicKey([board as u8; 32])))
     }
 
     fn net(loss: u64) -> (Net, ConnIndex, Queue) {

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::{NodeId, OpId};
-use hedgerow::proto::io::{Effect, Input};
-use hedgerow::proto::journal::{Durable, Record};
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::interface::io::{Effect, Input};
+use hedgerow_core::interface::journal::{Durable, Record};
 
 use crate::faults::Fault;
 use crate::invariant::{self, Invariant};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::config::MembershipTiming;
-use hedgerow::proto::promises::Preset;
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::interface::config::MembershipTiming;
 
 use crate::distribution::LinkLaw;
 use crate::expect::Expect;

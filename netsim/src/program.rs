@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use hedgerow::proto::io::CommitOutcome;
-use hedgerow::proto::machine::Time;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::spec::ServiceSpec;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::CommitOutcome;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
 
 use crate::observe::What;
 use crate::queue::BoardIndex;

@@ -27,12 +27,13 @@ use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use hedgerow::proto::promises::Preset;
-use hedgerow::proto::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::{Spanned, Table, Value};
 
+pub use self::write::{entry_text, line, text};
 use crate::cue::Cue;
 use crate::distribution::LinkLaw;
 use crate::expect::Expect;
@@ -42,8 +43,6 @@ use crate::queue::BoardIndex;
 use crate::service::Service;
 use crate::shelf::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
-
-pub use write::{entry_text, line, text};
 
 /// The most boards of one world.
 pub const BOARDS_MAX: BoardIndex = 1024;

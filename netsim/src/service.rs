@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::holdings::Held;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::spec::{
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::{
     Commit, KeepStates, Later, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec,
 };
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
 
 use crate::queue::BoardIndex;
 use crate::time::{MILLI, Nanos};

@@ -16,9 +16,9 @@ mod names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use hedgerow::proto::holdings::Held;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::Loss;
 use hedgerow_replication::{ManifestHash, Transfer};

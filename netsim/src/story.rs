@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::order::Instance;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::service::order::Instance;
 
 use crate::invariant::lineage::{Lineage, Written};
 use crate::observe::{Observation, What};
@@ -223,7 +223,7 @@ impl Story {
     }
 
     /// A new table was written. It may replace standbys, or complete a joint table that another board began.
-    fn made(&mut self, version: hedgerow::proto::table::Version) {
+    fn made(&mut self, version: hedgerow_core::state::table::Version) {
         let Some(made) = self.lineage.get(version) else { return };
         let Some(joint) = made.from.and_then(|from| self.lineage.get(from)) else { return };
         let replaced = made.table.rows.iter().filter(|row| {

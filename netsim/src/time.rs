@@ -6,8 +6,8 @@
 
 use core::fmt;
 
-use hedgerow::proto::effective_time::BUILD_UNIX;
-use hedgerow::proto::machine::Time;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::trust::effective_time::BUILD_UNIX;
 
 /// True time or a duration, nanoseconds.
 pub type Nanos = u64;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event, Input};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::table::{Row, Version};
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::copies::{Offer, Stored};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event, Input};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::{Row, Version};
+use hedgerow_core::wire::Message;
+use hedgerow_core::wire::copies::{Offer, Stored};
 
 use crate::observe::{Finding, Observation, Watcher, What};
 use crate::queue::BoardIndex;

@@ -3,7 +3,7 @@
 //! A campaign fails if its boards never report one of these events, because it has not tested that part of
 //! the protocol. A new event does not compile until it is named here.
 
-use hedgerow::proto::io::Event;
+use hedgerow_core::interface::io::Event;
 
 macro_rules! events {
     ($($event:ident),* $(,)?) => {

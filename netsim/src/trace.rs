@@ -3,9 +3,9 @@
 //! Two runs with the same hash did the same. Messages are hashed as frames, so the hash also covers the
 //! codec.
 
-use hedgerow::proto::io::{Effect, Event, Input, Reply};
-use hedgerow::proto::reason::Reason;
-use hedgerow::proto::wire::codec;
+use hedgerow_core::base::codec;
+use hedgerow_core::interface::io::{Effect, Event, Input, Reply};
+use hedgerow_core::interface::reason::Reason;
 
 use crate::observe::{Observation, What};
 

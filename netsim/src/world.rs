@@ -1,6 +1,6 @@
 //! The world holds true time, the boards and the network between them, and decides what happens next.
 //!
-//! The world drives each production [`Node`](hedgerow::proto::node::Node) exactly as the real driver does:
+//! The world drives each production [`Node`](hedgerow_core::node::Node) exactly as the real driver does:
 //! first the timers that are due, then one input, then the effects of that input in order. Everything that
 //! will happen is in one queue, and the order of the queue is the order of the run.
 //!
@@ -36,8 +36,8 @@ mod weather;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::order::SignedOrder;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::order::SignedOrder;
 
 use crate::board::{Board, Operator};
 use crate::evidence::{Blame, ServiceRecord};
@@ -52,10 +52,9 @@ use crate::tally::Tally;
 use crate::time::{MILLI, Nanos, SECOND};
 use crate::world::dial::Dial;
 use crate::world::operator::Wanted;
-use crate::world::task::Task;
-
 pub use crate::world::program::run_programs;
 pub use crate::world::rules::RULES;
+use crate::world::task::Task;
 
 /// See the module.
 pub struct World {

@@ -4,7 +4,7 @@ use std::env;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use hedgerow::words::shell::quoted;
+use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
 use serde::Serialize;

@@ -7,7 +7,7 @@
 //! ```text
 //! script (what happens), acts (to the service) ─▶ play ─▶ stage (boards, watching) ─▶ board ─▶ `up`
 //! trial (one act, repeated) ─────────────┘    ├▶ caller (writes to the service by its name)
-//!                                             ├▶ ears (the events of the boards)
+//!                                             ├▶ events (of all boards)
 //!                                             └▶ report (what was measured)
 //! ```
 //!
@@ -21,7 +21,7 @@ mod bounds;
 mod caller;
 mod deaths;
 mod dice;
-mod ears;
+mod events;
 mod oci;
 mod play;
 mod processes;
@@ -37,11 +37,11 @@ use std::time::Duration;
 use hedgerow::net::random_seed;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::play::{Load, Play};
+pub(crate) use self::update::page::serve_page;
 use crate::args::{CommitArg, DemoArgs, TrialArgs};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use play::{Load, Play};
-pub(crate) use update::page::serve_page;
 
 /// The writes of the demo's clients.
 const LOAD: Load = Load { connections: 8, every: Duration::from_millis(20) };

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use hedgerow::words::shell::quoted;
+use hedgerow_core::words::shell::quoted;
 
 use crate::exit::{Exit, Failure, Outcome};
 

@@ -9,11 +9,10 @@ use std::process::ExitCode;
 
 use hedgerow::error::{RunError, StartError};
 use hedgerow::net::HomeError;
-use hedgerow::proto::node::RecoverError;
-use hedgerow::proto::ticket::TicketError;
+use hedgerow_core::node::RecoverError;
+use hedgerow_core::trust::ticket::TicketError;
 
-use crate::context;
-use crate::text;
+use crate::{context, text};
 
 /// The exit codes of `hedgerow`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

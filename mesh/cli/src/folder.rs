@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use hedgerow::control::ShortPath;
 use hedgerow::net::{Home, HomeError, write_durably};
-use hedgerow::proto::id::MeshId;
-use hedgerow::proto::journal;
-use hedgerow::proto::ticket::Ticket;
+use hedgerow_core::base::id::MeshId;
+use hedgerow_core::interface::journal;
+use hedgerow_core::trust::ticket::Ticket;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 

@@ -4,20 +4,18 @@
 //! no other boards yet. The lock of the folder is held, so no node runs meanwhile.
 
 use hedgerow::net::{Home, KeyFile, random_seed};
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::id::MeshId;
-use hedgerow::proto::ticket::{Role, Ticket, TicketRequest};
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::MeshId;
+use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
 use crate::names::ShortName;
 use crate::schema::Prepared;
 use crate::service::operator;
-use crate::settings;
-use crate::text;
 use crate::ticket::{log, now};
 use crate::unattended::Starter;
+use crate::{folder, settings, text};
 
 /// Founds the mesh `name`. The output suggests `up` if the user starts the board.
 ///

@@ -6,17 +6,15 @@
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use hedgerow::net::Home;
-use hedgerow::proto::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
+use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
 use crate::schema::Prepared;
 use crate::service::operator;
-use crate::settings;
-use crate::text;
 use crate::ticket::now;
 use crate::unattended::Starter;
+use crate::{folder, settings, text};
 
 /// If a ticket seems to come from further in the future, one of the two clocks is wrong.
 const CLOCK_SLACK_SECONDS: u64 = 3_600;
@@ -150,12 +148,13 @@ fn read_stdin() -> Outcome<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hedgerow::net::random_seed;
-    use hedgerow::proto::bounded::List;
-    use hedgerow::proto::id::Keypair;
-    use hedgerow::proto::record::Name;
-    use hedgerow::proto::ticket::{Role, TicketRequest};
+    use hedgerow_core::base::bounded::List;
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::trust::record::Name;
+    use hedgerow_core::trust::ticket::{Role, TicketRequest};
+
+    use super::*;
 
     fn body(issued: u64, expires: u64) -> TicketBody {
         let request = TicketRequest {

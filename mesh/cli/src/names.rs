@@ -5,8 +5,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use hedgerow::proto::promises::Preset;
-use hedgerow::proto::record::{NAME_BYTES_MAX, Name};
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::trust::record::{NAME_BYTES_MAX, Name};
 use serde::Deserialize;
 
 /// A name that is easy to type and to tell apart: letters, digits, `-`, `_` and `.`.

@@ -4,9 +4,9 @@ use std::io::{self, Read as _};
 use std::time::Duration;
 
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
-use hedgerow::proto::bounded::Text;
-use hedgerow::proto::remote::{REQUEST_BYTES_MAX, Request, SignedRequest, Task, WORDS_MAX};
-use hedgerow::proto::signed::Signed;
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Request, SignedRequest, Task, WORDS_MAX};
 use serde_json::Value;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;

@@ -6,14 +6,14 @@
 mod service;
 
 pub(crate) use hedgerow::control::schema::{EventLine, Imported, Problem, Status, Version};
-use hedgerow::proto::id::{Digest16, MeshId, NodeId};
-pub(crate) use hedgerow::proto::io::{
+use hedgerow_core::base::id::{Digest16, MeshId, NodeId};
+pub(crate) use hedgerow_core::interface::io::{
     InstanceView as Instance, MasterView as Master, NodeView as Node, ResolvedView as Resolved,
     ViewState, WhyView as Why,
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use service::{Logs, Moved, active, copy};
+pub(crate) use self::service::{Logs, Moved, active, copy};
 
 /// `hedgerow version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use hedgerow::words::shell::quote;
+use hedgerow_core::words::shell::quote;
 use tokio::time::timeout;
 
 pub(crate) use self::ping::ping;
@@ -210,11 +210,11 @@ mod tests {
 
     #[test]
     fn who_leaves_by_force_is_told_what_that_cost() {
-        let root = hedgerow::proto::id::Keypair::from_seed(&[1; 32]).public();
+        let root = hedgerow_core::base::id::Keypair::from_seed(&[1; 32]).public();
         let status = |up: u32, ready: bool| -> Status {
             serde_json::from_value(serde_json::json!({
                 "node": root,
-                "mesh": hedgerow::proto::id::MeshId::of_root(&root), "mesh_name": "home", "name": "a",
+                "mesh": hedgerow_core::base::id::MeshId::of_root(&root), "mesh_name": "home", "name": "a",
                 "incarnation": 1, "view": "whole", "view_why": "", "up": up, "suspect": 0,
                 "down": 3 - up, "left": 0, "nodes": [],
                 "master": {

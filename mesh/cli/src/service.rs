@@ -28,10 +28,10 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use hedgerow::proto::order::Action;
-use hedgerow::proto::spec::ServiceSpec;
-use hedgerow::proto::wire::WIRE_VERSION_MIN;
 pub(crate) use hedgerow_compose::Options;
+use hedgerow_core::service::order::Action;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
 
 pub(crate) use self::choices::Choices;
@@ -40,10 +40,9 @@ use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::encoding::decode;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
 use crate::names::ShortName;
 use crate::schema::{Done, Instance, Moved, Node, Version};
-use crate::text;
+use crate::{folder, text};
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);

@@ -4,17 +4,16 @@
 //! because a key with a typo would have no effect otherwise.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::num::NonZeroU64;
 use std::path::Path;
+use std::{fs, io};
 
 use hedgerow::net::remote::Access;
 use hedgerow::net::{Home, NatSettings, Settings, write_durably};
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::config::MembershipTiming;
-use hedgerow::proto::record::LABELS_MAX;
-use hedgerow::proto::ticket::Ticket;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::interface::config::MembershipTiming;
+use hedgerow_core::trust::record::LABELS_MAX;
+use hedgerow_core::trust::ticket::Ticket;
 use serde::Deserialize;
 
 use crate::args::UpArgs;
@@ -158,7 +157,9 @@ fn given(list: Vec<String>) -> Option<Vec<String>> {
 
 fn bounded(
     labels: Vec<(ShortName, ShortName)>,
-) -> Outcome<List<(hedgerow::proto::record::Name, hedgerow::proto::record::Name), LABELS_MAX>> {
+) -> Outcome<
+    List<(hedgerow_core::trust::record::Name, hedgerow_core::trust::record::Name), LABELS_MAX>,
+> {
     let pairs: Vec<_> = labels.iter().map(|(k, v)| (k.to_name(), v.to_name())).collect();
     List::try_from(pairs).map_err(|over| {
         let message = format!("{} labels; a board has {LABELS_MAX} at most", over.len);

@@ -7,7 +7,7 @@ mod restore;
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::io::{StateView, StatesView};
+use hedgerow_core::interface::io::{StateView, StatesView};
 
 pub(crate) use self::at::At;
 pub(crate) use self::export::export;
@@ -66,7 +66,7 @@ fn for_people(listed: &StatesView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::id::Keypair;
+    use hedgerow_core::base::id::Keypair;
 
     use super::*;
 

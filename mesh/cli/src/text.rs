@@ -3,7 +3,7 @@
 //! Names and reasons come from tickets, other boards and files, and may contain anything. [`for_terminal`] cleans
 //! everything that this program prints.
 
-pub(crate) use hedgerow::words::plain::{clean, date};
+pub(crate) use hedgerow_core::words::plain::{clean, date};
 
 /// The width of the screen for all texts.
 pub(crate) const WIDTH: usize = 80;

@@ -7,7 +7,7 @@ mod revoke;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use hedgerow::net::{Home, KeyFile};
-use hedgerow::proto::id::Keypair;
+use hedgerow_core::base::id::Keypair;
 
 use crate::args::TicketCommand;
 use crate::context::Context;
@@ -95,7 +95,7 @@ fn root_key(context: &Context) -> Outcome<Keypair> {
 
 /// Checks that the root key belongs to the mesh of the running board.
 fn same_mesh(root: &Keypair, status: &crate::schema::Status) -> Outcome {
-    let mesh = hedgerow::proto::id::MeshId::of_root(&root.public());
+    let mesh = hedgerow_core::base::id::MeshId::of_root(&root.public());
     if mesh == status.mesh {
         return Ok(());
     }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow::net::{Client, Home};
-use hedgerow::proto::id::Digest16;
-use hedgerow::proto::io::{Command, Reply, StatusView, ViewState};
-use hedgerow::proto::ticket::{TICKET_TEXT_BYTES_MAX, Ticket};
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::interface::io::{Command, Reply, StatusView, ViewState};
+use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::args::UpArgs;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hedgerow::control::Control;
 use hedgerow::net::{Home, Node, Observed};
-use hedgerow::proto::io::Event;
+use hedgerow_core::interface::io::Event;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
 use tokio::signal::unix::{self, SignalKind};
@@ -19,12 +19,9 @@ use tracing_subscriber::EnvFilter;
 use crate::args::UpArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
-use crate::launcher;
 use crate::schema::Running;
-use crate::settings;
-use crate::systemd;
 use crate::unattended::{TicketFiles, attend};
+use crate::{folder, launcher, settings, systemd};
 
 /// How long the network may take to close its connections.
 const GOODBYE_WAIT: Duration = Duration::from_secs(5);

@@ -1,16 +1,15 @@
 //! Maintenance by an operator: `drain`, `undrain`, `checkpoint` and `recover`.
 
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::order::Action;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::order::Action;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::schema::{Done, Status};
 use crate::service::operator::order;
-use crate::text;
-use crate::which;
+use crate::{text, which};
 
 /// Drains a board, so that it hosts and decides nothing, or ends that.
 ///

@@ -65,9 +65,10 @@ fn meant(nodes: Vec<Node>, given: &str) -> Vec<Node> {
 
 #[cfg(test)]
 mod tests {
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::trust::record::Class;
+
     use super::*;
-    use hedgerow::proto::id::Keypair;
-    use hedgerow::proto::record::Class;
 
     fn node(seed: u8, name: &str, state: &'static str) -> Node {
         Node {

@@ -20,10 +20,8 @@ mod yaml;
 
 use std::path::{Path, PathBuf};
 
-use hedgerow::proto::containers::{CONTAINERS_MAX, Containers, Mount};
-
 pub use error::{ComposeError, Place};
-
+use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers, Mount};
 use mounts::Paths;
 use variables::Variables;
 use volumes::{Volumes, is_plain};

@@ -1,6 +1,6 @@
 //! The limits of a container: the keys of the service, and those of `deploy`, which come first.
 
-use hedgerow::proto::containers::Container;
+use hedgerow_core::service::containers::Container;
 
 use crate::error::ComposeError;
 use crate::keys::{DEPLOY, LIMITS};

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use hedgerow::proto::containers::ContainerPort;
-use hedgerow::proto::spec::PORTS_MAX;
+use hedgerow_core::service::containers::ContainerPort;
+use hedgerow_core::service::spec::PORTS_MAX;
 
 use crate::Port;
 use crate::error::{ComposeError, Place};

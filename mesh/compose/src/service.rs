@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use hedgerow::proto::containers::{
+use hedgerow_core::service::containers::{
     After, Container, ContainerHealth, Device, Image, RestartContainer, Until,
 };
 
-use crate::env_file;
 use crate::error::ComposeError;
 use crate::keys::{HEALTH, SERVICE};
-use crate::limits;
 use crate::mounts::{Paths, size_of};
 use crate::units::milliseconds;
 use crate::warnings::Warnings;
-use crate::words;
 use crate::yaml::{Key, Node, Value};
+use crate::{env_file, limits, words};
 
 /// The container, without its mounts and ports.
 pub(crate) fn read(

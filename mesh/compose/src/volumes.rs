@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use hedgerow::proto::containers::Source;
+use hedgerow_core::service::containers::Source;
 
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin};

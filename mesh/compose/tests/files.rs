@@ -5,8 +5,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use hedgerow::proto::containers::Source;
 use hedgerow_compose::{Compose, Options};
+use hedgerow_core::service::containers::Source;
 
 /// Reads this compose file in a folder of its own.
 fn read(name: &str, content: impl AsRef<[u8]>) -> Result<Compose, String> {

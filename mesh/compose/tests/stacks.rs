@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use hedgerow::proto::containers::{Container, RestartContainer, Source, Until};
 use hedgerow_compose::{Compose, Options, Port};
+use hedgerow_core::service::containers::{Container, RestartContainer, Source, Until};
 
 fn folder(stack: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stacks").join(stack)

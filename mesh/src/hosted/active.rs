@@ -5,9 +5,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_core::interface::commit::CommitError;
+
 use super::BoxFuture;
 use super::tasks::Tasks;
-use crate::proto::io::CommitOutcome;
 
 /// Permission to run, with its lease. [`run`](super::Hosted::run) gets one and may use it only during that
 /// run. Cheap to clone.
@@ -56,36 +57,6 @@ pub struct Lease {
     pub epoch: u64,
     /// The time that is left. If it is zero, the service must not act any more.
     pub left: Duration,
-}
-
-/// Why a commit was not confirmed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CommitError {
-    /// No other board holds the state, and the time for the commit is over.
-    #[error(
-        "no other board holds this state yet: if this board dies now, it is lost; add a board, or try again once the service has a standby"
-    )]
-    Unprotected,
-    /// The state may have been kept or not: the epoch ended, or the standby did not answer in time.
-    #[error(
-        "it is unknown whether this state was kept; the next run of the service may or may not start from it"
-    )]
-    Unknown,
-    /// This board may not run the service any more.
-    #[error("this board may not run the service any more: return from `run`")]
-    Fenced,
-}
-
-impl From<CommitOutcome> for Result<u64, CommitError> {
-    fn from(outcome: CommitOutcome) -> Self {
-        match outcome {
-            CommitOutcome::Ok(number) => Ok(number),
-            CommitOutcome::Unprotected => Err(CommitError::Unprotected),
-            CommitOutcome::Unknown => Err(CommitError::Unknown),
-            CommitOutcome::Fenced => Err(CommitError::Fenced),
-        }
-    }
 }
 
 impl Active {

@@ -5,18 +5,21 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::interface::config::MembershipTiming;
+use hedgerow_core::trust::record::{Class, LABELS_MAX, NAME_BYTES_MAX, Name};
+use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_network::swarm::NatSettings;
+use hedgerow_sys::files::write_durably;
 use tokio::time::sleep;
 
 use super::founding::{OperatorKey, found};
 use super::{Mesh, MeshError};
-use crate::net::hosted::{Hosts, Overrun};
-use crate::net::remote::Access;
-use crate::net::{Home, NatSettings, Node, Settings, write_durably};
-use crate::proto::bounded::List;
-use crate::proto::config::MembershipTiming;
-use crate::proto::promises::Preset;
-use crate::proto::record::{Class, LABELS_MAX, NAME_BYTES_MAX, Name};
-use crate::proto::ticket::Ticket;
+use crate::agent::remote::Access;
+use crate::agent::{Node, Settings};
+use crate::board::home::Home;
+use crate::runtime::hosts::{Hosts, Overrun};
 
 /// The time between two checks whether the last node in this process has released its folder.
 const FOLDER_STEP: Duration = Duration::from_millis(50);
@@ -167,7 +170,7 @@ impl Builder {
         self
     }
 
-    /// The program that runs services as processes, see [`workload::dispatch`](crate::workload::dispatch).
+    /// The program that runs services as processes, see [`workload::dispatch`](hedgerow_shim::dispatch).
     /// Without it, this board runs only services that are part of this program.
     pub fn shim(mut self, program: impl Into<PathBuf>) -> Self {
         self.shim = program.into();

@@ -3,13 +3,13 @@
 use std::io;
 use std::time::Duration;
 
+use hedgerow_core::trust::record::Name;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::places::resolve;
 use super::{Mesh, MeshError};
-use crate::net::Client;
-use crate::proto::record::Name;
+use crate::agent::Client;
 
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
 const CONNECT_MAX: Duration = Duration::from_secs(1);

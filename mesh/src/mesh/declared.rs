@@ -8,15 +8,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow_core::interface::io::{Command, Reply, UNKNOWN};
+use hedgerow_core::service::order::{Action, SignedOrder};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_sys::files::write_durably;
+use hedgerow_sys::random_seed;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey};
-use crate::net::home::write_durably;
-use crate::net::{AskError, Client, random_seed};
-use crate::proto::io::{Command, Reply, UNKNOWN};
-use crate::proto::order::{Action, SignedOrder};
-use crate::proto::spec::ServiceSpec;
+use crate::agent::{AskError, Client};
 
 /// The name of the note, in the service's folder below `hosted`.
 pub(super) const NOTE: &str = "declared";

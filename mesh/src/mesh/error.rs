@@ -1,11 +1,13 @@
 //! The errors of the interface for applications. Each says what happened and what to do next.
 
+use hedgerow_core::interface::io::ReplyError;
+use hedgerow_core::service::spec::SpecError;
+
 use super::voice::of_library;
-use crate::error::{RunError, StartError};
+use crate::agent::AskError;
+use crate::agent::error::{RunError, StartError};
+use crate::board::home::HomeError;
 use crate::hosted::Fault;
-use crate::net::{AskError, HomeError};
-use crate::proto::io::ReplyError;
-use crate::proto::spec::SpecError;
 
 /// Why a call on a [`Mesh`](super::Mesh) failed.
 #[derive(Debug, thiserror::Error)]

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
+use hedgerow_core::interface::io::Event;
 
 use super::BoxFuture;
-use crate::net::{self, Observed};
-use crate::proto::io::Event;
+use crate::agent::{self, Observed};
 
 /// A bounded [`Stream`] of events; see [`Mesh::events`](super::Mesh::events). It ends when the node stops.
 ///
@@ -31,11 +31,11 @@ use crate::proto::io::Event;
 /// # }
 /// ```
 pub struct Events {
-    next: BoxFuture<'static, (Option<Observed>, net::Events)>,
+    next: BoxFuture<'static, (Option<Observed>, agent::Events)>,
 }
 
 impl Events {
-    pub(super) fn new(events: net::Events) -> Self {
+    pub(super) fn new(events: agent::Events) -> Self {
         Self { next: Box::pin(next(events)) }
     }
 }
@@ -56,7 +56,7 @@ impl fmt::Debug for Events {
     }
 }
 
-async fn next(mut events: net::Events) -> (Option<Observed>, net::Events) {
+async fn next(mut events: agent::Events) -> (Option<Observed>, agent::Events) {
     loop {
         match events.next().await {
             Some(Observed::Event(stamped)) if matches!(stamped.event, Event::Topic { .. }) => {}

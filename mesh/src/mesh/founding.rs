@@ -8,15 +8,19 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::{CellId, Keypair, MeshId};
+use hedgerow_core::interface::journal;
+use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::trust::record::{NAME_BYTES_MAX, Name};
+use hedgerow_core::trust::ticket::{Bootstrap, Credential, Role, Ticket, TicketRequest};
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::files::write_durably;
+use hedgerow_sys::random_seed;
+
 use super::{Mesh, MeshError, Standing};
-use crate::net::{Home, HomeError, KeyFile, random_seed, unix_now, write_durably};
-use crate::proto::bounded::{List, Text};
-use crate::proto::id::{CellId, Keypair, MeshId};
-use crate::proto::journal;
-use crate::proto::order::{Action, Order, SignedOrder};
-use crate::proto::record::{NAME_BYTES_MAX, Name};
-use crate::proto::ticket::{Bootstrap, Credential, Role, Ticket, TicketRequest};
-use crate::proto::wire::codec;
+use crate::board::home::{Home, HomeError, KeyFile};
 
 /// The file that proves that the operator's key may give orders.
 const CREDENTIAL: &str = "operator.credential";

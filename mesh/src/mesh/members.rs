@@ -5,14 +5,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, Event, NodeView, Reply};
+use hedgerow_core::wire::hello::Refusal;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::MeshError;
-use crate::net::{Client, Observed};
-use crate::proto::id::NodeId;
-use crate::proto::io::{Command, Event, NodeView, Reply};
-use crate::proto::wire::hello::Refusal;
+use crate::agent::{Client, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
 const OLDEST: Duration = Duration::from_secs(5);

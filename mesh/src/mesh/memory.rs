@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use hedgerow_network::swarm::fresh_memory_address;
+
 use super::{Class, LeasePreset, Mesh, MeshError, OperatorKey};
-use crate::net::{Home, HomeError, fresh_memory_address};
+use crate::board::home::{Home, HomeError};
 
 /// The most boards of one mesh in memory.
 const BOARDS_MAX: usize = 64;

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Command;
+use hedgerow_sys::random_seed;
 use tokio::time::timeout;
 
 use super::declared::{give, signed};
 use super::voice::of_library;
 use super::{Action, Mesh, MeshError, OperatorKey, Status};
-use crate::net::{Client, random_seed};
-use crate::proto::bounded::{List, Text};
-use crate::proto::id::NodeId;
-use crate::proto::io::Command;
+use crate::agent::Client;
 
 /// How long an order waits for a master.
 const MASTER_MAX: Duration = Duration::from_secs(30);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
+use hedgerow_core::interface::io::{Command, Reply, ResolvedView};
+use hedgerow_core::trust::record::Name;
 
 use super::{Mesh, MeshError};
-use crate::net::{AskError, Client};
-use crate::proto::io::{Command, Reply, ResolvedView};
-use crate::proto::record::Name;
+use crate::agent::{AskError, Client};
 
 /// The address of a service. `Display` writes `host:port` of its first port.
 #[derive(Clone, PartialEq, Eq, Debug)]

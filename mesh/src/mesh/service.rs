@@ -3,22 +3,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::declared::{Declared, NOTE, view};
-use super::{Fault, Hosted, InstanceView, Mesh, MeshError, Restored, operate};
-use crate::net::Client;
-use crate::net::home::HOSTED;
-use crate::net::hosted::{COMMAND, STATE};
-use crate::proto::address::FloatingAddress;
-use crate::proto::bounded::{List, Text};
-use crate::proto::id::NodeId;
-use crate::proto::order::Action;
-use crate::proto::record::Name;
-use crate::proto::spec::{
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::address::FloatingAddress;
+use hedgerow_core::service::order::Action;
+use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
     Word,
 };
+use hedgerow_core::trust::record::Name;
 
-use super::OperatorKey;
+use super::declared::{Declared, NOTE, view};
+use super::{Fault, Hosted, InstanceView, Mesh, MeshError, OperatorKey, Restored, operate};
+use crate::agent::Client;
+use crate::board::home::HOSTED;
+use crate::hosted::COMMAND;
+use crate::runtime::hosts::STATE;
 
 /// How long [`ServiceBuilder::host`] waits for the decision of the mesh. The rest happens in the background.
 const DECIDED_SOON: Duration = Duration::from_secs(3);

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
+use hedgerow_core::base::bounded::{Blob, Text};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::wire::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast;
 
 use super::{BoxFuture, MeshError};
-use crate::net::{Client, Published, TryTellError};
-use crate::proto::bounded::{Blob, Text};
-use crate::proto::id::NodeId;
-use crate::proto::io::{Command, Reply};
-use crate::proto::wire::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
+use crate::agent::{Client, Published, TryTellError};
 
 /// A topic with messages of type `T`; see [`Mesh::topic`](super::Mesh::topic). Cheap to clone.
 pub struct Topic<T> {

@@ -32,8 +32,9 @@ pub(super) fn of_library(message: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hedgerow_core::interface::reason::CommandError;
+
     use super::*;
-    use crate::proto::reason::CommandError;
 
     #[test]
     fn errors_name_methods_instead_of_commands() {

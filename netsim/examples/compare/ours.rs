@@ -4,10 +4,10 @@ use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use hedgerow::proto::config::MembershipTiming;
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event, Input};
-use hedgerow::proto::journal::Record;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::config::MembershipTiming;
+use hedgerow_core::interface::io::{Effect, Event, Input};
+use hedgerow_core::interface::journal::Record;
 use hedgerow_netsim::faults::Fault;
 use hedgerow_netsim::net::datagram::Carrier;
 use hedgerow_netsim::observe::{Observation, Watcher, What};

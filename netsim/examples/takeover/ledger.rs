@@ -5,10 +5,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::table::Table;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::Table;
 use hedgerow_netsim::observe::{Belief, Observation, Watcher, What};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::service::ServiceEvent;

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use anyhow::{Result, ensure};
-use hedgerow::proto::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 use hedgerow_netsim::campaign;
 use hedgerow_netsim::distribution::LinkLaw;
 use hedgerow_netsim::faults::{Fault, Timed};

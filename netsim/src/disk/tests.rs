@@ -1,4 +1,4 @@
-use hedgerow::proto::id::Incarnation;
+use hedgerow_core::base::id::Incarnation;
 
 use super::*;
 use crate::seed::Purpose;
@@ -10,7 +10,7 @@ fn disk(seed: u64) -> Disk {
     disk
 }
 
-const ME: NodeId = hedgerow::proto::id::PublicKey([7; 32]);
+const ME: NodeId = hedgerow_core::base::id::PublicKey([7; 32]);
 
 fn upto(n: u64) -> Record {
     Record::Incarnations { upto: Incarnation(n) }

@@ -91,7 +91,7 @@ impl Copy {
     pub(super) fn build_tests(&self) -> Result<Option<PathBuf>> {
         let mut cargo = self.cargo();
         cargo.args(["test", "--no-run", "--quiet", "--release", "--message-format", "json"]);
-        cargo.args(["-p", "hedgerow", "--no-default-features", "--lib"]);
+        cargo.args(["-p", "hedgerow-core", "--lib"]);
         let output = cargo.output().context("cannot run cargo")?;
         if !output.status.success() {
             let why = words(&output);
@@ -118,7 +118,10 @@ impl Copy {
         if self.asserts {
             for check in ["debug-assertions", "overflow-checks"] {
                 // Of the core alone, so that nothing else is built anew.
-                cargo.args(["--config", &format!("profile.release.package.hedgerow.{check}=true")]);
+                cargo.args([
+                    "--config",
+                    &format!("profile.release.package.hedgerow-core.{check}=true"),
+                ]);
             }
         }
         cargo
@@ -161,8 +164,7 @@ impl Copy {
         breaks: Option<&str>,
         patience: Duration,
     ) -> Result<Option<String>> {
-        let only_the_core = ["proto::".to_owned()];
-        Ok(match limited::run(tests, &only_the_core, breaks, &self.folder, patience)? {
+        Ok(match limited::run(tests, &[], breaks, &self.folder, patience)? {
             Ended::Exited { code: Some(0), .. } => None,
             Ended::Exited { printed, .. } => {
                 let failed = printed.lines().find_map(|line| {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 /// The file with the mutants, seen from the workspace.
 pub const FILE: &str = "netsim/mutants.toml";
 /// The code that they break.
-const BROKEN: [&str; 2] = ["mesh/src", "replication/src"];
+const BROKEN: [&str; 2] = ["mesh/core/src", "replication/src"];
 /// The environment variable that names the rule that a program is to break.
 pub(super) const SWITCH: &str = "NETSIM_BREAKS";
 

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use hedgerow::proto::machine::Time;
+use hedgerow_core::base::machine::Time;
 use tokio::time::Instant;
 
 use super::OWN_CHECK;

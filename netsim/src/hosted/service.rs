@@ -16,8 +16,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use hedgerow::hosted::{self, BoxFuture, Checkpoint, CommitError, Fault, Hosted, Restored};
-use hedgerow::proto::io::CommitOutcome;
-use hedgerow::proto::machine::Time;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::CommitOutcome;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::AbortHandle;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use hedgerow::hosted::Hosted;
-use hedgerow::proto::io::CommitOutcome;
-use hedgerow::proto::machine::Time;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::spec::ServiceSpec;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::CommitOutcome;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::log::{Present, Trace};
 use super::service::Running;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use hedgerow::hosted::Restored;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;

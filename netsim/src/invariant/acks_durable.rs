@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::OpId;
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::journal::{Durable, Record};
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
-use hedgerow::proto::wire::Message;
+use hedgerow_core::base::id::OpId;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::interface::journal::{Durable, Record};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Input};
-use hedgerow::proto::wire::Message;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Input};
+use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::table::Version;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::state::table::Version;
 
 use super::Invariant;
 use super::kept::{self, Disks};

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};
@@ -205,7 +205,7 @@ impl Invariant for CommitsKept {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::id::Epoch;
+    use hedgerow_core::base::id::Epoch;
 
     use super::*;
     use crate::service;

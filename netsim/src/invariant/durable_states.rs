@@ -8,10 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::holdings::Held;
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
 use crate::faults::Fault;

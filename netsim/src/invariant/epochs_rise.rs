@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::order::Instance;
+use hedgerow_core::service::order::Instance;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -10,11 +10,11 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::{NodeId, OpId};
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::wire::Message;
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::wire::Message;
 
 use crate::observe::{Observation, What, kind};
 use crate::time::{MILLI, Nanos};

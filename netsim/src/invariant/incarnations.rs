@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::record::NodeRecord;
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::gossip::{Fact, Item};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::trust::record::NodeRecord;
+use hedgerow_core::wire::Message;
+use hedgerow_core::wire::gossip::{Fact, Item};
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -5,7 +5,7 @@
 //!
 //! Each table is checked when it is first written, against the table that it was made from.
 
-use hedgerow::proto::id::NodeId;
+use hedgerow_core::base::id::NodeId;
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};

@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use hedgerow::proto::holdings::Held;
-use hedgerow::proto::id::{Digest16, NodeId, OpId};
-use hedgerow::proto::journal::{Durable, KnownAssignment, Record};
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::{Table, Version};
-use hedgerow::proto::ticket::Revoked;
-use hedgerow::proto::voters::KnownVoters;
+use hedgerow_core::base::id::{Digest16, NodeId, OpId};
+use hedgerow_core::interface::journal::{Durable, KnownAssignment, Record};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::{Table, Version};
+use hedgerow_core::state::voters::KnownVoters;
+use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::{NodeId, OpId};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::table::Version;
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::Version;
 
 use crate::observe::{Observation, What, kind};
 use crate::queue::BoardIndex;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::table::{Table, Version};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::{Table, Version};
 
 use crate::observe::{Observation, What};
 use crate::queue::BoardIndex;

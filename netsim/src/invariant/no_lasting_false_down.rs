@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event};
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

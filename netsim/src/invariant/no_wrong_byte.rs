@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

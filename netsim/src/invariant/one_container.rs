@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::order::Instance;
+use hedgerow_core::service::order::Instance;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::wire::hello::Refusal;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::wire::hello::Refusal;
 
 use super::Invariant;
 use crate::faults::Fault;

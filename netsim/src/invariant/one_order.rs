@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::table::Version;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::state::table::Version;
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};

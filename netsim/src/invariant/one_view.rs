@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Reply, ViewState};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::ticket::Revoked;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Reply, ViewState};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::wire::Message;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use super::kept::{self, Disks};

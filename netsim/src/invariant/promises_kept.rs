@@ -5,9 +5,9 @@
 //! promised. Until all earlier promises have ended, it asks for nothing and grants nothing. The only
 //! exception is a grant to the same holder that the earlier promise still binds it to.
 
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::failover::Claimed;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::wire::Message;
+use hedgerow_core::wire::failover::Claimed;
 
 use super::Invariant;
 use super::granted::{self, Promises};

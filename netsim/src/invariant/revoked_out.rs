@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::ticket::Revoked;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::io::Effect;
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
-use hedgerow::proto::wire::Message;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Command, Effect, Event, Input};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, Effect, Event, Input};
 
 use super::Invariant;
 use crate::observe::{Finding, Findings, Observation, What, kind};

@@ -250,7 +250,7 @@ mod tests {
     }
 
     fn connect(net: &mut Net, a: BoardIndex, b: BoardIndex) -> ConnIndex {
-        let node = |board| (board, hedgerow::proto::id::PublicKey([board as u8; 32]));
+        let node = |board| (board, hedgerow_core::base::id::PublicKey([board as u8; 32]));
         net.connect(node(a), node(b), None)
     }
 

@@ -95,7 +95,7 @@ mod tests {
     fn net(via: Option<BoardIndex>, loss: u64) -> (Net, ConnIndex, Queue) {
         let mut net = Net::new(3, LinkLaw::Wan, loss, 3);
         net.powered = vec![true; 3];
-        let node = |board| (board, hedgerow::proto::id::PublicKey([board as u8; 32]));
+        let node = |board| (board, hedgerow_core::base::id::PublicKey([board as u8; 32]));
         let conn = net.connect(node(0), node(1), via);
         (net, conn, Queue::default())
     }

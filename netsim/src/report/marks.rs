@@ -1,7 +1,7 @@
 //! Which events are marked in a lane, and how they are described.
 
-use hedgerow::proto::io::{Effect, Event};
-use hedgerow::proto::journal::Record;
+use hedgerow_core::interface::io::{Effect, Event};
+use hedgerow_core::interface::journal::Record;
 
 use super::faults::spoken;
 use crate::faults::Fault;

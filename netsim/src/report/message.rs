@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::copies::{Offer, Stored};
-use hedgerow::proto::wire::failover::Claimed;
+use hedgerow_core::wire::Message;
+use hedgerow_core::wire::copies::{Offer, Stored};
+use hedgerow_core::wire::failover::Claimed;
 
 use crate::queue::BoardIndex;
 use crate::time::{Nanos, SECOND};
@@ -157,7 +157,7 @@ fn text(words: &Words, message: &Message) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::wire::gossip::Probe;
+    use hedgerow_core::wire::gossip::Probe;
 
     use super::*;
 

@@ -7,12 +7,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Effect, Event, Input};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::table::{Row, Table};
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::failover::Grant;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Effect, Event, Input};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::{Row, Table};
+use hedgerow_core::wire::Message;
+use hedgerow_core::wire::failover::Grant;
 
 use super::faults;
 use super::marks::{self, Mark};

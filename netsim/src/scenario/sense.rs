@@ -1,8 +1,8 @@
 //! Refuses entries that make no sense: values out of range, a board that acts on itself, an empty list of
 //! boards.
 
-use hedgerow::proto::record::NAME_BYTES_MAX;
-use hedgerow::proto::spec::{Commit, OnIsolation};
+use hedgerow_core::service::spec::{Commit, OnIsolation};
+use hedgerow_core::trust::record::NAME_BYTES_MAX;
 
 use crate::expect::Expect;
 use crate::faults::{

@@ -2,7 +2,7 @@
 //!
 //! The text reads back as the same run, with the same trace hash.
 
-use hedgerow::proto::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 use serde::Serialize;
 use toml::{Table, Value};
 

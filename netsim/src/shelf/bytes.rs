@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use hedgerow::proto::id::Epoch;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::manifest::{ManifestBuilder, Meta};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;

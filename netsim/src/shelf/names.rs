@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::{CkptId, ManifestHash};

@@ -1,6 +1,6 @@
 //! The services of a swarm run, and the faults and orders about them. They have random streams of their own.
 
-use hedgerow::proto::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 
 use super::{AFTER_A_LOSS, FAULTS_MAX, START, Schedule};
 use crate::faults::{Fault, Timed};

@@ -7,14 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::config::Belonging;
-use hedgerow::proto::id::{Incarnation, NodeId};
-use hedgerow::proto::journal::Durable;
-use hedgerow::proto::myself::Myself;
-use hedgerow::proto::record::Admission;
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::wire::gossip::Joined;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{Incarnation, NodeId};
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::interface::config::Belonging;
+use hedgerow_core::interface::journal::Durable;
+use hedgerow_core::trust::myself::Myself;
+use hedgerow_core::trust::record::Admission;
+use hedgerow_core::wire::gossip::Joined;
 
 use super::World;
 use crate::board;

@@ -1,8 +1,8 @@
 //! Faults of one board: processes that end again and again or rarely get the processor, hosts that sleep,
 //! clocks that jump, and disks that fail or rot.
 
-use hedgerow::proto::io::Exit;
-use hedgerow::proto::order::Instance;
+use hedgerow_core::interface::io::Exit;
+use hedgerow_core::service::order::Instance;
 
 use super::World;
 use super::task::Task;

@@ -6,12 +6,12 @@
 //! The board receives it, then verifies and syncs it. A capture also syncs the folder, so a service that
 //! continues there after a power cut finds at least the captured state.
 
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::holdings::Held;
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::{Capture, Input, NotFetched, STATES_KEPT_MAX, Transferred};
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Capture, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::ManifestHash;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;

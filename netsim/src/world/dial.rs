@@ -4,10 +4,10 @@
 //! process refuses at once. If a NAT keeps the dial out, it uses a relay, if the plan has one. Handshake
 //! packets are lost and repeated like any others. If no host answers, the dial fails after [`DIAL_TIMEOUT`].
 
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::Input;
-use hedgerow::proto::ticket::{ADDRESSES_MAX, Address};
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::trust::ticket::{ADDRESSES_MAX, Address};
 
 use super::World;
 use crate::board::{self, Board, Wake};

@@ -3,14 +3,13 @@
 //! The rules are those of the real driver: due timers fire before an input, and effects are carried out in
 //! order. `gate` handles the connections.
 
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::io::{Command, Effect, Event, Input, Reply};
-use hedgerow::proto::journal::Record;
-use hedgerow::proto::machine::Time;
-use hedgerow::proto::node::REVOKED;
-use hedgerow::proto::wire;
-use hedgerow::proto::wire::Message;
-use hedgerow::proto::wire::hello::Refusal;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::node::REVOKED;
+use hedgerow_core::wire::hello::Refusal;
+use hedgerow_core::wire::{self, Message};
 
 use super::World;
 use super::gate::HELLO_KINDS;
@@ -150,7 +149,11 @@ impl World {
         self.queue.push(at, Due::Timer(board));
     }
 
-    fn carry_out(&mut self, board: BoardIndex, mut effects: hedgerow::proto::machine::Effects) {
+    fn carry_out(
+        &mut self,
+        board: BoardIndex,
+        mut effects: hedgerow_core::interface::effects::Effects,
+    ) {
         let count = effects.as_slice().len();
         for effect in effects.drain() {
             self.effect(board, effect);
@@ -317,7 +320,7 @@ impl World {
             let state = self.board(board);
             state.status = None;
             state.commands += 1;
-            let op = hedgerow::proto::id::OpId(COMMAND_OPS + state.commands);
+            let op = hedgerow_core::base::id::OpId(COMMAND_OPS + state.commands);
             self.wake(board, Wake::Command(op, Command::Status));
         }
     }

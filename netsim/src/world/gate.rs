@@ -7,9 +7,9 @@
 //! [`HELLO_TIMEOUT`] is closed. Before a connection is closed, it sends the waiting data for at most
 //! [`FLUSH_TIMEOUT`].
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::io::Input;
-use hedgerow::proto::wire::{self, FrameError, Message};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::wire::{self, FrameError, Message};
 
 use super::World;
 use super::rogue::LATER_KIND;

@@ -3,15 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::NodeId;
+use hedgerow_core::base::id::NodeId;
 
 use super::World;
-use crate::board;
 use crate::evidence::Evidence;
 use crate::expect::Expect;
 use crate::queue::{BoardIndex, Due};
-use crate::scenario;
 use crate::time::{Nanos, SECOND, Seconds};
+use crate::{board, scenario};
 
 /// The interval between two checks whether the mesh has converged.
 const LOOK_INTERVAL: Nanos = 2 * SECOND;

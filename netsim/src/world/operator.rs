@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::id::{CellId, NodeId, OpId};
-use hedgerow::proto::io::{Command, Reply};
-use hedgerow::proto::order::{Action, Order, SignedOrder};
-use hedgerow::proto::reason::Reason;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::{CellId, NodeId, OpId};
+use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::task::Task;

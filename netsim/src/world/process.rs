@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use hedgerow::proto::config::Config;
-use hedgerow::proto::journal::Durable;
-use hedgerow::proto::node::Node;
-use hedgerow::proto::ticket::BOOTSTRAP_NODES_MAX;
+use hedgerow_core::interface::config::Config;
+use hedgerow_core::interface::journal::Durable;
+use hedgerow_core::node::Node;
+use hedgerow_core::trust::ticket::BOOTSTRAP_NODES_MAX;
 
 use super::World;
 use crate::board::{self, Wake};

@@ -4,9 +4,9 @@
 //! A program decides when it commits. It ends when it is told to, or half the kill bound before its lease
 //! ends. And it ends with the agent, because it is part of the agent's process.
 
-use hedgerow::proto::io::{CommitOutcome, Exit, Report};
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use crate::host::Shim;

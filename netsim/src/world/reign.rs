@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::table::{Table, Version};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::state::table::{Table, Version};
 
 use super::World;
 use crate::evidence::{Evidence, Master};
@@ -166,9 +166,9 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::bounded::List;
-    use hedgerow::proto::id::{PublicKey, Term};
-    use hedgerow::proto::table::Generation;
+    use hedgerow_core::base::bounded::List;
+    use hedgerow_core::base::id::{PublicKey, Term};
+    use hedgerow_core::state::table::Generation;
 
     use super::*;
 

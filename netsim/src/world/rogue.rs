@@ -6,18 +6,19 @@
 //! to lie about authority (they crash, they are not Byzantine); other members are not. All invariants also
 //! apply to the sender, because its own node is correct and does not know what was sent in its name.
 
-use hedgerow::proto::bounded::{Blob, List, Text};
-use hedgerow::proto::directory::Announcement;
-use hedgerow::proto::id::{Epoch, Incarnation};
-use hedgerow::proto::order::{Action, Endpoint, Instance, Serving};
-use hedgerow::proto::record::NodeRecord;
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::table::Row;
-use hedgerow::proto::voters::SignedTable;
-use hedgerow::proto::wire::authority::App;
-use hedgerow::proto::wire::failover::Pass;
-use hedgerow::proto::wire::gossip::{FACTS_MAX, Fact, Facts, News};
-use hedgerow::proto::wire::{self, FRAME_BYTES_MAX, Message};
+use hedgerow_core::base::bounded::{Blob, List, Text};
+use hedgerow_core::base::id::{Epoch, Incarnation};
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::service::order::{Action, Endpoint, Instance, Serving};
+use hedgerow_core::state::directory::Announcement;
+use hedgerow_core::state::table::Row;
+use hedgerow_core::state::voters::SignedTable;
+use hedgerow_core::trust::record::NodeRecord;
+use hedgerow_core::wire;
+use hedgerow_core::wire::authority::App;
+use hedgerow_core::wire::failover::Pass;
+use hedgerow_core::wire::gossip::{FACTS_MAX, Fact, Facts, News};
+use hedgerow_core::wire::{FRAME_BYTES_MAX, Message};
 
 use super::World;
 use super::task::Task;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow::proto::id::NodeId;
-use hedgerow::proto::table::{CheckpointId, Row, Table};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::state::table::{CheckpointId, Row, Table};
 
 use super::World;
 use super::operator::What as Asked;

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::failover::active::Found;
-use hedgerow::proto::id::Epoch;
-use hedgerow::proto::io::{Begin, CommitOutcome, Exit, Input, Report};
-use hedgerow::proto::machine::Time;
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::spec::{Commit, OnIsolation, PORTS_MAX, ServiceSpec};
-use hedgerow::proto::specs::SpecHash;
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{Begin, CommitOutcome, Exit, Input, Report};
+use hedgerow_core::parts::failover::active::Found;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::{Commit, OnIsolation, PORTS_MAX, ServiceSpec};
+use hedgerow_core::state::specs::SpecHash;
 
 use super::World;
 use super::task::Task;
@@ -455,7 +455,7 @@ impl World {
 }
 
 /// Every simulated service has one port.
-fn ports() -> List<(hedgerow::proto::record::Name, u16), PORTS_MAX> {
+fn ports() -> List<(hedgerow_core::trust::record::Name, u16), PORTS_MAX> {
     List::capped([(Text::capped("web"), 8000)])
 }
 

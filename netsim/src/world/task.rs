@@ -1,8 +1,8 @@
 //! Later work of hosts and operators. The event queue holds only the number of a task.
 
-use hedgerow::proto::order::Instance;
-use hedgerow::proto::specs::SpecHash;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::copy::Fetch;

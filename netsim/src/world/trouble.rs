@@ -1,8 +1,8 @@
 //! How faults begin and end, and whether they made a difference.
 
-use hedgerow::proto::bounded::{Blob, Text};
-use hedgerow::proto::id::{NodeId, OpId};
-use hedgerow::proto::io::Command;
+use hedgerow_core::base::bounded::{Blob, Text};
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::interface::io::Command;
 
 use super::World;
 use super::task::Task;

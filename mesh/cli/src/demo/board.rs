@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use hedgerow::proto::id::NodeId;
+use hedgerow_core::base::id::NodeId;
+use rustix::process::{Pid, Signal};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
-
-use rustix::process::{Pid, Signal};
 
 use super::processes;
 use crate::client::Client;

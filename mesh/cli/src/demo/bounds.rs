@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use hedgerow::proto::promises::{Preset, promised};
+use hedgerow_core::base::promises::{Preset, promised};
 
 /// The reserve for a debug build on a busy computer.
 const SLACK: u32 = 6;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use hedgerow::proto::promises::promised;
+use hedgerow_core::base::promises::promised;
 use tokio::time::sleep_until;
 
 use super::caller::Audit;
@@ -74,9 +74,9 @@ pub(super) async fn taken_over(play: &Play, death: &Death) -> Option<Takeover> {
     let from_ms = death.at_us / 1000;
     Some(Takeover {
         // This event names the epoch that ends.
-        asked_ms: play.ears.until_first(from_ms, "takes", death.epoch.saturating_sub(1)),
-        appointed_ms: play.ears.until_first(from_ms, "appointed", death.epoch),
-        runs_ms: play.ears.until_first(from_ms, "runs", death.epoch),
+        asked_ms: play.events.until_first(from_ms, "takes", death.epoch.saturating_sub(1)),
+        appointed_ms: play.events.until_first(from_ms, "appointed", death.epoch),
+        runs_ms: play.events.until_first(from_ms, "runs", death.epoch),
         first_answer_ms: answered.saturating_sub(death.at_us) / 1000,
         first_write_ms: first.at_us.saturating_sub(death.at_us) / 1000,
         epoch: first.epoch,
@@ -91,7 +91,7 @@ pub(super) async fn taken_over(play: &Play, death: &Death) -> Option<Takeover> {
 pub(super) async fn loss(play: &mut Play, death: &Death, from: usize) -> Outcome<Loss> {
     let epoch = death.epoch;
     let Audit { all, lost } = play.audit(from, |ack| ack.epoch <= epoch).await?;
-    let captured = play.ears.captured_us(epoch);
+    let captured = play.events.captured_us(epoch);
     let before_death = |at_us: u64| death.at_us.saturating_sub(at_us) / 1000;
     let held = match play.commit {
         // A write that was acknowledged earlier than the capture is part of the captured state.
@@ -142,7 +142,7 @@ pub(super) async fn healthy(play: &mut Play) -> Outcome<bool> {
 
 /// The copies so far, from the events of the boards that fetched them.
 pub(super) fn copies(play: &Play) -> Copies {
-    let fetched = play.ears.since(0, "fetched");
+    let fetched = play.events.since(0, "fetched");
     let mut copies = Copies::default();
     let mut deltas = Vec::new();
     for event in fetched {

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Instant;
 
-use hedgerow::proto::io::{StateView, StatesView};
+use hedgerow_core::interface::io::{StateView, StatesView};
 use hyper::Method;
 use serde_json::Value;
 use tokio::time::sleep;

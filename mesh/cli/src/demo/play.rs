@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::caller::ledger::Ack;
 use super::caller::{Audit, Caller, Plan};
 use super::dice::Dice;
-use super::ears::Ears;
+use super::events::EventLog;
 use super::report::Timeline;
 use super::service::NAME;
 use super::stage::Stage;
@@ -20,7 +20,7 @@ pub(super) struct Play {
     /// The client of the service.
     pub(super) caller: Caller,
     /// The events of the boards.
-    pub(super) ears: Ears,
+    pub(super) events: EventLog,
     /// The boards.
     pub(super) stage: Stage,
     /// The output and the figures.
@@ -67,10 +67,10 @@ impl Play {
             patience: stage.bounds.request(),
             read_patience: stage.bounds.question(),
         })?;
-        let ears = Ears::new(&stage.homes(), NAME);
+        let events = EventLog::new(&stage.homes(), NAME);
         Ok(Self {
             caller,
-            ears,
+            events,
             stage,
             timeline,
             commit: args.commit,
@@ -105,8 +105,8 @@ impl Play {
             self.stage.keep();
         }
         let kept = keep.then(|| self.stage.folder().display().to_string());
-        let Self { caller, ears, stage, timeline, .. } = self;
-        drop((caller, ears));
+        let Self { caller, events, stage, timeline, .. } = self;
+        drop((caller, events));
         drop(stage);
         (timeline, kept)
     }

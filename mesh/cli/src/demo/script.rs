@@ -152,7 +152,7 @@ async fn leave(play: &mut Play, leaver: usize) -> Outcome<bool> {
 fn no_false_death(play: &mut Play) -> Outcome<bool> {
     let ids = play.killed.iter().filter_map(|at| play.stage.boards[*at].id);
     let dead: Vec<String> = ids.map(|id| id.to_string()).collect();
-    let deaths = play.ears.since(0, "member-down");
+    let deaths = play.events.since(0, "member-down");
     let false_deaths = deaths
         .iter()
         .filter(|event| !event.text("node").is_some_and(|node| dead.iter().any(|id| id == node)))

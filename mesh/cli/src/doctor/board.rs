@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hedgerow::net::Home;
 use hedgerow::net::faults::{self, as_root};
-use hedgerow::words::shell::quoted;
+use hedgerow_core::words::shell::quoted;
 use rustix::process::geteuid;
 
 use super::{Board, Found};

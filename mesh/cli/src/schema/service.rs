@@ -1,7 +1,7 @@
 //! The parts of the schema about services.
 
-use hedgerow::proto::drill::Drill;
-use hedgerow::proto::io::InstanceView;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::drill::Drill;
 use serde::{Deserialize, Serialize};
 
 use crate::text;

@@ -172,7 +172,7 @@ pub(super) fn round_trip(us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::id::{Keypair, MeshId};
+    use hedgerow_core::base::id::{Keypair, MeshId};
     use serde_json::json;
 
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use hedgerow::proto::bounded::Text;
-use hedgerow::proto::spec::ServiceSpec;
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::spec::ServiceSpec;
 use serde::Deserialize;
 
 use super::amount::Millis;

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::containers::{
+use hedgerow_compose::Options;
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerPort, Containers, ContainersError, Image, VOLUMES,
 };
-use hedgerow::proto::record::Name;
-use hedgerow::proto::spec::{
+use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec,
     Word,
 };
-use hedgerow_compose::Options;
+use hedgerow_core::trust::record::Name;
 
 use super::file::image::mount;
 use super::{images, imports};

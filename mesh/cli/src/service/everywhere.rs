@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use hedgerow::net::write_durably;
-use hedgerow::proto::bounded::Text;
-use hedgerow::proto::spec::ServiceSpec;
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_updates::{Decree, Kind, Statement, Status};
 
 use super::{containers, file, find, read, see, wait};

@@ -9,14 +9,14 @@ pub(super) mod image;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use hedgerow::proto::address::{FLOATING_MAX, FloatingAddress};
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::record::{Class, LABELS_MAX, Name};
-use hedgerow::proto::spec::{
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
+use hedgerow_core::service::spec::{
     ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, Commit, ENV_MAX, Engine, KeepStates, Later, Limits,
     OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
     USER_BYTES_MAX, Word,
 };
+use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
 use toml::Spanned;
 

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use hedgerow::control::schema::{Pull, Pulled};
-use hedgerow::proto::containers::{Containers, Image, Logins};
+use hedgerow_core::service::containers::{Containers, Image, Logins};
 use hedgerow_images::{ImageError, is_path, needed_logins, resolve};
 use serde::de::DeserializeOwned;
 use tokio::process::Command;

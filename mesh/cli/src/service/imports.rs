@@ -9,8 +9,8 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use hedgerow::proto::containers::Containers;
 use hedgerow_compose::{Compose, Import};
+use hedgerow_core::service::containers::Containers;
 
 use super::{images, progress};
 use crate::context::Context;

@@ -3,13 +3,12 @@
 //! The shim of the service writes the files into the data folder, so this command reads those of this board without
 //! the daemon. An operator gets the files of another board with a remote command.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use hedgerow::net::remote::log_files;
-use hedgerow::proto::io::ResolvedView;
-use hedgerow::proto::remote::Task;
+use hedgerow_core::interface::io::ResolvedView;
+use hedgerow_core::trust::remote::Task;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};

@@ -5,19 +5,17 @@
 //! `join` with a ticket of the role operator. So you can keep the root key offline. The credential is no
 //! secret, and useless without the key.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use hedgerow::net::{Home, HomeError, KeyFile, random_seed, write_durably};
-use hedgerow::proto::bounded::List;
-use hedgerow::proto::id::{CellId, Keypair, MeshId};
-use hedgerow::proto::order::{Action, Order, SignedOrder};
-use hedgerow::proto::record::Name;
-use hedgerow::proto::ticket::{Credential, Role, Ticket, TicketRequest};
-use hedgerow::proto::wire::codec;
-
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::{CellId, Keypair, MeshId};
+use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{Credential, Role, Ticket, TicketRequest};
 use tokio::time::sleep;
 
 use crate::context::Context;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hedgerow::net::{Home, KeyFile};
-use hedgerow::proto::bounded::Text;
-use hedgerow::proto::record::Name;
-use hedgerow::proto::spec::{ENV_MAX, ServiceSpec, Word};
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
+use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
 
 use crate::context::Context;

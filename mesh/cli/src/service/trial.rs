@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use hedgerow::proto::order::{Action, Update};
-use hedgerow::proto::spec::ServiceSpec;
+use hedgerow_core::service::order::{Action, Update};
+use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
 use super::{IMAGES_WAIT, STEADY_LOOKS, find, operator, wait};

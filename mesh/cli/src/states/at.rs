@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use hedgerow::proto::id::Epoch;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::state::table::CheckpointId;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, ToSpan as _, Zoned, civil};
 

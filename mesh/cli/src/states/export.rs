@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use hedgerow::net::Home;
-use hedgerow::proto::io::StateView;
+use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{CkptId, Store};
 use serde::Serialize;
@@ -18,10 +18,9 @@ use super::restore::{choose as choose_anywhere, none_so_old};
 use super::{At, archive, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
 use crate::names::ShortName;
 use crate::schema::Status;
-use crate::text;
+use crate::{folder, text};
 
 /// `hedgerow export`.
 #[derive(Serialize)]

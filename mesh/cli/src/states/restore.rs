@@ -2,10 +2,10 @@
 //!
 //! The board that runs the service must have the state. If only the standby has it, the service moves there first.
 
-use hedgerow::proto::id::Epoch;
-use hedgerow::proto::io::{StateView, StatesView};
-use hedgerow::proto::order::Action;
-use hedgerow::proto::table::CheckpointId;
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::{StateView, StatesView};
+use hedgerow_core::service::order::Action;
+use hedgerow_core::state::table::CheckpointId;
 use serde::Serialize;
 
 use super::{At, ask, at};
@@ -134,7 +134,7 @@ fn id_of(state: &StateView) -> Outcome<CheckpointId> {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow::proto::id::Keypair;
+    use hedgerow_core::base::id::Keypair;
 
     use super::*;
 

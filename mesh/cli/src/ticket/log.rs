@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use hedgerow::net::Home;
-use hedgerow::proto::ticket::{Role, Ticket};
+use hedgerow_core::trust::ticket::{Role, Ticket};
 
 use crate::exit::{Failure, Outcome};
 use crate::folder;

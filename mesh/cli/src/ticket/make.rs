@@ -1,10 +1,10 @@
 //! `hedgerow ticket new`: makes a ticket that names boards that are up now.
 
 use hedgerow::net::{Home, random_seed};
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::effective_time::BUILD_UNIX;
-use hedgerow::proto::record::Name;
-use hedgerow::proto::ticket::{BOOTSTRAP_NODES_MAX, Bootstrap, Role, Ticket, TicketRequest};
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::trust::effective_time::BUILD_UNIX;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{BOOTSTRAP_NODES_MAX, Bootstrap, Role, Ticket, TicketRequest};
 
 use super::{log, now, root_key, same_mesh};
 use crate::args::RoleArg;

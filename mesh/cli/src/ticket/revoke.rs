@@ -3,18 +3,17 @@
 //! The ticket does not need to be in the log: if it was made elsewhere, give its full id or the ticket
 //! itself. A board that this mesh has forgotten is named by its full id.
 
-use hedgerow::proto::id::{Digest16, NodeId, PublicKey};
-use hedgerow::proto::signed::Signed;
-use hedgerow::proto::ticket::{Revocation, Revoked, Ticket};
-use hedgerow::proto::wire::codec;
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::{Digest16, NodeId, PublicKey};
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::trust::ticket::{Revocation, Revoked, Ticket};
 
 use super::{log, now, root_key, same_mesh};
 use crate::args::RevokeArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::schema::{Done, Status};
-use crate::text;
-use crate::which;
+use crate::{text, which};
 
 /// Revokes a ticket or a key.
 ///

@@ -1,9 +1,9 @@
 //! The key `health` of the service file.
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::health::{Check, Health, LocalPort, PATH_BYTES_MAX};
-use hedgerow::proto::record::Name;
-use hedgerow::proto::spec::{COMMAND_WORDS_MAX, Word};
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::health::{Check, Health, LocalPort, PATH_BYTES_MAX};
+use hedgerow_core::service::spec::{COMMAND_WORDS_MAX, Word};
+use hedgerow_core::trust::record::Name;
 use serde::{Deserialize, Deserializer, de};
 
 use crate::service::amount::Millis;

@@ -1,12 +1,12 @@
 //! The keys of a service file that describe a container: `image`, `volumes` and `keep`. A key that processes have, too, means
 //! the same for the program in the container.
 
-use hedgerow::proto::bounded::{List, Text};
-use hedgerow::proto::containers::{
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerHealth, ContainerPort, Containers, Image, Mount, Source, VOLUMES,
 };
-use hedgerow::proto::health::Check;
-use hedgerow::proto::spec::{ServiceSpec, Word};
+use hedgerow_core::service::health::Check;
+use hedgerow_core::service::spec::{ServiceSpec, Word};
 use serde::Deserialize;
 
 /// What is kept of a container.

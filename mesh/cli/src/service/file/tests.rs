@@ -1,7 +1,7 @@
 //! Service files that are right, and each way to get one wrong.
 
-use hedgerow::proto::containers::Containers;
-use hedgerow::proto::health::{Check, Health, LocalPort};
+use hedgerow_core::service::containers::Containers;
+use hedgerow_core::service::health::{Check, Health, LocalPort};
 
 use super::*;
 

@@ -1,0 +1,359 @@
+//! `config.json`: one container as runc wants it described (OCI runtime specification).
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::{Container, Device, Mount, Source};
+use rustix::fs::{major, minor};
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
+use serde_json::{Value, json};
+
+use super::cgroup::Parent;
+use super::plan::Planned;
+use super::user::User;
+
+/// What a container is given beside its own settings.
+pub(super) struct Surroundings<'a> {
+    /// The mounted root.
+    pub(super) root: &'a Path,
+    /// Each mount of the container, with its place on the board unless it is memory.
+    pub(super) mounts: &'a [(Mount, Option<PathBuf>)],
+    /// The path of its network. None: that of the board.
+    pub(super) network: Option<String>,
+    /// The files for `/etc/hosts` and `/etc/resolv.conf`.
+    pub(super) names: [PathBuf; 2],
+    /// The control group of the service.
+    pub(super) cgroup: &'a Parent,
+    /// The settings of CRIU, if the memory is kept.
+    pub(super) criu: Option<PathBuf>,
+}
+
+/// The capabilities that docker gives.
+const CAPABILITIES: [&str; 14] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "MKNOD",
+    "NET_BIND_SERVICE",
+    "NET_RAW",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
+/// The capabilities that only privileged containers have, and those who ask for them.
+const FURTHER_CAPABILITIES: [&str; 27] = [
+    "AUDIT_CONTROL",
+    "AUDIT_READ",
+    "BLOCK_SUSPEND",
+    "BPF",
+    "CHECKPOINT_RESTORE",
+    "DAC_READ_SEARCH",
+    "IPC_LOCK",
+    "IPC_OWNER",
+    "LEASE",
+    "LINUX_IMMUTABLE",
+    "MAC_ADMIN",
+    "MAC_OVERRIDE",
+    "NET_ADMIN",
+    "NET_BROADCAST",
+    "PERFMON",
+    "SYSLOG",
+    "SYS_ADMIN",
+    "SYS_BOOT",
+    "SYS_MODULE",
+    "SYS_NICE",
+    "SYS_PACCT",
+    "SYS_PTRACE",
+    "SYS_RAWIO",
+    "SYS_RESOURCE",
+    "SYS_TIME",
+    "SYS_TTY_CONFIG",
+    "WAKE_ALARM",
+];
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const CPU_PERIOD_US: u64 = 100_000;
+const SHM_BYTES: u64 = 64 << 20;
+/// Files that would show the container more of the board than it needs.
+const MASKED: [&str; 9] = [
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/timer_list",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/sys/firmware",
+];
+/// Each container has these for itself.
+const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
+const READ_ONLY: [&str; 5] =
+    ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+
+/// Describes a container.
+///
+/// # Errors
+/// It cannot run on this board, for users.
+pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Value, String> {
+    let container = &planned.container;
+    let user = container.user.as_ref().or(planned.image.user.as_ref());
+    let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
+    let argv = planned.argv();
+    if argv.is_empty() {
+        return Err("neither the image nor the file names a program: add `command`".to_owned());
+    }
+    let mut namespaces = vec![
+        json!({"type": "pid"}),
+        json!({"type": "ipc"}),
+        json!({"type": "uts"}),
+        json!({"type": "mount"}),
+    ];
+    if let Some(path) = &given.network {
+        namespaces.push(json!({"type": "network", "path": path}));
+    }
+    let mut wanted = container.devices.clone();
+    if container.privileged {
+        add_devices_below(Path::new("/dev"), &mut wanted);
+    }
+    let (devices, mut allowed) = devices(&wanted)?;
+    if container.privileged {
+        allowed = vec![json!({"allow": true, "access": "rwm"})];
+    }
+    let hidden = |paths: &[&str]| if container.privileged { json!([]) } else { json!(paths) };
+    let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
+        json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
+    });
+    let mut resources = json!({"devices": allowed});
+    for (controller, limit) in limits(container) {
+        match given.cgroup.has(controller) {
+            true => resources[controller] = limit,
+            false => eprintln!(
+                "hedgerow: the {controller} limit of container {} is not enforced: `hedgerow doctor` says why",
+                container.name
+            ),
+        }
+    }
+    let working_dir = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
+    let working_dir = working_dir.filter(|folder| !folder.is_empty());
+    let annotations = given.criu.as_ref().map(|path| json!({"org.criu.config": path}));
+    Ok(json!({
+        "ociVersion": "1.0.2",
+        "annotations": annotations.unwrap_or(json!({})),
+        "process": {
+            "terminal": false,
+            "user": {"uid": user.uid, "gid": user.gid, "additionalGids": user.groups},
+            "args": argv,
+            "env": environment(planned, &user),
+            "cwd": working_dir.map_or("/", String::as_str),
+            "capabilities": capability_sets(planned, &user),
+            "rlimits": rlimits.collect::<Vec<_>>(),
+            "noNewPrivileges": container.no_new_privileges,
+        },
+        "root": {"path": given.root, "readonly": container.read_only},
+        "hostname": container.hostname.as_ref().unwrap_or(&container.name),
+        "mounts": mounts(planned, given),
+        "linux": {
+            "namespaces": namespaces,
+            "devices": devices,
+            "resources": resources,
+            "cgroupsPath": given.cgroup.group(&container.name),
+            "sysctl": container.sysctls,
+            "maskedPaths": hidden(&MASKED),
+            "readonlyPaths": hidden(&READ_ONLY),
+        },
+    }))
+}
+
+/// The limits that the container has, each with the name of its controller.
+fn limits(container: &Container) -> impl Iterator<Item = (&'static str, Value)> {
+    let Container { memory_bytes, millicores, pids, .. } = *container;
+    let quota = millicores.saturating_mul(CPU_PERIOD_US / 1000);
+    let all = [
+        (memory_bytes, "memory", json!({"limit": memory_bytes})),
+        (millicores, "cpu", json!({"quota": quota, "period": CPU_PERIOD_US})),
+        (pids, "pids", json!({"limit": pids})),
+    ];
+    all.into_iter().filter(|(most, ..)| *most > 0).map(|(_, controller, limit)| (controller, limit))
+}
+
+fn environment(planned: &Planned, user: &User) -> Vec<String> {
+    let mut all = BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]);
+    all.insert("HOME".to_owned(), user.home.clone().unwrap_or_else(|| "/".to_owned()));
+    let image = planned.image.env.iter().filter_map(|pair| pair.split_once('='));
+    all.extend(image.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    all.extend(planned.container.env.clone());
+    all.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+fn capabilities(planned: &Planned) -> Vec<String> {
+    let container = &planned.container;
+    let plain = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
+    let added: Vec<String> = container.cap_add.iter().map(plain).collect();
+    let dropped: Vec<String> = container.cap_drop.iter().map(plain).collect();
+    let has = |list: &[String], name: &str| list.iter().any(|it| it == name);
+    let all_added = container.privileged || has(&added, "ALL");
+    let usual =
+        CAPABILITIES.iter().filter(|name| !has(&dropped, "ALL") || has(&added, name) || all_added);
+    let further = FURTHER_CAPABILITIES.iter().filter(|name| all_added || has(&added, name));
+    let wanted = usual.chain(further).filter(|name| !has(&dropped, name));
+    wanted.map(|name| format!("CAP_{name}")).collect()
+}
+
+fn capability_sets(planned: &Planned, user: &User) -> Value {
+    let mut all = capabilities(planned);
+    if planned.container.privileged {
+        all.retain(|name| can_give(name));
+    }
+    let held = if user.uid == 0 { json!(all) } else { json!([]) };
+    json!({"bounding": all, "effective": held, "permitted": held})
+}
+
+/// An agent that runs in a container itself may lack some capabilities.
+fn can_give(capability: &str) -> bool {
+    CapabilitySet::from_name(capability.trim_start_matches("CAP_"))
+        .is_some_and(|it| capability_is_in_bounding_set(it) == Ok(true))
+}
+
+fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
+    let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
+    let container = &planned.container;
+    let shm = if container.shm_bytes == 0 { SHM_BYTES } else { container.shm_bytes };
+    let sys = if container.privileged { "rw" } else { "ro" };
+    let mut all = vec![
+        mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
+        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        mount(
+            "/dev/pts",
+            "devpts",
+            "devpts",
+            &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
+        ),
+        mount(
+            "/dev/shm",
+            "tmpfs",
+            "shm",
+            &["nosuid", "noexec", "nodev", "mode=1777", &format!("size={shm}")],
+        ),
+        mount("/dev/mqueue", "mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
+        mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", sys]),
+        mount(
+            "/sys/fs/cgroup",
+            "cgroup",
+            "cgroup",
+            &["nosuid", "noexec", "nodev", "relatime", sys],
+        ),
+    ];
+    for (target, path) in ["/etc/hosts", "/etc/resolv.conf"].iter().zip(&given.names) {
+        all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate"]));
+    }
+    for (wanted, place) in given.mounts {
+        let mode = if wanted.read_only { "ro" } else { "rw" };
+        all.push(match (&wanted.source, place) {
+            (Source::Tmpfs(bytes), _) => {
+                let size = format!("size={bytes}");
+                let options = ["nosuid", "nodev", "mode=1777", mode, &size];
+                let count = if *bytes == 0 { options.len() - 1 } else { options.len() };
+                mount(&wanted.target, "tmpfs", "tmpfs", &options[..count])
+            }
+            (_, place) => {
+                let place = place.as_deref().unwrap_or(Path::new("/")).to_string_lossy();
+                mount(&wanted.target, "bind", &place, &["rbind", "rprivate", mode])
+            }
+        });
+    }
+    all
+}
+
+/// As with docker, a privileged container has the devices that the board has at its start, such as a radio stick.
+fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let path = entry.path().to_string_lossy().into_owned();
+        let is_there =
+            OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
+        match entry.file_type().ok().filter(|_| !is_there) {
+            Some(kind) if kind.is_dir() => add_devices_below(&entry.path(), wanted),
+            Some(kind) if kind.is_char_device() || kind.is_block_device() => {
+                wanted.push(Device { board: path.clone(), container: path, rights: String::new() });
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The devices of the board that a container gets, and the rules that allow their use.
+fn devices(wanted: &[Device]) -> Result<(Vec<Value>, Vec<Value>), String> {
+    let (mut all, mut allowed) = (Vec::new(), vec![json!({"allow": false, "access": "rwm"})]);
+    for device in wanted {
+        let missing = |error| format!("this board has no {} ({error})", device.board);
+        let meta = fs::metadata(&device.board).map_err(missing)?;
+        let mut files = vec![(PathBuf::from(&device.board), PathBuf::from(&device.container))];
+        if meta.is_dir() {
+            let entries = fs::read_dir(&device.board).map_err(missing)?.flatten();
+            let inside = |entry: fs::DirEntry| {
+                (entry.path(), Path::new(&device.container).join(entry.file_name()))
+            };
+            files = entries.map(inside).collect();
+        }
+        for (board, container) in files {
+            let meta = fs::metadata(&board).map_err(missing)?;
+            let kind = match meta.file_type() {
+                kind if kind.is_char_device() => "c",
+                kind if kind.is_block_device() => "b",
+                _ => continue,
+            };
+            let (major, minor) = (major(meta.rdev()), minor(meta.rdev()));
+            all.push(json!({
+                "path": container, "type": kind, "major": major, "minor": minor,
+                "fileMode": meta.mode() & 0o7777, "uid": meta.uid(), "gid": meta.gid(),
+            }));
+            let rights = if device.rights.is_empty() { "rwm" } else { &device.rights };
+            allowed.push(json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": rights}));
+        }
+    }
+    Ok((all, allowed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Defaults;
+
+    fn planned(change: impl FnOnce(&mut Container)) -> Planned {
+        let mut container = Container { name: "web".to_owned(), ..Container::default() };
+        change(&mut container);
+        let image = Defaults {
+            entrypoint: vec!["/entry".to_owned()],
+            command: vec!["serve".to_owned()],
+            env: vec!["A=image".to_owned(), "B=image".to_owned()],
+            ..Defaults::default()
+        };
+        Planned { container, root: PathBuf::from("/nowhere"), image }
+    }
+
+    #[test]
+    fn settings_of_the_file_come_before_those_of_the_image() {
+        assert_eq!(planned(|_| ()).argv(), ["/entry", "serve"]);
+        assert_eq!(planned(|it| it.command = Some(vec!["x".to_owned()])).argv(), ["/entry", "x"]);
+        assert_eq!(planned(|it| it.entrypoint = Some(vec!["/e".to_owned()])).argv(), ["/e"]);
+        let own = planned(|it| drop(it.env.insert("A".to_owned(), "file".to_owned())));
+        let all = environment(&own, &User::default());
+        assert!(all.contains(&"A=file".to_owned()) && all.contains(&"B=image".to_owned()));
+    }
+
+    #[test]
+    fn capabilities_are_those_of_docker_unless_the_file_changes_them() {
+        let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        assert_eq!(capabilities(&planned(|_| ())).len(), CAPABILITIES.len());
+        let few =
+            planned(|it| (it.cap_drop, it.cap_add) = (set(&["ALL"]), set(&["NET_ADMIN", "CHOWN"])));
+        assert_eq!(capabilities(&few), ["CAP_CHOWN", "CAP_NET_ADMIN"]);
+        assert_eq!(capabilities(&planned(|it| it.privileged = true)).len(), 41);
+    }
+}

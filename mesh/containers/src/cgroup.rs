@@ -1,0 +1,79 @@
+//! The control groups of containers. They are below the group of their service: so the shim freezes the containers for a
+//! copy, and the limits of the service hold for them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_shim::cgroup::{self, Cgroup, PREFIX};
+use hedgerow_sys::clock;
+
+use super::plan::Plan;
+
+const ROOT: &str = "/sys/fs/cgroup";
+
+/// The group that holds the groups of the containers.
+pub(super) struct Parent {
+    /// As runc names groups: without the mount point.
+    path: PathBuf,
+    /// The controllers with which a container can have limits of its own.
+    controllers: Vec<&'static str>,
+}
+
+impl Parent {
+    pub(super) fn prepare(plan: &Plan) -> Self {
+        let service = &plan.service;
+        // The controller `cpu` changes how the kernel schedules, so it stays off unless a container needs it.
+        let limits_cpu = plan.containers.iter().any(|it| it.container.millicores > 0);
+        let wanted = ["memory", "pids"].into_iter().chain(limits_cpu.then_some("cpu"));
+        let text = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let own = text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from);
+        let own = own.filter(|own| is_ours(own));
+        let folder = own.as_ref().and_then(|_| cgroup::own());
+        let path = own.unwrap_or_else(|| format!("/{PREFIX}{service}").into());
+        if !Path::new(ROOT).join("cgroup.controllers").exists() {
+            sweep_version_1(&path, folder.as_deref());
+            let controllers = wanted.filter(|it| Path::new(ROOT).join(it).exists()).collect();
+            return Self { path, controllers };
+        }
+        // The kernel enforces limits only below a group that has no processes itself.
+        let folder = folder.filter(|folder| cgroup::make_room(folder).is_ok());
+        let controllers = wanted.filter(|it| folder.as_ref().is_some_and(|own| enable(own, it)));
+        Self { path, controllers: controllers.collect() }
+    }
+
+    /// Whether this controller enforces the limits of containers.
+    pub(super) fn has(&self, controller: &str) -> bool {
+        self.controllers.contains(&controller)
+    }
+
+    /// Each run has a new group: if a container was killed while it stood still, its old group may be frozen for good.
+    pub(super) fn group(&self, container: &str) -> PathBuf {
+        self.path.join(format!("{container}-{:x}", clock::now_ns()))
+    }
+}
+
+/// Gives a controller to the groups below `own`. It must come from the group above.
+fn enable(own: &Path, controller: &str) -> bool {
+    let pass_on =
+        |group: &Path| fs::write(group.join("cgroup.subtree_control"), format!("+{controller}"));
+    let _ = own.parent().map(pass_on);
+    pass_on(own).is_ok()
+}
+
+fn is_ours(group: &Path) -> bool {
+    group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
+}
+
+/// With cgroup v1, runc makes a group in the folder of every controller, and no shim removes those. This removes the empty
+/// groups of services that have ended. `unified` is the folder of this service in cgroup v2.
+fn sweep_version_1(own: &Path, unified: Option<&Path>) {
+    let Some(above) = own.parent().and_then(|above| above.strip_prefix("/").ok()) else { return };
+    for controller in fs::read_dir(ROOT).into_iter().flatten().flatten() {
+        for group in fs::read_dir(controller.path().join(above)).into_iter().flatten().flatten() {
+            let runs = unified.is_some_and(|own| own.with_file_name(group.file_name()).exists());
+            if is_ours(&group.path()) && !runs {
+                Cgroup::left_at(group.path()).remove();
+            }
+        }
+    }
+}

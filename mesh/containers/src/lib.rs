@@ -1,0 +1,30 @@
+//! Runs the containers of a service.
+//!
+//! ```text
+//! agent: images, plan.json ──▶ shim ──▶ this program's `supervisor` ──▶ runc ──▶ a container
+//!                                          │ network, ports, volumes, order
+//! ```
+//!
+//! For its shim, the supervisor is a process like any other service. So the lease, the kill, the output and the copies of the
+//! state work as for processes, and all containers die with the shim. Nothing that the supervisor makes outlives it: mounts
+//! and networks are in namespaces, and cables end with their networks.
+
+mod bundle;
+mod cgroup;
+mod container;
+pub mod memory;
+mod names;
+mod network;
+pub mod news;
+mod output;
+mod pages;
+pub mod plan;
+mod ports;
+mod root;
+mod runc;
+mod setup;
+mod supervisor;
+mod texts;
+mod user;
+
+pub use supervisor::main;

@@ -1,0 +1,283 @@
+//! The memory of containers as a part of the state (`keep = "memory"`), with CRIU.
+//!
+//! ```text
+//! agent ── connects ──▶ supervisor: CRIU stops all processes and writes their memory into the state folder
+//!       ◀── "still" ──  (they stand still: the agent reads the files of the same moment)
+//!       ── hangs up ──▶ they go on
+//! ```
+//!
+//! The images are valid only together with the files of the same moment. So the file [`WHOLE`] is beside them only while the
+//! agent reads: a state has it, and the folder in which the service runs on does not.
+
+pub mod probe;
+pub mod still;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::service::containers::VOLUMES;
+use rustix::mount::{MountFlags, mount};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixListener;
+use tokio::process::Child;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::container::{Group, State, States};
+use super::pages;
+use super::plan::{FOLDER, Plan};
+use super::runc::{self, Runc};
+
+/// The folder of the memory in the state.
+const MEMORY: &str = ".hedgerow-memory";
+/// Says that the images belong to the files around them. No container has a name with a dot in front.
+const WHOLE: &str = ".whole";
+const SOCKET: &str = "memory.sock";
+const STILL: &[u8] = b"still\n";
+/// This file appears beside the images when they are complete.
+const DUMPED: &str = "dumped";
+/// Files of a dump that are no images.
+const NOTES: [&str; 5] = [DUMPED, "dump.log", "stats-dump", "restore.log", "stats-restore"];
+/// The longest time in which all processes must stop.
+const DUMP_MAX: Duration = Duration::from_secs(30);
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Connections are closed, since the next board has another address. Databases hold locks and removed files. runc puts the
+/// restored processes into their new control group.
+const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
+
+/// The content of [`WHOLE`].
+#[derive(Serialize, Deserialize)]
+struct Whole {
+    /// The digest of the settings with which the containers ran.
+    settings: Digest16,
+    states: States,
+}
+
+/// The memory of the containers of one service.
+pub(super) struct Memory {
+    service: PathBuf,
+    /// A tmpfs for the images in the format of CRIU.
+    scratch: PathBuf,
+    settings: Digest16,
+}
+
+impl Memory {
+    pub(super) fn prepare(service: &Path, plan: &Plan) -> io::Result<Self> {
+        let scratch = service.join(FOLDER).join("memory");
+        fs::create_dir_all(&scratch)?;
+        mount("hedgerow", &scratch, "tmpfs", MountFlags::NOSUID, c"mode=0700,size=75%")?;
+        Ok(Self { service: service.to_owned(), scratch, settings: settings_of(plan) })
+    }
+
+    /// The states of the containers, if they can continue with the memory in the state folder. No later start gets this
+    /// memory: from now on the files change, and the images do not.
+    pub(super) fn take_saved(service: &Path, plan: &Plan) -> io::Result<Option<States>> {
+        let text = fs::read(folder(service).join(WHOLE)).unwrap_or_default();
+        discard(service)?;
+        let whole = serde_json::from_slice::<Whole>(&text).ok();
+        let Some(Whole { mut states, .. }) = whole.filter(|it| it.settings == settings_of(plan))
+        else {
+            // The images would be copied for nothing.
+            let _ = fs::remove_dir_all(folder(service));
+            return Ok(None);
+        };
+        // A container must pass its health check on this board, too.
+        states.values_mut().filter(|state| state.runs()).for_each(|state| *state = State::Runs);
+        Ok(Some(states))
+    }
+
+    /// Writes the settings of CRIU, and the script that holds the processes until the agent has read the files.
+    pub(super) fn settings(&self, runc: &Runc) -> io::Result<PathBuf> {
+        let script = runc.bundle.join("still.sh");
+        let quoted = |path: PathBuf| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        // CRIU names its folder by an open file in /proc. So a script that outlives its CRIU cannot mark a later dump as complete.
+        let text = format!(
+            "#!/bin/sh\n[ \"$CRTOOLS_SCRIPT_ACTION\" = post-dump ] || exit 0\n: > \"${{CRTOOLS_IMAGE_DIR:?}}/{DUMPED}\"\n\
+             while [ -e {} ]; do sleep 0.01; done\n",
+            quoted(self.hold())
+        );
+        fs::write(&script, text)?;
+        fs::set_permissions(&script, Permissions::from_mode(0o700))?;
+        let settings = runc.bundle.join("criu.conf");
+        fs::write(&settings, format!("{SETTINGS}action-script \"{}\"\n", script.display()))?;
+        Ok(settings)
+    }
+
+    /// Lets the containers continue that ran when their memory was written. Returns their runc by name.
+    pub(super) async fn restore(&self, group: &Group) -> Result<BTreeMap<String, Child>, String> {
+        let running = group.running(&group.states.borrow());
+        let restore = async |runc: &Runc| {
+            let restored = self.restore_one(runc, group.has_several()).await;
+            let images = self.images(runc);
+            let restored = restored.map_err(|why| explain(runc, &images.join("restore.log"), why));
+            let _ = fs::remove_dir_all(images);
+            Ok((runc.name.clone(), restored?))
+        };
+        join_all(running.iter().map(restore)).await.into_iter().collect()
+    }
+
+    async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, String> {
+        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
+        let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
+        unpacked.map_err(|error| format!("its memory cannot be read: {error}"))?;
+        runc.start(Some(&self.images(runc)), labelled).await
+    }
+
+    /// Makes a checkpoint for each agent that connects.
+    pub(super) async fn serve(self, group: Arc<Group>) -> io::Result<()> {
+        let listener = at_socket(&self.service, UnixListener::bind)?;
+        loop {
+            let (mut agent, _) = listener.accept().await?;
+            let _no_starts = group.starts.write().await;
+            let states = group.states.borrow().clone();
+            let mut dumps: Vec<_> =
+                group.running(&states).into_iter().map(|it| (it, None)).collect();
+            let written = self.stop_and_write(&mut dumps, states).await;
+            let answer = written.as_ref().map_or_else(String::as_bytes, |()| STILL);
+            if agent.write_all(answer).await.is_ok() && written.is_ok() {
+                // The agent hangs up when it has read the files, or when it dies.
+                while timeout(LOOK_AGAIN, agent.read(&mut [0; 1])).await.is_err()
+                    && all_hold(&mut dumps)
+                {}
+            }
+            // An agent that still reads learns from this that its files are not of one moment.
+            drop(agent);
+            self.go_on(dumps).await;
+        }
+    }
+
+    /// Stops the containers, all at once, and writes their memory into the state folder.
+    async fn stop_and_write(&self, dumps: &mut [Dump], states: States) -> Result<(), String> {
+        if dumps.is_empty() {
+            return Err("no container runs".to_owned());
+        }
+        fs::write(self.hold(), "").map_err(|error| error.to_string())?;
+        let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
+        written.into_iter().collect::<Result<(), _>>()?;
+        if !all_hold(dumps) {
+            return Err("CRIU was killed: the board may lack memory".to_owned());
+        }
+        let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
+        fs::write(folder(&self.service).join(WHOLE), whole).map_err(|error| error.to_string())
+    }
+
+    async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), String> {
+        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
+        let begun = fs::create_dir_all(&images).and_then(|()| runc.checkpoint(&images));
+        let child = child.insert(begun.map_err(|error| error.to_string())?);
+        let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_MAX).await;
+        dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
+        let packed = off_thread(move || pages::pack(&images, &packed, &NOTES)).await;
+        packed.map_err(|error| format!("cannot write the memory of {}: {error}", runc.name))
+    }
+
+    /// Lets the containers go on, whatever has happened.
+    async fn go_on(&self, dumps: Vec<Dump>) {
+        let _ = discard(&self.service);
+        let _ = fs::remove_file(self.hold());
+        for (runc, child) in dumps {
+            if let Some(mut child) = child
+                && !matches!(timeout(DUMP_MAX, child.wait()).await, Ok(Ok(it)) if it.success())
+            {
+                runc::kill(&mut child).await;
+                runc.resume().await;
+            }
+            let _ = fs::remove_dir_all(self.images(&runc));
+        }
+    }
+
+    fn images(&self, runc: &Runc) -> PathBuf {
+        self.scratch.join(&runc.name)
+    }
+
+    /// The processes stand still as long as this file exists.
+    fn hold(&self) -> PathBuf {
+        self.scratch.join(".hold")
+    }
+}
+
+/// A container, and the runc that holds it still.
+type Dump = (Runc, Option<Child>);
+
+/// Whether all containers still stand still. The processes go on if their CRIU dies.
+fn all_hold(dumps: &mut [Dump]) -> bool {
+    let mut commands = dumps.iter_mut().filter_map(|(_, child)| child.as_mut());
+    commands.all(|runc| matches!(runc.try_wait(), Ok(None)))
+}
+
+/// Makes the next start of a service one without its memory.
+pub fn discard(service: &Path) -> io::Result<()> {
+    let whole = folder(service).join(WHOLE);
+    if whole.exists() { fs::remove_file(whole) } else { Ok(()) }
+}
+
+fn folder(service: &Path) -> PathBuf {
+    service.join(VOLUMES).join(MEMORY)
+}
+
+fn settings_of(plan: &Plan) -> Digest16 {
+    let containers: Vec<_> = plan.containers.iter().map(|planned| &planned.container).collect();
+    Digest16::of(serde_json::json!([containers, plan.files, plan.memory]).to_string().as_bytes())
+}
+
+/// Calls `open` with a path of the supervisor's socket that is short enough for a socket.
+fn at_socket<T>(service: &Path, open: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    let folder = File::open(service.join(FOLDER))?;
+    open(format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into())
+}
+
+async fn off_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    spawn_blocking(work).await.unwrap_or_else(|panic| Err(io::Error::other(panic)))
+}
+
+/// The log of CRIU says more about a failure than runc does.
+fn explain(runc: &Runc, log: &Path, why: String) -> String {
+    format!("container {}: {}", runc.name, first_error(log).unwrap_or(why))
+}
+
+/// The first error in a log of CRIU. Later ones follow from it.
+fn first_error(log: &Path) -> Option<String> {
+    let text = fs::read_to_string(log).ok()?;
+    let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
+    // CRIU tries features of the kernel first, and goes on without those that fail.
+    let mut errors =
+        errors.filter(|(place, said)| !place.contains("kerndat") && !said.starts_with("rlimit"));
+    errors.next().map(|(_, said)| format!("CRIU says: {said}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_used_once_and_only_with_its_own_settings() {
+        let service = std::env::temp_dir().join(format!("hedgerow-memory-{}", std::process::id()));
+        let first = Plan { memory: true, ..Plan::default() };
+        let files = BTreeMap::from([("config/a".to_owned(), "changed".to_owned())]);
+        let other = Plan { memory: true, files, ..Plan::default() };
+        let states = |web| States::from([("web".into(), web), ("setup".into(), State::Ended(0))]);
+        let save = || {
+            let whole = Whole { settings: settings_of(&first), states: states(State::Healthy) };
+            fs::create_dir_all(folder(&service)).unwrap();
+            fs::write(folder(&service).join(WHOLE), serde_json::json!(whole).to_string()).unwrap();
+        };
+        let take = |plan| Memory::take_saved(&service, plan).unwrap();
+
+        save();
+        assert_eq!(take(&first), Some(states(State::Runs)));
+        assert_eq!(take(&first), None, "the files have changed since");
+        save();
+        assert_eq!(take(&other), None);
+        assert_eq!(take(&first), None, "the files have changed since");
+        fs::remove_dir_all(&service).unwrap();
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
+
+use std::fs;
+use std::os::fd::{BorrowedFd, RawFd};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use hedgerow_sys::clock;
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::geteuid;
+
+use super::first_error;
+
+/// The program needs its old process id, which is free only in a PID namespace of its own. The pipe makes the shell wait until
+/// the program has its own session.
+const SCRIPT: &str = r#"
+pid=$(setsid sh -c 'echo $$; exec sleep 60 >/dev/null' </dev/null 2>/dev/null &)
+criu dump -t "$pid" -D "$1" -o criu.log || exit
+while [ -e "/proc/$pid" ]; do sleep 0.01; done
+criu restore -d -D "$1" -o criu.log && kill "$pid"
+"#;
+const SECONDS_MAX: &str = "20";
+
+/// Tries it in `folder`. A success is noted there, and counts until the next boot or the next CRIU: an agent that restarts must
+/// be back before the leases of its services end.
+///
+/// # Errors
+/// This board cannot keep memory, for users.
+pub fn probe(folder: &Path) -> Result<(), String> {
+    let cannot = |why: &str| format!("this board cannot keep the memory of containers: {why}");
+    if !geteuid().is_root() {
+        return Err(cannot("its agent does not run as root"));
+    }
+    let criu = installed("criu").and_then(|path| fs::metadata(path).ok());
+    let criu = criu.ok_or_else(|| cannot("install `criu` 4.1 or newer"))?;
+    let tried = format!("{} {}\n", clock::boot_id().unwrap_or_default(), criu.ctime());
+    let note = folder.join("criu-works");
+    if fs::read_to_string(&note).is_ok_and(|noted| noted == tried) {
+        return Ok(());
+    }
+    let images = folder.join(format!("criu-probe-{:x}", clock::now_ns()));
+    let result = dump_and_restore(&images);
+    let _ = fs::remove_dir_all(&images);
+    result.map_err(|why| cannot(&format!("it needs `criu` 4.1 or newer ({why})")))?;
+    let _ = fs::write(note, tried);
+    Ok(())
+}
+
+/// The path of a program of this board.
+pub fn installed(program: &str) -> Option<PathBuf> {
+    let folders = std::env::var_os("PATH")?;
+    std::env::split_paths(&folders).map(|folder| folder.join(program)).find(|path| path.exists())
+}
+
+fn dump_and_restore(images: &Path) -> Result<(), String> {
+    let mut command = Command::new("timeout");
+    command.args(["-s", "KILL", SECONDS_MAX]);
+    command.args(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SCRIPT, "sh"]);
+    command.arg(images).env_remove("LD_PRELOAD");
+    inherit_no_files(&mut command);
+    let output = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(images)
+        .and_then(|()| command.output());
+    let output = output.map_err(|error| error.to_string())?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = || format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    Err(first_error(&images.join("criu.log")).unwrap_or_else(said))
+}
+
+/// The agent may have inherited open files from the program that started it. CRIU cannot dump those.
+#[expect(unsafe_code, reason = "safe Rust cannot name a descriptor it did not open")]
+fn inherit_no_files(command: &mut Command) {
+    let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let numbers: Vec<RawFd> = numbers.filter(|number| *number > 2).collect();
+    // SAFETY: between fork and exec, the child only calls fcntl. That fails without harm for a number that is closed.
+    unsafe {
+        command.pre_exec(move || {
+            for number in &numbers {
+                let _ = fcntl_setfd(BorrowedFd::borrow_raw(*number), FdFlags::CLOEXEC);
+            }
+            Ok(())
+        });
+    }
+}

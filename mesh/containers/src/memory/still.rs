@@ -1,0 +1,44 @@
+//! The agent's side of a checkpoint.
+
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use hedgerow_core::interface::report::BEING_STARTED;
+
+use super::{DUMP_MAX, STILL, at_socket};
+
+/// The longest answer of the supervisor that is read, bytes.
+const ANSWER_BYTES_MAX: usize = 4096;
+
+/// A service with containers that stand still until this is dropped.
+#[derive(Debug)]
+pub struct Still(UnixStream);
+
+impl Still {
+    /// Stops the containers of a service, and returns when their memory is in the state folder.
+    ///
+    /// # Errors
+    /// They run on, for users.
+    pub fn new(service: &Path) -> Result<Self, String> {
+        let connected = at_socket(service, UnixStream::connect);
+        let mut supervisor = connected.map_err(|_| BEING_STARTED)?;
+        let mut answer = [0; ANSWER_BYTES_MAX];
+        let limited = supervisor.set_read_timeout(Some(DUMP_MAX * 2));
+        match limited.and_then(|()| supervisor.read(&mut answer)).map(|count| &answer[..count]) {
+            Ok(STILL) => Ok(Self(supervisor)),
+            Ok([]) => Err("its containers have ended".to_owned()),
+            Ok(answer) => Err(String::from_utf8_lossy(answer).into_owned()),
+            Err(error) => Err(format!("its containers do not answer: {error}")),
+        }
+    }
+
+    /// Whether the containers still stand still.
+    pub fn lasts(&self) -> bool {
+        // The supervisor says nothing more until it ends.
+        self.0.set_nonblocking(true).is_ok()
+            && (&self.0)
+                .read(&mut [0; 1])
+                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+}

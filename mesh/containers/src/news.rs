@@ -1,0 +1,85 @@
+//! News from the supervisor for the agent. They are files, so that an agent that starts later finds them, too.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::FOLDER;
+
+const ADDRESS: &str = "address";
+const WORKS: &str = "works";
+const LATE: &str = "late";
+const FAILURE: &str = "failure.json";
+
+/// Why the supervisor has ended the service. The texts are for users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Failure {
+    /// A container could not be started.
+    #[error("{0}")]
+    NotStarted(String),
+    /// A container could not continue with its memory. Another state may work.
+    #[error("{0}")]
+    NotRestored(String),
+    /// A container ends again and again.
+    #[error("{0}")]
+    Ended(String),
+    /// A container fails its health check, also after a restart.
+    #[error("{0}")]
+    Unhealthy(String),
+}
+
+/// The news about one run of a service. A disk that cannot take them does not stop the service.
+#[derive(Clone, Debug)]
+pub struct News(PathBuf);
+
+impl News {
+    /// The news in the folder of a service.
+    pub fn of(service: &Path) -> Self {
+        Self(service.join(FOLDER))
+    }
+
+    /// The address of the first container.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        fs::read_to_string(self.0.join(ADDRESS)).ok()?.parse().ok()
+    }
+
+    /// Whether each container runs and has passed its health check, or has done its work.
+    pub fn works(&self) -> bool {
+        self.0.join(WORKS).exists()
+    }
+
+    /// The containers that need long for their first health check, for users.
+    pub fn late(&self) -> Vec<String> {
+        let files = fs::read_dir(self.0.join(LATE)).into_iter().flatten().flatten();
+        files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
+    }
+
+    /// Why the supervisor has failed, if it has.
+    pub fn failure(&self) -> Option<Failure> {
+        serde_json::from_slice(&fs::read(self.0.join(FAILURE)).ok()?).ok()
+    }
+
+    pub(super) fn tell_address(&self, ip: Ipv4Addr) {
+        let _ = fs::write(self.0.join(ADDRESS), ip.to_string());
+    }
+
+    pub(super) fn tell_works(&self, works: bool) {
+        let path = self.0.join(WORKS);
+        let _ = if works { fs::write(path, "") } else { fs::remove_file(path) };
+    }
+
+    /// None: the container is not late.
+    pub(super) fn tell_late(&self, container: &str, why: Option<&str>) {
+        let (folder, file) = (self.0.join(LATE), self.0.join(LATE).join(container));
+        let _ = match why {
+            Some(why) => fs::create_dir_all(folder).and_then(|()| fs::write(file, why)),
+            None => fs::remove_file(file),
+        };
+    }
+
+    pub(super) fn tell_failure(&self, failure: &Failure) {
+        let _ = fs::write(self.0.join(FAILURE), serde_json::json!(failure).to_string());
+    }
+}

@@ -1,0 +1,114 @@
+//! `plan.json`: what the agent tells the supervisor about its containers and their images.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::{Container, ContainerHealth};
+/// The folder of the supervisor in the folder of the service. It is empty at each start.
+pub use hedgerow_shim::view::CONTAINERS as FOLDER;
+use serde::{Deserialize, Serialize};
+
+use super::runc::Runc;
+const FILE: &str = "plan.json";
+
+/// The containers, in the order in which they start.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Plan {
+    /// The name of the service.
+    pub service: String,
+    /// The containers of the service.
+    pub containers: Vec<Planned>,
+    /// Texts in volumes, see [`hedgerow_core::service::containers::Containers`].
+    pub files: BTreeMap<String, String>,
+    /// Whether the memory is kept.
+    #[serde(default)]
+    pub memory: bool,
+    /// Whether the writable layers are kept.
+    #[serde(default)]
+    pub disk: bool,
+}
+
+/// A container, and what its image says.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Planned {
+    /// The container as it was ordered.
+    pub container: Container,
+    /// The unpacked image.
+    pub root: PathBuf,
+    /// What the image sets where the order is silent.
+    pub image: Defaults,
+}
+
+/// The settings of an image. Those of the container come first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Defaults {
+    /// `ENTRYPOINT` of the image.
+    pub entrypoint: Vec<String>,
+    /// `CMD` of the image.
+    pub command: Vec<String>,
+    /// `NAME=value`.
+    pub env: Vec<String>,
+    /// `WORKDIR` of the image.
+    pub working_dir: Option<String>,
+    /// `USER` of the image.
+    pub user: Option<String>,
+    /// Paths at which the image expects a volume.
+    pub volumes: Vec<String>,
+    /// `STOPSIGNAL` of the image.
+    pub stop_signal: Option<String>,
+    /// Its health check, if that counts.
+    #[serde(default)]
+    pub health: Option<ContainerHealth>,
+}
+
+impl Plan {
+    /// Writes the plan into the folder of the service, and removes what an earlier run has left there.
+    pub fn save(&self, service: &Path) -> std::io::Result<()> {
+        let folder = service.join(FOLDER);
+        if folder.exists() {
+            fs::remove_dir_all(&folder)?;
+        }
+        fs::create_dir(&folder)?;
+        fs::write(folder.join(FILE), serde_json::to_vec(self)?)
+    }
+
+    /// Removes the files with the environments of containers that have ended.
+    pub fn remove_secrets(&self, service: &Path) {
+        let bundles =
+            self.containers.iter().map(|it| Runc::new(service, &it.container.name).bundle);
+        for file in
+            bundles.map(|it| it.join("config.json")).chain([service.join(FOLDER).join(FILE)])
+        {
+            // The supervisor may have ended before it wrote the file.
+            let _ = fs::remove_file(file);
+        }
+    }
+
+    /// Reads the plan in the folder of a service.
+    pub fn load(service: &Path) -> Result<Self, String> {
+        let path = service.join(FOLDER).join(FILE);
+        let text = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
+    }
+}
+
+impl Planned {
+    /// The program and its arguments.
+    pub(super) fn argv(&self) -> Vec<String> {
+        let entrypoint = self.container.entrypoint.as_ref();
+        // A new entry point makes the image's command meaningless, as docker sees it.
+        let command = match (&self.container.command, entrypoint) {
+            (Some(command), _) => command.clone(),
+            (None, Some(_)) => Vec::new(),
+            (None, None) => self.image.command.clone(),
+        };
+        [entrypoint.unwrap_or(&self.image.entrypoint).clone(), command].concat()
+    }
+
+    /// The check that tells whether the container works, if there is one.
+    pub(super) fn health(&self) -> Option<&ContainerHealth> {
+        let health = self.container.health.as_ref().or(self.image.health.as_ref());
+        health.filter(|health| !health.command.is_empty())
+    }
+}

@@ -1,0 +1,59 @@
+//! The ports of the service on this board lead to the containers.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use hedgerow_core::base::id::PublicKey;
+use hedgerow_core::interface::io::{PublishedView, Target};
+use hedgerow_network::publish::{self, Faults, Places, Publisher};
+use tokio::sync::watch;
+
+use super::plan::Plan;
+
+/// Forwards until it is dropped.
+#[derive(Debug)]
+pub(super) struct Ports {
+    _publisher: Publisher,
+    sender: watch::Sender<Places>,
+    places: Vec<PublishedView>,
+}
+
+impl Ports {
+    /// Listens on each port of the service. Clients wait until [`Ports::forward`] is called.
+    pub(super) fn open(plan: &Plan, ips: &[Ipv4Addr]) -> Self {
+        let mut places = Vec::new();
+        for (planned, ip) in plan.containers.iter().zip(ips) {
+            for port in planned.container.ports.iter().filter(|_| !planned.container.host_network) {
+                let target = Target {
+                    node: PublicKey([0; 32]),
+                    epoch: 0,
+                    address: format!("{ip}:{}", port.number),
+                    is_here: false,
+                    hosts: Vec::new(),
+                };
+                places.extend(number(&port.name).map(|number| PublishedView {
+                    service: plan.service.clone(),
+                    name: port.name.clone(),
+                    port: number,
+                    target: Some(target),
+                    addresses: Vec::new(),
+                }));
+            }
+        }
+        let closed = places.iter().map(|place| PublishedView { target: None, ..place.clone() });
+        let (sender, told) = watch::channel(Places::from(closed.collect::<Vec<_>>()));
+        let everywhere = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+        let publisher = publish::start(vec![everywhere], told, Faults::default(), None);
+        Self { _publisher: publisher, sender, places }
+    }
+
+    /// Leads each port to its container.
+    pub(super) fn forward(&self) {
+        self.sender.send_replace(Places::from(self.places.clone()));
+    }
+}
+
+/// The port of the service with this name, as the shim has told it.
+fn number(name: &str) -> Option<u16> {
+    let variable = format!("PORT_{}", name.to_uppercase().replace('-', "_"));
+    std::env::var(variable).ok()?.parse().ok()
+}

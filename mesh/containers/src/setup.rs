@@ -1,0 +1,75 @@
+//! Makes the files and the network of each container, and describes it for runc.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::Source;
+
+use super::bundle::{self, Surroundings};
+use super::cgroup::Parent;
+use super::memory::Memory;
+use super::network::Network;
+use super::plan::{Plan, Planned};
+use super::runc::Runc;
+use super::{names, root};
+
+/// The parts that all containers of a service share.
+pub(super) struct Setup<'a> {
+    pub(super) service: &'a Path,
+    pub(super) plan: &'a Plan,
+    /// The address of each container, in the order of the plan.
+    pub(super) ips: &'a [Ipv4Addr],
+    pub(super) cgroup: Parent,
+    pub(super) memory: Option<&'a Memory>,
+}
+
+impl Setup<'_> {
+    /// Prepares all containers. Their networks must be kept for as long as a container may be started.
+    pub(super) fn all(&self) -> Result<Vec<Option<Network>>, String> {
+        let one = |(planned, ip): (&Planned, &Ipv4Addr)| {
+            let name = &planned.container.name;
+            self.one(planned, *ip).map_err(|why| format!("container {name}: {why}"))
+        };
+        self.plan.containers.iter().zip(self.ips).map(one).collect()
+    }
+
+    fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, String> {
+        let (service, plan, container) = (self.service, self.plan, &planned.container);
+        let runc = Runc::new(service, &container.name);
+        let root = root::mount_root(service, &runc.bundle, planned, plan.memory || plan.disk)?;
+        let mut mounts = Vec::new();
+        for mount in root::mounts(planned) {
+            let place = match &mount.source {
+                Source::Volume(name) => Some(root::volume(service, planned, name, &mount.target)?),
+                Source::Board(path) if Path::new(path).exists() => Some(PathBuf::from(path)),
+                Source::Board(_) if mount.source.is_optional() => continue,
+                Source::Board(path) => return Err(format!("this board has no {path}")),
+                Source::Tmpfs(_) => None,
+            };
+            mounts.push((mount, place));
+        }
+        let network = match container.host_network {
+            true => None,
+            false => Some(Network::new(ip)?),
+        };
+        let write = |name: &str, text: String| {
+            let path = runc.bundle.join(name);
+            fs::write(&path, text).map(|()| path).map_err(|error| error.to_string())
+        };
+        let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
+        let given = Surroundings {
+            criu: criu.map_err(|error| error.to_string())?,
+            root: &root,
+            mounts: &mounts,
+            network: network.as_ref().map(Network::path),
+            names: [
+                write("hosts", names::hosts(plan, planned, self.ips))?,
+                write("resolv.conf", names::resolvers(container))?,
+            ],
+            cgroup: &self.cgroup,
+        };
+        write("config.json", bundle::describe(planned, &given)?.to_string())?;
+        Ok(network)
+    }
+}

@@ -1,0 +1,95 @@
+//! The first process of a service with containers. It prepares them, runs them, and ends when the service has ended.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use rustix::fs::Mode;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::{JoinSet, spawn_blocking};
+
+use super::cgroup::Parent;
+use super::container::{Container, Group, State};
+use super::memory::Memory;
+use super::news::{Failure, News};
+use super::plan::Plan;
+use super::ports::Ports;
+use super::setup::Setup;
+use super::{network, root, texts};
+
+/// `shim-containers FOLDER`: runs the containers of the service in that folder.
+pub fn main(service: &Path) -> ExitCode {
+    // The agent closes its files to other users, and images have programs of many users.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    // This comes before there are other threads, which would not see it.
+    let hidden = root::hide_mounts().map_err(|error| format!("cannot hide its mounts: {error}"));
+    let runtime = hidden.and_then(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(|error| error.to_string())
+    });
+    match runtime.map_err(Failure::NotStarted).and_then(|it| it.block_on(supervise(service))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            eprintln!("hedgerow: {failure}");
+            News::of(service).tell_failure(&failure);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn supervise(service: &Path) -> Result<(), Failure> {
+    let cannot = |what: &str, error| Failure::NotStarted(format!("cannot {what}: {error}"));
+    let mut stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
+    let plan = Plan::load(service).map_err(Failure::NotStarted)?;
+    let ips = network::free_addresses(&plan.service, plan.containers.len());
+    let ips = ips.map_err(Failure::NotStarted)?;
+    let ports = Ports::open(&plan, &ips);
+    let cgroup = Parent::prepare(&plan);
+    let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
+    let memory = memory.map_err(|error| cannot("keep memory", error))?;
+    let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
+    texts::write(service, &plan.files)
+        .map_err(|error| cannot("write the files of the volumes", error))?;
+    let way_out = spawn_blocking(network::open_the_way_out);
+    let setup = Setup { service, plan: &plan, ips: &ips, cgroup, memory: memory.as_ref() };
+    let _networks = setup.all().map_err(Failure::NotStarted)?;
+    let news = News::of(service);
+    ips.iter().take(1).for_each(|ip| news.tell_address(*ip));
+
+    let group = Arc::new(Group::new(service, plan, saved));
+    // No client is served until all memory is back: after a failure, the agent tries another state.
+    let mut restored = match &memory {
+        Some(memory) => memory.restore(&group).await.map_err(Failure::NotRestored)?,
+        None => Default::default(),
+    };
+    if let Ok(Err(why)) = way_out.await {
+        eprintln!("hedgerow: the containers reach no other computer: {why}");
+    }
+    ports.forward();
+    let mut running = JoinSet::new();
+    for planned in &group.plan.containers {
+        let runc = restored.remove(&planned.container.name);
+        running.spawn(Container::new(group.clone(), planned.clone()).keep(runc));
+    }
+    if let Some(memory) = memory {
+        tokio::spawn(memory.serve(group.clone()));
+    }
+    let (mut states, mut result) = (group.states.subscribe(), Ok(()));
+    loop {
+        let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
+        news.tell_works(states.borrow_and_update().values().all(works));
+        tokio::select! {
+            ended = running.join_next() => match ended {
+                None => return result,
+                // The others cannot do without it.
+                Some(Ok(Err(failure))) => {
+                    result = result.and(Err(failure));
+                    group.stop();
+                }
+                Some(_) => {}
+            },
+            _ = states.changed() => {}
+            _ = stop.recv() => group.stop(),
+        }
+    }
+}

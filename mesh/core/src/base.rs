@@ -1,0 +1,9 @@
+//! What everything else is built from: identifiers, bounded collections, signatures, time and the byte format.
+
+pub mod bounded;
+pub mod codec;
+pub mod id;
+pub mod machine;
+pub mod promises;
+pub mod signed;
+mod verified;

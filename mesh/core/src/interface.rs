@@ -1,0 +1,11 @@
+//! Everything that goes into a node or comes out of it: inputs, effects, answers and the journal.
+
+pub mod commit;
+pub mod config;
+pub mod effects;
+pub mod io;
+pub mod journal;
+pub mod reason;
+pub mod recording;
+pub mod report;
+pub mod views;

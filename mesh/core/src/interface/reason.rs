@@ -1,0 +1,581 @@
+//! Why something is not as an operator wants it, as codes and data. The module `words` of this crate turns
+//! each into a sentence, the same for the log, the command line and HTTP.
+
+use core::net::IpAddr;
+
+use super::views::ViewState;
+use crate::base::id::{Digest16, NodeId, PublicKey};
+use crate::state::table::CheckpointId;
+use crate::wire::hello::Refusal;
+
+/// An explanation about this node, a member, a service or a command. Boards appear by name.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Reason {
+    /// There is nothing to explain.
+    #[default]
+    Nothing,
+    /// About the master.
+    Master(MasterReason),
+    /// About what this node sees of the mesh.
+    View(ViewReason),
+    /// About members that run an older version.
+    Outdated(Outdated),
+    /// About a member.
+    Board(BoardReason),
+    /// About a service.
+    Service(ServiceReason),
+    /// A fact about an object.
+    Finding(Finding),
+    /// Why a command was not carried out.
+    Command(CommandError),
+}
+
+macro_rules! into_reason {
+    ($($name:ident $from:ident),*) => {
+        $(impl From<$from> for Reason {
+            fn from(reason: $from) -> Self {
+                Self::$name(reason)
+            }
+        })*
+    };
+}
+
+into_reason!(Master MasterReason, View ViewReason, Board BoardReason, Service ServiceReason);
+into_reason!(Finding Finding, Command CommandError, Outdated Outdated);
+
+/// What is wrong with the master or the voters.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MasterReason {
+    /// The others refuse this board because another board has its key.
+    RefusedAsDuplicate,
+    /// Too few voters are up: nothing can be changed.
+    TooFewVoters {
+        /// Voters that may come back.
+        down: Vec<String>,
+        /// Voters that left.
+        left: Vec<String>,
+    },
+    /// The master is down.
+    Down,
+    /// One more loss stops all changes.
+    OneLossFromStop {
+        /// Voters that are up.
+        up: usize,
+        /// How many voters there are.
+        voters: usize,
+    },
+    /// There is one voter.
+    DecidesAlone,
+    /// This board is no voter, and it reaches none of these boards.
+    NoVoteHere(Vec<String>),
+}
+
+/// Why this node sees only a part of the mesh, or none.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ViewReason {
+    /// The first record is not on disk yet.
+    WaitsForDisk,
+    /// The node stopped for good.
+    Halted(String),
+    /// The node left.
+    Left,
+    /// A member refused this node.
+    RefusedBy(String, Refusal),
+    /// This node refuses a member.
+    Refuses(String, Refusal),
+    /// No board of the ticket answers.
+    NobodyAnswers,
+    /// No other board has joined.
+    NobodyJoined,
+    /// Too many of the watched members are silent.
+    Isolated {
+        /// How many members are silent.
+        silent: usize,
+        /// How many members this node watches.
+        of: usize,
+    },
+    /// All other members are down or left.
+    AllGone,
+    /// A member tells of a table that the voters have not signed.
+    Doubts(String),
+}
+
+/// Members that run an older version, and the protections that do not hold because of them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Outdated {
+    /// The members.
+    pub boards: Vec<String>,
+    /// What they leave open.
+    pub gaps: Vec<Gap>,
+}
+
+/// What is open while some members speak only an older wire version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gap {
+    /// These members believe every member about which board runs what. If one of them is a voter, all members do.
+    Table,
+    /// Every member can read the environment of every service.
+    Environment,
+    /// Orders of revoked operators count, and members can repeat orders.
+    Orders,
+    /// A board that came in with a revoked ticket can stay.
+    Admission,
+    /// These members believe every member about where a service runs.
+    Serving,
+}
+
+impl Gap {
+    /// Every gap, the worst first.
+    pub const ALL: [Self; 5] =
+        [Self::Table, Self::Environment, Self::Orders, Self::Admission, Self::Serving];
+
+    /// The wire version that all members must speak to close it.
+    pub fn closed_by(self) -> u16 {
+        match self {
+            Self::Table | Self::Environment | Self::Orders | Self::Admission | Self::Serving => 2,
+        }
+    }
+}
+
+/// Why a member is not up, or does not take part in everything.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BoardReason {
+    /// It is leaving, and its services move first.
+    Leaving,
+    /// Its data folder does not outlive a reboot.
+    Volatile,
+    /// It was called too late: the delay was longer than its leases allow.
+    Stalled {
+        /// The delay in milliseconds.
+        worst_ms: u64,
+        /// Its preset.
+        preset: &'static str,
+        /// The longest delay that the preset allows, milliseconds.
+        carried_ms: u64,
+    },
+    /// These boards get no answer from it.
+    Suspected(Vec<String>),
+    /// It was declared down so many seconds ago.
+    Down(u64),
+    /// It left so many seconds ago.
+    Left(u64),
+    /// The operator revoked it.
+    Revoked,
+    /// It is drained: it hosts and decides nothing.
+    Drained,
+    /// It hosts nothing, and stays a voter until another board replaces it.
+    StillDecides,
+    /// It is drained, as is every other board that is up, so its services stay.
+    DrainedLikeAll {
+        /// Services that run or stand by there.
+        left: usize,
+    },
+    /// Its services are moving.
+    Draining {
+        /// Services that run or stand by there.
+        left: usize,
+        /// A service that no other board has room for, and how many boards failed at which condition.
+        stuck: Option<(String, String)>,
+    },
+}
+
+/// Why a service is not both running and protected.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ServiceReason {
+    /// The service is being removed. This board has not reported yet that it stopped.
+    Removing(String),
+    /// Its board is told to stop it.
+    Stopping,
+    /// An operator stopped it.
+    Stopped {
+        /// The only board that holds its state.
+        only_on: Option<String>,
+    },
+    /// This board is down, and too few voters are up.
+    DownUndecided(String),
+    /// This board is down, and the standby will take over.
+    DownTakenOver(String),
+    /// A board is down, and the standby could not start the service.
+    DownUnable {
+        /// The board.
+        active: String,
+        /// The service.
+        service: String,
+    },
+    /// This board is down, and no other board may take over.
+    Down(String),
+    /// Its state is lost on this board.
+    StateLost(String),
+    /// Its state is not on this board, so its standby takes over.
+    StateMissing {
+        /// The board.
+        active: String,
+        /// What is missing, as that board says it.
+        why: String,
+    },
+    /// It ended, and is started again.
+    StartsAgain {
+        /// How it ended, as its board says it.
+        exit: String,
+        /// Where its log is, unless it could not be started: the service and its board.
+        logs: Option<(String, String)>,
+    },
+    /// No master has told this board yet what runs.
+    Remembered,
+    /// Its board has not started it yet.
+    Starting,
+    /// It runs, but its state cannot be copied.
+    NotCopied {
+        /// Its board.
+        active: String,
+        /// Why, as that board says it.
+        why: String,
+    },
+    /// A commit waits for another board.
+    CommitWaits {
+        /// How long, in seconds.
+        seconds: u64,
+        /// What the commit waits for.
+        blocked: CommitBlocker,
+    },
+    /// Nobody renews its lease. It runs on because its service file says `keep-running`.
+    Isolated,
+    /// The operator who ordered it was revoked later, so it runs on.
+    OperatorRevoked,
+    /// No other board has room to stand by; how many failed at which condition.
+    NoRoomForStandby(String),
+    /// It has no standby yet.
+    NoStandby,
+    /// Its standby is being replaced.
+    StandbyReplaced,
+    /// Its standby could not start it.
+    StandbyUnable {
+        /// The standby.
+        standby: String,
+        /// The service.
+        service: String,
+    },
+    /// Its state is captured so seldom, in seconds, because it would stand still for too long.
+    CopiedSeldom(u64),
+    /// Its standby is not up.
+    StandbyAway,
+    /// Its standby is not up, and no other board has room; how many failed at which condition.
+    StandbyAwayNoRoom(String),
+    /// Its standby is drained or leaving, and no other board has room.
+    StandbyStuck {
+        /// The standby.
+        standby: String,
+        /// How many boards failed at which condition.
+        reasons: String,
+    },
+    /// Its standby does not hold its state yet.
+    StandbyFilling,
+    /// The disk of this board is nearly full, so older states were removed.
+    OlderStatesGone,
+    /// It runs, and has not passed its health check since it was started.
+    Unchecked {
+        /// Why it was killed before, as its board says it.
+        before: Option<String>,
+    },
+}
+
+/// What a commit waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CommitBlocker {
+    /// There is no standby.
+    NoStandby,
+    /// This standby is not up.
+    StandbyAway(String),
+    /// This standby has not confirmed the state.
+    NotConfirmed(String),
+    /// The disk of this standby takes nothing; another board is being filled.
+    DiskFull(String),
+    /// The disk of a standby takes nothing, and no other board has room.
+    DiskFullNoRoom {
+        /// The standby.
+        standby: String,
+        /// How many boards failed at which condition.
+        reasons: String,
+    },
+}
+
+/// Something that is known about a service or a member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// The state of a service, its board, and why.
+    Service(&'static str, String, Box<Reason>),
+    /// What the service file says of its purpose.
+    About(String),
+    /// The operator's key that signed its specification, and the ticket behind that key.
+    Operator(PublicKey, Digest16),
+    /// What the standby of a service could do.
+    Standby(String, StandbyFinding),
+    /// The age of the newest state that another board confirmed, milliseconds.
+    CopyAge(u64),
+    /// How long the lease lasts, milliseconds; none: there is no lease.
+    Lease(Option<u64>),
+    /// How often a service was started under this epoch, and how it ended.
+    Starts(u64, String),
+    /// This board gave the service up in favour of the standby.
+    GivenUp,
+    /// This board promised another one that nobody else runs the service, for so many milliseconds.
+    Promised(String, u64),
+    /// This board stands by and could not start the service.
+    Unable(String),
+    /// States in the store of this board, and whether each is pinned.
+    States(Vec<(CheckpointId, bool)>),
+    /// The epoch and the revision of the row.
+    Row(u64, u64),
+    /// The state of a member, for so many seconds, and why.
+    Board(&'static str, u64, Box<Reason>),
+    /// The member is the node that answers.
+    Answers(ViewState),
+    /// This node watches the member: heard so many milliseconds ago, round trip in microseconds.
+    Watched(u128, u128),
+    /// This node watches the member and has never had an answer.
+    NeverHeard,
+    /// Other boards watch the member.
+    Unwatched,
+    /// There is a connection to this address.
+    Connected(String),
+    /// There is a connection to this address, and the member is silent.
+    Silent(String),
+    /// The last attempt to connect ended so.
+    NotConnected(String),
+    /// The incarnation and the id of the member.
+    Identity(u64, NodeId),
+    /// Where the member says that it can be reached.
+    Addresses(Vec<String>),
+}
+
+/// What the standby of a service could do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StandbyFinding {
+    /// It holds the state and cannot start the service, whose board is down.
+    Unable,
+    /// It holds the state and could not start the service if this board died.
+    WouldBeUnable(String),
+    /// It holds a state and is not up.
+    Away,
+    /// It carries on if this board dies.
+    CarriesOn(String),
+    /// It holds the state.
+    Holds,
+    /// It holds the state, and this board is being filled to take its place.
+    Replaced(String),
+    /// It holds no usable state yet.
+    NotFilled,
+}
+
+/// Why a command was not carried out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CommandError {
+    /// The node stopped for good.
+    Halted(String),
+    /// The node does not take part.
+    NotRunning,
+    /// The revocation is not signed by the mesh's root key.
+    NotRoot,
+    /// The board keeps no more revocations.
+    RevocationsFull,
+    /// The order is not genuine, has expired, or cannot be run by anybody.
+    Refused(String),
+    /// No board carries out such an order, or not that one.
+    NotHere,
+    /// The mesh is not recovered by force.
+    NotRecovered(NotRecovered),
+    /// Nothing is called so.
+    NoObject(String),
+    /// So many members match the name.
+    Ambiguous(String, usize),
+    /// No service is called so.
+    NoService(String),
+    /// No board has that id.
+    NoBoard(NodeId),
+    /// The service names no port.
+    NoPorts(String),
+    /// The service does not serve.
+    NotServing(String),
+    /// The service does not run.
+    NotRunningNow(String),
+    /// The board that was asked is not the master.
+    NotMaster,
+    /// No master was reached in time.
+    NoMaster,
+    /// The board that should carry the order out did not do so in time.
+    NotCarriedOut,
+    /// Something else changed the same row.
+    Conflict(Conflict),
+    /// Nobody knows whether the order will be carried out.
+    Unknown(Unanswered),
+    /// The table has no room.
+    TableFull,
+    /// Too many orders are under way.
+    Busy,
+    /// These boards could not read the order for that service.
+    UpdateFirst(String, Vec<String>),
+    /// A board does not hold the state that the order names: the board, the state, the service.
+    NoState(String, Option<CheckpointId>, String),
+    /// The former service of that name is being removed.
+    BeingRemoved(String),
+    /// Whether a service has a state cannot change; the new file gives it one, or none.
+    StateChanged(String, bool),
+    /// Another service needs the same port on every board: the port, that service.
+    PortTaken(u16, String),
+    /// Another service has the same floating address: the address, that service.
+    AddressTaken(IpAddr, String),
+    /// No board has room; how many failed at which condition.
+    NoRoom(String),
+    /// The service is stopped.
+    Stopped(String),
+    /// The service runs on that board, so nothing has to be recovered.
+    NotNeeded(String, String),
+    /// No standby of the service is ready.
+    NotReady(String),
+    /// The standby could not start the service: the standby, the service.
+    StandbyUnable(String, String),
+    /// The board is leaving by its own operator's order.
+    Leaving(String),
+    /// Too many boards are drained.
+    TooManyDrained,
+    /// The board is already being taken out of the mesh.
+    LeavingAlready,
+    /// The board leaves by force.
+    Forced,
+    /// The board does not leave, because of this.
+    Stays(StayReason, Moved),
+    /// What another board answered: the code and the text.
+    Told(&'static str, String),
+}
+
+/// Whether services have moved from a board that stays after all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moved {
+    /// None has.
+    Nothing,
+    /// Some may have.
+    Some,
+}
+
+/// Why a board does not leave.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StayReason {
+    /// No master can say whether the others can decide.
+    NoMaster,
+    /// The others could not decide.
+    Needed,
+    /// This service needs the board.
+    Service(String),
+    /// The voters did not manage without it in time.
+    Slow,
+}
+
+/// Which change was faster than an order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Conflict {
+    /// One at the same time.
+    Once,
+    /// One after the other.
+    Again,
+    /// The service runs elsewhere now.
+    Moved,
+}
+
+/// Why nobody knows what becomes of an order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unanswered {
+    /// No master answered in time.
+    Late,
+    /// The master changed.
+    MasterChanged,
+}
+
+/// Why the mesh is not recovered by force.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NotRecovered {
+    /// The disk of this board is not durable.
+    Volatile,
+    /// A master may still decide.
+    MasterKnown,
+    /// This board has never heard of a table.
+    NoTable,
+    /// The voters that are not named dead are a majority.
+    EnoughLive,
+    /// The order was made for another board, or for another number of recoveries.
+    OtherState,
+}
+
+impl CommandError {
+    /// For programs: kebab-case, the same whichever board was asked.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Halted(_) => "halted",
+            Self::NotRunning => "not-running",
+            Self::NotRoot => "not-root",
+            Self::RevocationsFull | Self::TooManyDrained => "too-many",
+            Self::Refused(_) | Self::NotHere => "refused",
+            Self::NotRecovered(_) => "not-recovered",
+            Self::NoObject(_) | Self::NoService(_) | Self::NoBoard(_) => "not-found",
+            Self::Ambiguous(..) => "ambiguous",
+            Self::NoPorts(_) => "no-ports",
+            Self::NotServing(_) | Self::NotRunningNow(_) => "not-serving",
+            Self::NotMaster => "not-master",
+            Self::NoMaster | Self::Stays(StayReason::NoMaster, _) => "no-master",
+            Self::NotCarriedOut => "not-carried-out",
+            Self::Conflict(_) => "conflict",
+            Self::Unknown(_) | Self::Stays(StayReason::Slow, _) => "unknown",
+            Self::TableFull => "full",
+            Self::Busy => "busy",
+            Self::UpdateFirst(..) => "update-first",
+            Self::NoState(..) => "no-such-state",
+            Self::BeingRemoved(_) => "being-removed",
+            Self::StateChanged(..) => "state-changed",
+            Self::PortTaken(..) => "port-taken",
+            Self::AddressTaken(..) => "address-taken",
+            Self::NoRoom(_) => "no-room",
+            Self::Stopped(_) => "stopped",
+            Self::NotNeeded(..) => "not-needed",
+            Self::NotReady(_) => "not-ready",
+            Self::StandbyUnable(..) => "standby-unable",
+            Self::Leaving(_) => "leaving",
+            Self::LeavingAlready => "leaving-already",
+            Self::Forced => "forced",
+            Self::Stays(StayReason::Needed, _) => "decides-alone",
+            Self::Stays(StayReason::Service(_), _) => "services-stay",
+            Self::Told(code, _) => code,
+        }
+    }
+
+    /// What another board answered, by its code and its text.
+    pub fn told(code: &str, text: &str) -> Self {
+        let text = text.chars().filter(|c| !c.is_control()).collect();
+        // What a board of another version says may have no code here.
+        let known = TOLD.iter().copied().find(|known| *known == code);
+        Self::Told(known.unwrap_or("refused"), text)
+    }
+}
+
+/// The codes with which a master or another board answers an order.
+const TOLD: [&str; 21] = [
+    "address-taken",
+    "being-removed",
+    "busy",
+    "conflict",
+    "full",
+    "leaving",
+    "no-room",
+    "no-such-state",
+    "not-carried-out",
+    "not-found",
+    "not-needed",
+    "not-ready",
+    "not-serving",
+    "port-taken",
+    "refused",
+    "standby-unable",
+    "state-changed",
+    "stopped",
+    "too-many",
+    "unknown",
+    "update-first",
+];

@@ -1,0 +1,87 @@
+//! What the runtime reports about an instance.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bounded::List;
+use crate::base::id::{Digest16, Epoch};
+use crate::service::drill::Drill;
+use crate::service::exit::{Exit, plain};
+use crate::service::spec::PORTS_MAX;
+use crate::state::specs::SpecHash;
+use crate::trust::record::Name;
+
+/// Why a service cannot be frozen yet. The next capture follows soon.
+pub const BEING_STARTED: &str = "it is being started";
+
+/// A report of the runtime about an instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Report {
+    /// The instance was already running when this node started.
+    Found(Found),
+    /// The instance runs.
+    Started {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// Its ports by name.
+        ports: List<(Name, u16), PORTS_MAX>,
+    },
+    /// The instance has ended, or could not be started.
+    Ended {
+        /// The epoch that it ran under, or was meant to run under.
+        epoch: Epoch,
+        /// How it ended.
+        #[serde(with = "plain::Exit")]
+        exit: Exit,
+    },
+    /// The instance should continue with the state in its folder, but that state is gone.
+    Lost {
+        /// The epoch that it was meant to run under.
+        epoch: Epoch,
+    },
+    /// The service commits: it asks to keep everything that it has written so far. Answered by `Commit`.
+    Commit {
+        /// A number that is repeated in the answer.
+        ticket: u64,
+    },
+    /// The result of a `Check`.
+    Checked {
+        /// The hash from the `Check` effect.
+        order: SpecHash,
+        /// Whether this board could start the instance. If not, the reason, for people.
+        result: Result<(), String>,
+    },
+    /// The instance should continue with the state in its folder, and the disk with that folder is missing. It may
+    /// come back.
+    Missing {
+        /// The epoch that it was meant to run under.
+        epoch: Epoch,
+        /// What is missing, for people.
+        why: String,
+    },
+    /// The instance runs and cannot be reached yet. `Started` follows.
+    Prepares {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+    },
+    /// Whether the floating addresses lead to the instance.
+    Address {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// Why one of them does not, for people. Empty: each one does.
+        why: String,
+    },
+    /// The last drill of an instance that this board stands by for.
+    Drilled(Drill),
+}
+
+/// An instance that was already running under its shim when this node started.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Found {
+    /// The epoch that it was started under.
+    pub epoch: Epoch,
+    /// The [digest of its specification](crate::service::spec::ServiceSpec::digest). None if a version of Hedgerow started
+    /// it that did not store the digest.
+    pub spec: Option<Digest16>,
+    /// Its ports.
+    pub ports: List<(Name, u16), PORTS_MAX>,
+}

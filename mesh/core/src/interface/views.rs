@@ -1,0 +1,381 @@
+//! The answers of a node to questions about the mesh, a member or a service, as this node sees them now. The
+//! library, HTTP and the command line show the same views.
+//!
+//! `W` is the type of explanations: a [`Reason`](super::reason::Reason) in the core, a sentence everywhere
+//! else.
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::base::id::{Digest16, MeshId, NodeId};
+use crate::service::drill::Drill;
+use crate::service::order::Update;
+use crate::trust::record::Class;
+
+/// The epoch in the views of services that run on every board. No row of the table has it.
+pub const NO_EPOCH: u64 = 0;
+
+/// One of a fixed list of short texts. It is an alias, because serde would borrow a plain `&str`.
+pub type StateName = &'static str;
+
+/// The state of an instance if no master has told the node what runs since the node started.
+pub const UNKNOWN: StateName = "unknown";
+
+/// The mesh as seen from one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatusView<W = String> {
+    /// The node that answers.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The mesh.
+    pub mesh: MeshId,
+    /// The name that its operator gave it.
+    pub mesh_name: String,
+    /// Its incarnation.
+    pub incarnation: u64,
+    /// How much of the mesh this node sees.
+    pub view: ViewState,
+    /// A sentence about `view`. It says what to do next if `view` is not `whole`.
+    pub view_why: W,
+    /// How many members are up.
+    pub up: u32,
+    /// How many members are suspected: another member lost contact with them.
+    pub suspect: u32,
+    /// How many members were declared down.
+    pub down: u32,
+    /// How many members left.
+    pub left: u32,
+    /// The members that run an older version, and what they leave open. Empty if there are none.
+    #[serde(default)]
+    pub outdated: W,
+    /// How often the mesh was recovered by force.
+    #[serde(default)]
+    pub recoveries: u32,
+    /// The master. None if this node does not know one.
+    pub master: Option<MasterView<W>>,
+    /// The boards that must be up before this node can know a master. Empty if none is missing.
+    #[serde(default)]
+    pub waits_for: W,
+    /// Every member.
+    pub nodes: Vec<NodeView<W>>,
+}
+
+/// The master and the voters, as seen from one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MasterView<W = String> {
+    /// The master that announced itself last.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Its term.
+    pub term: u64,
+    /// The version number of the table. It rises with every change.
+    pub version: u64,
+    /// The names of the voters.
+    pub voters: Vec<String>,
+    /// How many voters are up.
+    pub voters_up: u32,
+    /// True on the master itself while it has a lease.
+    pub reigns: bool,
+    /// What is wrong with the master or the voters, and what to do about it.
+    pub why: W,
+}
+
+/// How much of the mesh a node sees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ViewState {
+    /// The first record of the node is not on disk yet.
+    Starting,
+    /// The node has a ticket, but no member has let it in yet.
+    Joining,
+    /// The node knows no other member that is up.
+    Alone,
+    /// Enough of the members that the node watches answer.
+    Whole,
+    /// The node hears too few of the members that it watches, so it declares nobody down.
+    Isolated,
+    /// The node has left the mesh.
+    Left,
+    /// The node stopped for good.
+    Halted,
+}
+
+/// One member as seen from one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeView<W = String> {
+    /// The member.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// True for the node that answers.
+    pub me: bool,
+    /// `up`, `suspect`, `down` or `left`.
+    #[serde(deserialize_with = "one_of_names")]
+    pub state: StateName,
+    /// How much it may host.
+    pub class: Class,
+    /// The highest incarnation known.
+    pub incarnation: u64,
+    /// The version of Hedgerow that it runs.
+    pub version: String,
+    /// `self`, `linked` (a connection is open), or `-` (known through others).
+    #[serde(deserialize_with = "one_of_names")]
+    pub path: StateName,
+    /// Milliseconds since this node heard it directly. None if this node does not watch it.
+    pub seen_ms: Option<u64>,
+    /// Round trip of the last probe, microseconds.
+    pub rtt_us: Option<u64>,
+    /// The addresses at which it says that it can be reached.
+    pub addresses: Vec<String>,
+    /// Why it is in a state other than `up`.
+    pub why: W,
+}
+
+/// One instance as seen from one node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct InstanceView<W = String> {
+    /// Its name.
+    pub instance: String,
+    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`. Or `unknown`: since this node started,
+    /// no master has told it what runs, so the other fields are what it remembers.
+    #[serde(deserialize_with = "one_of_names")]
+    pub state: StateName,
+    /// The name of the board that runs it. Empty if this node remembers only its state.
+    pub active: String,
+    /// The name of the standby. None: the instance is unprotected.
+    pub standby: Option<String>,
+    /// The epoch that it runs under.
+    pub epoch: u64,
+    /// `name=host:port`.
+    pub endpoints: Vec<String>,
+    /// How often it was started in this epoch. Only its own board knows.
+    pub starts: Option<u64>,
+    /// The milliseconds until its lease ends. Only its own board knows.
+    pub lease_ms: Option<u64>,
+    /// Whether the standby could take over: it is up, and it has a state and the program.
+    pub ready: bool,
+    /// Whether the standby reported that it does not have the program.
+    #[serde(default)]
+    pub unable: bool,
+    /// The name of the board that is being filled to become the standby.
+    pub fill: Option<String>,
+    /// The age of the newest state that another board holds, milliseconds. Only its own board knows.
+    pub copy_age_ms: Option<u64>,
+    /// The digest of its specification. None if this node does not know the order with the specification.
+    #[serde(default)]
+    pub spec: Option<Digest16>,
+    /// Whether the running process was started with the present specification.
+    #[serde(default)]
+    pub current: bool,
+    /// Why it is not both running and protected, and what to do next.
+    pub why: W,
+    /// The purpose of the service, from its service file. Empty if the file names none.
+    #[serde(default)]
+    pub about: String,
+    /// Whether it has ended or could not be started, and is started again.
+    #[serde(default)]
+    pub failing: bool,
+    /// The ports on which every board answers, `name=port`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<String>,
+    /// The addresses that move with the service, such as `192.168.1.50/24`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
+    /// Why one of these addresses does not lead to the service. Empty: each one does.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub address_fault: String,
+    /// The last time that its standby tried to start its copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<Drill>,
+    /// The state of an update by a planned move. None: there is none, or it is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<Update>,
+}
+
+impl<W> InstanceView<W> {
+    /// Whether the service runs on every board that fits. This is then the instance of the asked board, and it has no epoch.
+    pub fn is_everywhere(&self) -> bool {
+        self.epoch == 0 && self.active == "everywhere"
+    }
+}
+
+/// Where a service can be reached, as far as one node knows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ResolvedView {
+    /// The service.
+    pub service: String,
+    /// The epoch that it runs under.
+    pub epoch: u64,
+    /// The board that runs it.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// Port name → `host:port`.
+    pub endpoints: std::collections::BTreeMap<String, String>,
+}
+
+/// A port that this node answers on for a service, wherever the service runs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PublishedView {
+    /// The service.
+    pub service: String,
+    /// The name of its port.
+    pub name: String,
+    /// The port that clients use.
+    pub port: u16,
+    /// Where the service runs. None while another board takes over.
+    pub target: Option<Target>,
+    /// The addresses that move with the service. The node answers there, too, when it has one of them.
+    #[serde(skip)]
+    pub addresses: Vec<std::net::IpAddr>,
+}
+
+/// The present place of a service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Target {
+    /// The board.
+    pub node: NodeId,
+    /// The epoch that the service runs under.
+    pub epoch: u64,
+    /// `host:port` of the service's own port.
+    pub address: String,
+    /// Whether it is this node.
+    pub is_here: bool,
+    /// All hosts of the board. A service without connections may answer from any of them.
+    #[serde(skip)]
+    pub hosts: Vec<String>,
+}
+
+/// The states of a service that boards have in their stores.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatesView {
+    /// The service.
+    pub service: String,
+    /// The states, newest first. A state that several boards have is there several times.
+    pub states: Vec<StateView>,
+    /// The names of boards that should have states and did not answer.
+    pub silent: Vec<String>,
+}
+
+/// A state in the store of one board.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StateView {
+    /// Its name: `EPOCH.NUMBER`.
+    pub state: String,
+    /// When it came to that board by the clock of that board, unix seconds. None: not known.
+    pub at: Option<u64>,
+    /// The board.
+    pub node: NodeId,
+    /// Its name.
+    pub board: String,
+    /// `active`, `standby` or `other`.
+    pub role: String,
+    /// Whether it is kept until newer ones are, because of `checkpoint` or `restore`.
+    pub pinned: bool,
+}
+
+/// Everything known about one object.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WhyView<W = String> {
+    /// The object that was found.
+    pub object: String,
+    /// One sentence for each fact, most important first.
+    pub findings: Vec<W>,
+}
+
+/// The states and paths of members and instances.
+const NAMES: [&str; 12] = [
+    "up", "suspect", "down", "left", "self", "linked", "-", "running", "starting", "stopping",
+    "stopped", "removing",
+];
+
+fn one_of_names<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
+    let name = String::deserialize(from)?;
+    // A board with a later version may send other names.
+    Ok(NAMES.into_iter().find(|known| *known == name).unwrap_or(UNKNOWN))
+}
+
+impl<W> StatusView<W> {
+    /// Turns every explanation into another type.
+    pub fn map<V>(self, say: &impl Fn(W) -> V) -> StatusView<V> {
+        let Self { node, name, mesh, mesh_name, incarnation, view, .. } = self;
+        let Self { up, suspect, down, left, .. } = self;
+        StatusView {
+            node,
+            name,
+            mesh,
+            mesh_name,
+            incarnation,
+            view,
+            view_why: say(self.view_why),
+            up,
+            suspect,
+            down,
+            left,
+            outdated: say(self.outdated),
+            recoveries: self.recoveries,
+            master: self.master.map(|master| master.map(say)),
+            waits_for: say(self.waits_for),
+            nodes: self.nodes.into_iter().map(|node| node.map(say)).collect(),
+        }
+    }
+}
+
+impl<W> MasterView<W> {
+    /// Turns the explanation into another type.
+    pub fn map<V>(self, say: &impl Fn(W) -> V) -> MasterView<V> {
+        let Self { node, name, term, version, voters, voters_up, reigns, why } = self;
+        MasterView { node, name, term, version, voters, voters_up, reigns, why: say(why) }
+    }
+}
+
+impl<W> NodeView<W> {
+    /// Turns the explanation into another type.
+    pub fn map<V>(self, say: &impl Fn(W) -> V) -> NodeView<V> {
+        NodeView {
+            node: self.node,
+            name: self.name,
+            me: self.me,
+            state: self.state,
+            class: self.class,
+            incarnation: self.incarnation,
+            version: self.version,
+            path: self.path,
+            seen_ms: self.seen_ms,
+            rtt_us: self.rtt_us,
+            addresses: self.addresses,
+            why: say(self.why),
+        }
+    }
+}
+
+impl<W> InstanceView<W> {
+    /// Turns the explanation into another type.
+    pub fn map<V>(self, say: &impl Fn(W) -> V) -> InstanceView<V> {
+        InstanceView {
+            instance: self.instance,
+            state: self.state,
+            active: self.active,
+            standby: self.standby,
+            epoch: self.epoch,
+            endpoints: self.endpoints,
+            starts: self.starts,
+            lease_ms: self.lease_ms,
+            ready: self.ready,
+            unable: self.unable,
+            fill: self.fill,
+            copy_age_ms: self.copy_age_ms,
+            spec: self.spec,
+            current: self.current,
+            why: say(self.why),
+            about: self.about,
+            failing: self.failing,
+            published: self.published,
+            addresses: self.addresses,
+            address_fault: self.address_fault,
+            drill: self.drill,
+            update: self.update,
+        }
+    }
+}

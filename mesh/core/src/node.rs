@@ -1,0 +1,668 @@
+//! One node: passes every input to the part that handles it.
+//!
+//! The node itself handles its phases (starting, running, left, halted) and who may speak. The node ignores
+//! everything from a peer until the `hello` of that peer was accepted. All later messages go to a part.
+
+mod commands;
+mod departure;
+mod door;
+mod facts;
+mod paths;
+mod recover;
+mod remote;
+mod services;
+mod stalls;
+mod states;
+mod view;
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rand_chacha::ChaCha8Rng;
+
+pub use self::recover::RecoverError;
+use super::wire::Message;
+use super::wire::failover::Spec;
+use super::wire::hello::Refusal;
+use crate::base::id::{Incarnation, NodeId, OpId, Term};
+use crate::base::machine::{Time, Timeout};
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, Event, Input, Reply, Report};
+use crate::interface::journal::Record;
+use crate::interface::reason::CommandError;
+use crate::parts::authority::Authority;
+use crate::parts::call_context::CallContext;
+use crate::parts::copies::Copies;
+use crate::parts::failover::{AuthoritySnapshot, Failover};
+use crate::parts::membership::{Membership, Notice};
+use crate::parts::ops::{Ops, Purpose};
+use crate::parts::topics::Topics;
+use crate::parts::{copies, failover};
+use crate::service::order::SignedOrder;
+use crate::state::directory::Directory;
+use crate::state::holdings::Holdings;
+use crate::state::links::Links;
+use crate::state::members::Members;
+use crate::state::specs::{SpecHash, Specs};
+use crate::state::table::{Row, Table};
+use crate::trust::effective_time::EffectiveTime;
+use crate::trust::myself::Myself;
+use crate::trust::ticket::{Address, Bootstrap, Revoked};
+
+/// How long a peer is not dialled after a refusal, by this node or by the peer.
+const SHUN: Duration = Duration::from_secs(60);
+/// The same pause where two boards have one key. It is short, because the members see from the repeated
+/// attempts that both boards still run.
+const DUPLICATE_KEY_PAUSE: Duration = Duration::from_secs(10);
+/// How long `status` shows that two boards have one key. Members repeat the refusal while both boards run.
+const DUPLICATE_KEY_SHOWN: Duration = Duration::from_secs(60);
+/// How long this node tries to reach a node that it noticed on the LAN, to find out whether it is a member.
+const CURIOSITY: Duration = Duration::from_secs(20);
+/// The time between two attempts to reach the boards that the ticket names, while there is no connection.
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often one call handles timeouts that became due during that call.
+const ROUNDS_MAX: usize = 8;
+/// The text of [`Event::Halted`] on a node that the operator has revoked.
+pub const REVOKED: &str = "this board was revoked by the operator";
+
+/// One node.
+#[derive(Debug)]
+pub struct Node {
+    me: Myself,
+    born: Time,
+    phase: Phase,
+    clock: EffectiveTime,
+    members: Members,
+    links: Links,
+    membership: Membership,
+    topics: Topics,
+    /// Peers whose `hello` on the present connection was accepted.
+    admitted: BTreeSet<NodeId>,
+    /// Peers that were refused on the present connection. Their messages are ignored.
+    refused: BTreeSet<NodeId>,
+    /// Whether this node founded the mesh, or any member has ever let it in.
+    let_in: bool,
+    /// When this node replaced its revoked ticket while it ran.
+    changed_ticket: Option<Time>,
+    /// For `status`.
+    last_refusal: Option<LastRefusal>,
+    directory: Directory,
+    authority: Authority,
+    failover: Failover,
+    copies: Copies,
+    specs: Specs,
+    holdings: Holdings,
+    ops: Ops,
+    bootstrap_at: Time,
+    departure: departure::Departure,
+    questions: states::Questions,
+    /// The time of the last call.
+    called_at: Time,
+    stalls: stalls::Stalls,
+    rng: ChaCha8Rng,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastRefusal {
+    /// The other node.
+    node: NodeId,
+    reason: Refusal,
+    by_me: bool,
+    at: Time,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Created, but not called yet.
+    Fresh,
+    /// The first records are not durable yet.
+    Starting,
+    Running,
+    Leaving,
+    Left,
+    Halted(String),
+}
+
+impl Node {
+    /// Handles an input. Appends effects to `out`; the driver must carry them out in order.
+    pub fn handle_input(&mut self, now: Time, input: Input, out: &mut Effects) {
+        if let Phase::Halted(why) = &self.phase {
+            return answer_halted(input, why, out);
+        }
+        self.note_call(now, out);
+        match input {
+            Input::WallClock(unix) => self.clock.read_clock(unix, now),
+            Input::Addresses(addresses) => {
+                if self.me.set_addresses(addresses) && self.phase == Phase::Running {
+                    self.rise(now, Incarnation(0), out);
+                }
+            }
+            Input::Paths(news) => self.on_paths(now, news, out),
+            Input::Discovered { node, address } => self.on_discovered(now, node, &address),
+            Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
+            Input::Disconnected { peer, why } => self.on_disconnected(now, peer, why, out),
+            Input::DialFailed { peer, why } => {
+                self.links.on_failure(&peer, why, now, &mut self.rng);
+            }
+            Input::Received { from, message } => self.on_message(now, from, message, out),
+            Input::Garbled { from, .. } if self.refused.contains(&from) => {}
+            Input::Garbled { from, what } => {
+                out.push(Effect::Event(Event::Misbehaved { node: from, what }));
+                if !self.admitted.contains(&from) {
+                    self.refuse(now, from, Refusal::Garbled, out);
+                }
+            }
+            Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
+            Input::Workload { instance, report: Report::Commit { ticket } } => {
+                let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.before_commit(&ctx, &instance);
+                copies.on_commit(&mut ctx, &instance, ticket);
+            }
+            Input::Workload { instance, report } => {
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.on_report(&mut ctx, &instance, report);
+            }
+            Input::Captured { instance, id, result } => {
+                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                copies.on_captured(&mut ctx, &instance, id, result);
+            }
+            Input::Fetched { instance, id, from, result } => {
+                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                copies.on_fetched(&mut ctx, instance, id, from, result);
+            }
+            Input::Spoilt { instance, states } => {
+                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                copies.on_spoilt(&mut ctx, &instance, &states);
+            }
+            Input::Emptied { instance, state } => {
+                let (_, mut ctx) = self.ctx(now, out);
+                Copies::pin(&mut ctx, &instance, state);
+            }
+            Input::Dated { instance, states } => {
+                states.iter().for_each(|(id, unix)| self.holdings.date(&instance, *id, *unix));
+            }
+            Input::DiskNearlyFull => {
+                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                copies.make_room(&mut ctx);
+            }
+            Input::Command { op, command } => self.on_command(now, op, command, out),
+        }
+        self.act_on_notices(now, out);
+    }
+
+    /// Handles the passing of time. A call that comes earlier than [`Node::poll_timeout`] says does nothing.
+    pub fn handle_timeout(&mut self, now: Time, out: &mut Effects) {
+        self.note_call(now, out);
+        match self.phase {
+            Phase::Fresh => self.start(out),
+            // One timeout can make another due at once. For example, an alert makes a verdict due, the
+            // verdict changes the rings, and the new rings start probes.
+            Phase::Running => {
+                for _ in 0..ROUNDS_MAX {
+                    self.run_timeouts(now, out);
+                    if self.poll_timeout().is_none_or(|timeout| timeout.at > now) {
+                        break;
+                    }
+                }
+            }
+            Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => {}
+        }
+    }
+
+    /// Notes the time of this call and whether the call is late. A timeout that the last call set in the past
+    /// counts from that call, since nobody could have been in time for it.
+    fn note_call(&mut self, now: Time, out: &mut Effects) {
+        let preset = self.me.config().preset;
+        let before = core::mem::replace(&mut self.called_at, now);
+        if self.phase != Phase::Running || now.since(before) <= preset.stall_max() {
+            return;
+        }
+        let due = self.poll_timeout().map_or(now, |timeout| timeout.at.max(before).min(now));
+        if self.stalls.note(&preset, due, now) {
+            let (late, carried) = (now.since(due), preset.stall_max());
+            let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let event = Event::Stalled { late_ms: ms(late), carried_ms: ms(carried) };
+            out.push(Effect::Event(event));
+        }
+    }
+
+    fn run_timeouts(&mut self, now: Time, out: &mut Effects) {
+        if now >= self.bootstrap_at {
+            self.dial_ticket_boards(now);
+        }
+        let due = |timeout: Option<Timeout>| timeout.is_some_and(|timeout| timeout.at <= now);
+        let snapshot = self.snapshot(now);
+        let (Parts { membership, authority, failover, copies, .. }, mut ctx) = self.ctx(now, out);
+        membership.handle_timeout(&mut ctx);
+        if due(authority.poll_timeout()) {
+            authority.handle_timeout(&mut ctx);
+        }
+        if due(failover.poll_timeout()) {
+            failover.handle_timeout(&mut ctx, &snapshot);
+        }
+        if due(copies.poll_timeout()) {
+            copies.handle_timeout(&mut ctx);
+        }
+        self.links.handle_timeout(now, &self.members, out);
+        if due(self.departure_timeout()) {
+            self.run_departure(now, out);
+        }
+        if due(self.questions_timeout()) {
+            self.run_questions(now, out);
+        }
+        self.act_on_notices(now, out);
+    }
+
+    /// Whether this node takes part in its mesh now.
+    pub fn takes_part(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// The id of this node.
+    pub fn id(&self) -> NodeId {
+        self.me.id()
+    }
+
+    /// A number that rises whenever a service may be reached somewhere else.
+    pub fn moves(&self) -> u64 {
+        self.directory.moves()
+    }
+
+    /// When to call [`Node::handle_timeout`] next. None: only after the next input.
+    pub fn poll_timeout(&self) -> Option<Timeout> {
+        match self.phase {
+            Phase::Fresh => Some(Timeout { at: self.born, reason: "start" }),
+            Phase::Running => {
+                let bootstrap = Timeout { at: self.bootstrap_at, reason: "bootstrap" };
+                let parts =
+                    Timeout::earlier(self.membership.poll_timeout(), self.links.poll_timeout());
+                let parts = Timeout::earlier(parts, self.authority.poll_timeout());
+                let parts = Timeout::earlier(parts, self.failover.poll_timeout());
+                let parts = Timeout::earlier(parts, self.copies.poll_timeout());
+                let parts = Timeout::earlier(parts, self.departure_timeout());
+                let parts = Timeout::earlier(parts, self.questions_timeout());
+                Timeout::earlier(parts, Some(bootstrap))
+            }
+            Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
+        }
+    }
+
+    /// The term of this node and the end of its lease, if it is master and may decide.
+    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
+        self.authority.reign(now)
+    }
+
+    /// The authority part, to read.
+    pub fn authority(&self) -> &Authority {
+        &self.authority
+    }
+
+    /// What this node knows about services, to read.
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    fn on_discovered(&mut self, now: Time, node: NodeId, address: &Address) {
+        if node == self.me.id() {
+            return;
+        }
+        self.links.learn(node, address);
+        if self.members.get(&node).is_none() {
+            self.links.want_until(node, now + CURIOSITY, now);
+        }
+    }
+
+    fn on_connected(&mut self, now: Time, peer: NodeId, address: &Address, out: &mut Effects) {
+        let dialled = self.links.is_dialling(&peer);
+        self.links.on_connected(peer, address, now);
+        if self.phase == Phase::Running && dialled {
+            self.greet(peer, out);
+        }
+    }
+
+    fn on_disconnected(&mut self, now: Time, peer: NodeId, why: String, out: &mut Effects) {
+        self.admitted.remove(&peer);
+        self.refused.remove(&peer);
+        if self.links.on_disconnected(&peer, why, now) {
+            let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
+            membership.on_link_lost(&mut ctx, peer);
+        }
+    }
+
+    fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects) {
+        if self.phase != Phase::Running || self.refused.contains(&from) {
+            return;
+        }
+        match message {
+            Message::Hello(hello) => return self.on_hello(now, from, hello, out),
+            Message::Refused(refused) => return self.on_refused(now, from, &refused, out),
+            Message::Welcome(welcome) => return self.on_welcome(from, welcome, out),
+            _ => {}
+        }
+        if !self.admitted.contains(&from) {
+            let what = format!("{} before its hello had passed", message.name());
+            out.push(Effect::Event(Event::Misbehaved { node: from, what }));
+            return;
+        }
+        self.let_in = true;
+        if self.last_refusal.is_some_and(|last| !last.by_me && last.node == from) {
+            self.last_refusal = None;
+        }
+        let snapshot = self.snapshot(now);
+        let (Parts { membership, authority, failover, copies, topics }, mut ctx) =
+            self.ctx(now, out);
+        match message {
+            Message::Probe(probe) => membership.on_probe(&mut ctx, from, probe),
+            Message::ProbeAck(ack) => membership.on_probe_ack(&mut ctx, from, ack),
+            Message::Ask(ask) => membership.on_ask(&mut ctx, from, ask),
+            Message::Answer(answer) => membership.on_answer(&mut ctx, from, answer),
+            Message::Facts(facts) => membership.on_facts(&mut ctx, from, facts),
+            Message::News(news) => membership.on_facts(&mut ctx, from, news.known()),
+            Message::Summary(summary) => membership.on_summary(&mut ctx, from, &summary),
+            Message::Entries(entries) => membership.on_entries(&mut ctx, from, &entries),
+            Message::Publication(publication) => {
+                topics.on_publication(&mut ctx, from, publication);
+            }
+            Message::PreVote(question) => authority.on_pre_vote(&mut ctx, from, question),
+            Message::PreVoteOk(ok) => authority.on_pre_vote_ok(&mut ctx, from, ok),
+            Message::Vote(request) => authority.on_vote(&mut ctx, from, request),
+            Message::VoteOk(ok) => authority.on_vote_ok(&mut ctx, from, ok),
+            Message::App(app) => authority.on_app(&mut ctx, from, app),
+            Message::AppOk(ok) => authority.on_app_ok(&mut ctx, from, ok),
+            Message::Signs(signs) => authority.on_signs(&mut ctx, from, &signs),
+            Message::Depart(depart) => authority.on_depart(&mut ctx, from, depart),
+            Message::Departure(answer) => self.on_departure(now, answer, out),
+            Message::Submit(submit) => failover.on_submit(&mut ctx, &snapshot, from, submit),
+            Message::Submitted(answer) => failover.on_submitted(&mut ctx, from, &answer),
+            Message::WantSpec(wanted) => {
+                if let Some(order) = ctx.specs.order(&wanted.hash).cloned()
+                    && may_have_spec(&ctx, authority, &from, &wanted.hash)
+                {
+                    ctx.send(from, Spec { order });
+                }
+            }
+            Message::Pass(passed) => failover.on_pass(&mut ctx, &snapshot, from, &passed),
+            Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
+            Message::WantKey(want) => failover.on_want_key(&mut ctx, from, want),
+            Message::Key(key) => failover.on_key(&mut ctx, key),
+            Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
+            Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
+            Message::Claim(claim) => failover.on_claim(&mut ctx, &snapshot, from, claim),
+            Message::Drilled(drilled) => failover.on_drilled(&ctx, from, drilled),
+            Message::Offer(offer) => copies.on_offer(&mut ctx, from, offer),
+            Message::Stored(stored) => copies.on_stored(&mut ctx, from, &stored),
+            Message::Unstorable(report) => copies.on_unstorable(&mut ctx, from, &report),
+            Message::AskStates(asked) => self.on_ask_states(now, from, &asked, out),
+            Message::States(told) => self.on_states(now, from, told, out),
+            Message::Hello(_) | Message::Refused(_) | Message::Welcome(_) => {}
+        }
+    }
+
+    /// Takes an incarnation above `above` and announces it. If no reserved incarnation is left, reserves some
+    /// first.
+    fn rise(&mut self, now: Time, above: Incarnation, out: &mut Effects) {
+        match self.me.rise_above(above) {
+            Ok(()) => {
+                let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
+                membership.announce_self(&mut ctx);
+                if let Some(upto) = self.me.wants_reserve() {
+                    self.reserve(upto, None, out);
+                }
+            }
+            Err(upto) => self.reserve(upto, Some(above), out),
+        }
+    }
+
+    fn reserve(&mut self, upto: Incarnation, refute: Option<Incarnation>, out: &mut Effects) {
+        let under_way =
+            self.ops.any(|p| matches!(p, Purpose::Incarnations(other, _) if *other >= upto));
+        if !under_way {
+            let purpose = Purpose::Incarnations(upto, refute);
+            self.ops.persist(Record::Incarnations { upto }, purpose, out);
+        }
+    }
+
+    fn act_on_notices(&mut self, now: Time, out: &mut Effects) {
+        if let Some(announcement) = self.authority.take_announcement() {
+            let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
+            membership.announce(&mut ctx, announcement, None);
+        }
+        self.act_on_membership(now, out);
+        self.act_on_copies(now, out);
+        for notice in self.failover.take_notices() {
+            let (Parts { membership, authority, copies, .. }, mut ctx) = self.ctx(now, out);
+            match notice {
+                failover::Notice::Change(change) => authority.submit(&mut ctx, *change),
+                failover::Notice::Serving(signed) => membership.on_serving(&mut ctx, None, &signed),
+                failover::Notice::Tell(node) => membership.tell_table(&mut ctx, node),
+                failover::Notice::Hosting(instance, hosting) => {
+                    copies.on_hosting(&mut ctx, instance, hosting);
+                }
+                failover::Notice::NotHosting(instance) => {
+                    copies.on_not_hosting(&mut ctx, &instance)
+                }
+                failover::Notice::Checkpoint(instance) => copies.capture_now(&mut ctx, &instance),
+                failover::Notice::Close(instance, closing) => {
+                    copies.close(&mut ctx, &instance, closing);
+                }
+            }
+        }
+        self.act_on_copies(now, out);
+        for (id, verdict) in self.authority.take_verdicts() {
+            let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+            failover.on_verdict(&mut ctx, id, verdict);
+        }
+    }
+
+    fn act_on_copies(&mut self, now: Time, out: &mut Effects) {
+        for notice in self.copies.take_notices() {
+            let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+            match notice {
+                copies::Notice::Progress(instance) => failover.on_progress(&mut ctx, &instance),
+                copies::Notice::Final(instance, state) => {
+                    failover.on_final(&mut ctx, &instance, state);
+                }
+                copies::Notice::Trouble(instance, why) => {
+                    failover.on_trouble(&ctx, &instance, &why);
+                }
+            }
+        }
+    }
+
+    fn act_on_membership(&mut self, now: Time, out: &mut Effects) {
+        for notice in self.membership.take_notices() {
+            match notice {
+                Notice::Chosen => {
+                    let (Parts { authority, failover, copies, .. }, mut ctx) = self.ctx(now, out);
+                    authority.on_announced(&mut ctx);
+                    failover.on_table(&mut ctx);
+                    copies.on_table(&mut ctx);
+                }
+                Notice::Remember(joined) => {
+                    self.ops.persist(Record::Member(joined), Purpose::Memory, out);
+                }
+                Notice::Refute(incarnation) => self.rise(now, incarnation, out),
+                Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
+                Notice::CameTooLate(node, signed) => {
+                    self.ops.persist(Record::Forget(node), Purpose::Memory, out);
+                    self.send_away(now, node, signed, Refusal::TicketRevoked, out);
+                }
+                Notice::Revoked(revocation, signed) => {
+                    let record = Record::Revocation(signed.clone());
+                    self.ops.persist(record, Purpose::Memory, out);
+                    let target = revocation.target.to_string();
+                    out.push(Effect::Event(Event::Revoked { target }));
+                    if let Revoked::Node(node) = revocation.target {
+                        self.send_away(now, node, signed, Refusal::NodeRevoked, out);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_persisted(&mut self, now: Time, op: OpId, result: Result<(), String>, out: &mut Effects) {
+        if let Err(why) = result {
+            return self.halt(format!("the journal cannot be written: {why}"), out);
+        }
+        match self.ops.done(op) {
+            Some(Purpose::Incarnations(upto, refute)) => {
+                self.me.on_reserved(upto);
+                if self.phase == Phase::Starting {
+                    self.begin(now, out);
+                } else if let Some(above) = refute {
+                    self.rise(now, above, out);
+                }
+            }
+            Some(Purpose::Leave(command)) => self.finish_leaving(now, command, out),
+            Some(Purpose::Revocation(command)) => {
+                out.push(Effect::Reply { op: command, reply: Reply::Done });
+            }
+            Some(Purpose::Spec(order)) => {
+                if let Some(hash) = self.specs.put(*order) {
+                    let snapshot = self.snapshot(now);
+                    let (Parts { authority, failover, .. }, mut ctx) = self.ctx(now, out);
+                    authority.take_offered(&mut ctx);
+                    authority.on_table_stored(&mut ctx);
+                    failover.on_spec_kept(&mut ctx, &snapshot, &hash);
+                }
+            }
+            Some(Purpose::Authority(stored)) => {
+                let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+                authority.on_stored(&mut ctx, stored);
+            }
+            Some(Purpose::Promise(kept)) => {
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.on_kept(&mut ctx, kept);
+            }
+            Some(Purpose::Memory) | None => {}
+        }
+    }
+
+    fn snapshot(&self, now: Time) -> AuthoritySnapshot {
+        // A board that was a voter has an old table and an old master in its authority part.
+        let own = self.authority.table();
+        let told = self.directory.newest().filter(|told| told.table.version > own.version);
+        let (heard, term) = self.authority.master();
+        let announced = self.directory.newest();
+        let newer = announced.filter(|a| heard.is_none() || a.table.version.term > term);
+        let table = told.map_or(own, |told| &told.table);
+        AuthoritySnapshot {
+            reign: self.authority.reign(now),
+            master: newer.map(|newer| newer.master).or(heard),
+            electorate: table.electorate().into_iter().collect(),
+            changing: self.authority.changing().collect(),
+            suspected: self.membership.suspicions().subjects().collect(),
+        }
+    }
+
+    /// Tries to reach the boards that the ticket names, if there is no connection.
+    fn dial_ticket_boards(&mut self, now: Time) {
+        self.bootstrap_at = now + BOOTSTRAP_INTERVAL;
+        if self.links.usable().next().is_some() {
+            return;
+        }
+        let Ok(ticket) = self.me.belonging.credential.ticket.peek() else { return };
+        for first in ticket.bootstrap {
+            self.dial_ticket_board(&first, now + BOOTSTRAP_INTERVAL * 2, now);
+        }
+    }
+
+    /// Tries to reach a board that a ticket names.
+    fn dial_ticket_board(&mut self, contact: &Bootstrap, until: Time, now: Time) {
+        if contact.node != self.me.id() {
+            self.links.want_until(contact.node, until, now);
+            for address in contact.addresses.iter().rev() {
+                self.links.learn(contact.node, address);
+            }
+        }
+    }
+
+    fn halt(&mut self, why: String, out: &mut Effects) {
+        for peer in self.links.connected() {
+            out.push(Effect::Disconnect { peer });
+        }
+        out.push(Effect::Event(Event::Halted { why: why.clone() }));
+        self.phase = Phase::Halted(why);
+    }
+
+    /// The parts, and the context of this call.
+    fn ctx<'a>(&'a mut self, now: Time, out: &'a mut Effects) -> (Parts<'a>, CallContext<'a>) {
+        let ctx = CallContext {
+            now,
+            time: self.clock,
+            me: &self.me,
+            members: &mut self.members,
+            links: &mut self.links,
+            directory: &mut self.directory,
+            specs: &mut self.specs,
+            holdings: &mut self.holdings,
+            ops: &mut self.ops,
+            rng: &mut self.rng,
+            out,
+        };
+        let parts = Parts {
+            membership: &mut self.membership,
+            authority: &mut self.authority,
+            failover: &mut self.failover,
+            copies: &mut self.copies,
+            topics: &mut self.topics,
+        };
+        (parts, ctx)
+    }
+}
+
+struct Parts<'a> {
+    membership: &'a mut Membership,
+    authority: &'a mut Authority,
+    failover: &'a mut Failover,
+    copies: &'a mut Copies,
+    topics: &'a mut Topics,
+}
+
+/// Whether a member may have the order with that hash, which holds passwords: it has a part in the service, or it
+/// is a voter or about to become one (rule `orders-for-their-boards`).
+fn may_have_spec(
+    ctx: &CallContext<'_>,
+    authority: &Authority,
+    node: &NodeId,
+    hash: &SpecHash,
+) -> bool {
+    let has_part = |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(*node));
+    let may = |table: &Table| {
+        let mut rows = table.rows.iter().filter(|row| row.spec == *hash);
+        table.electorate().contains(node) || rows.any(has_part)
+    };
+    let announced = ctx.directory.newest().map(|newest| &newest.table);
+    // The table of a board that was a voter once is old.
+    let newest = |table: &&Table| table.version >= ctx.directory.version();
+    authority.is_learner(node) || authority.tables().filter(newest).chain(announced).any(may)
+}
+
+/// Keeps an order that a peer has sent, if a row of the table names its hash.
+fn keep_spec(ctx: &mut CallContext<'_>, authority: &Authority, from: NodeId, order: SignedOrder) {
+    let hash = order.hash();
+    let announced = ctx.directory.newest().map(|newest| &newest.table);
+    let named = authority
+        .tables()
+        .chain(announced)
+        .any(|table| table.rows.iter().any(|row| row.spec == hash));
+    // Several boards were asked, and the order from the first answer may not be durable yet.
+    let on_its_way = ctx.ops.any(|p| matches!(p, Purpose::Spec(written) if written.hash() == hash));
+    if !named || on_its_way || ctx.specs.get(&hash).is_some() {
+        return;
+    }
+    match order.verify(&ctx.me.belonging.root, ctx.me.config().cell) {
+        Ok(_) => {
+            let record = Record::Spec(Box::new(order.clone()));
+            ctx.persist(record, Purpose::Spec(Box::new(order)));
+        }
+        Err(error) => ctx.misbehaved(from, error.to_string()),
+    }
+}
+
+fn answer_halted(input: Input, why: &str, out: &mut Effects) {
+    if let Input::Command { op, .. } = input {
+        out.push(Effect::Reply { op, reply: CommandError::Halted(why.to_owned()).into() });
+    }
+}

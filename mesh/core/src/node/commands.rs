@@ -1,0 +1,103 @@
+//! The commands of the operator or the application.
+
+use super::{Node, Parts, Phase};
+use crate::base::id::OpId;
+use crate::base::machine::Time;
+use crate::base::signed::Signed;
+use crate::interface::effects::Effects;
+use crate::interface::io::{Command, Effect, Reply};
+use crate::interface::journal::Record;
+use crate::interface::reason::{CommandError, Reason};
+use crate::parts::ops::Purpose;
+use crate::service::order::{Action, Order, SignedOrder};
+use crate::trust::ticket::Revocation;
+
+impl Node {
+    pub(super) fn on_command(&mut self, now: Time, op: OpId, command: Command, out: &mut Effects) {
+        let reply = match command {
+            Command::Status => Reply::Status(self.status(now)),
+            Command::Nodes => Reply::Nodes(self.nodes(now)),
+            Command::Why(object) => self.why(now, &object),
+            Command::Instances => Reply::Instances(self.instances(now)),
+            Command::Resolve(service) => self.resolve(&service),
+            Command::Order(order) if self.phase == Phase::Running => {
+                if let Some(reply) = self.recover_mesh(now, &order, out) {
+                    return out.push(Effect::Reply { op, reply });
+                }
+                let snapshot = self.snapshot(now);
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                return failover.on_order(&mut ctx, &snapshot, op, *order);
+            }
+            Command::Revocations => Reply::Revocations(self.revocations()),
+            Command::Leave { force } if self.phase == Phase::Running => {
+                return self.begin_to_leave(now, op, force, out);
+            }
+            Command::HandOver if self.phase == Phase::Running => {
+                let (parts, mut ctx) = self.ctx(now, out);
+                parts.failover.resign_all(&mut ctx);
+                Reply::Done
+            }
+            Command::States(service) if self.phase == Phase::Running => {
+                return self.list_states(now, op, service, out);
+            }
+            Command::Publish { topic, body } if self.phase == Phase::Running => {
+                let (parts, mut ctx) = self.ctx(now, out);
+                parts.topics.publish(&mut ctx, topic, body);
+                Reply::Done
+            }
+            Command::Revoke(signed) if self.phase == Phase::Running => {
+                return self.on_revoke(now, op, &signed, out);
+            }
+            Command::Leave { .. }
+            | Command::HandOver
+            | Command::States(_)
+            | Command::Publish { .. }
+            | Command::Revoke(_)
+            | Command::Order(_) => CommandError::NotRunning.into(),
+        };
+        out.push(Effect::Reply { op, reply });
+    }
+
+    /// Carries out a forced recovery on this board, since there is no master to ask. None for any other
+    /// order.
+    fn recover_mesh(
+        &mut self,
+        now: Time,
+        order: &SignedOrder,
+        out: &mut Effects,
+    ) -> Option<Reply<Reason>> {
+        let Ok(Action::RecoverMesh { .. }) = order.order.peek().map(|order| order.action) else {
+            return None;
+        };
+        let (Parts { authority, membership, .. }, mut ctx) = self.ctx(now, out);
+        Some(match ctx.timely(order) {
+            Ok(said @ Order { action: Action::RecoverMesh { .. }, .. }) => {
+                match authority.recover_by_force(&mut ctx, order, &said) {
+                    Ok(()) => {
+                        membership.compare_with_all(&mut ctx);
+                        Reply::Done
+                    }
+                    Err(why) => CommandError::NotRecovered(why).into(),
+                }
+            }
+            Ok(_) => CommandError::NotHere.into(),
+            Err(why) => CommandError::Refused(why.to_string()).into(),
+        })
+    }
+
+    fn on_revoke(&mut self, now: Time, op: OpId, signed: &Signed<Revocation>, out: &mut Effects) {
+        if signed.by_root(&self.me.belonging.root).is_none() {
+            let reply = CommandError::NotRoot.into();
+            return out.push(Effect::Reply { op, reply });
+        }
+        let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
+        membership.on_revoked(&mut ctx, None, signed);
+        let kept = signed.peek().is_ok_and(|said| self.members.is_revoked(&said.target));
+        if !kept {
+            let reply = CommandError::RevocationsFull.into();
+            return out.push(Effect::Reply { op, reply });
+        }
+        let record = Record::Revocation(Box::new(signed.clone()));
+        self.ops.persist(record, Purpose::Revocation(op), out);
+    }
+}

@@ -1,0 +1,323 @@
+//! The start of a node: from the journal to the first `hello`.
+//!
+//! The node stores the mesh that it belongs to and a block of incarnations durably before it sends anything.
+//! So a restart never uses an incarnation twice and never forgets the mesh.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::SeedableRng;
+
+use super::{Node, Parts, Phase, REVOKED};
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::Time;
+use crate::interface::config::{Belonging, Config};
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, Event};
+use crate::interface::journal::{Durable, KnownAssignment, Record};
+use crate::parts::authority::Authority;
+use crate::parts::copies::Copies;
+use crate::parts::failover::Failover;
+use crate::parts::membership::Membership;
+use crate::parts::ops::{Ops, Purpose};
+use crate::parts::topics::Topics;
+use crate::state::directory::Directory;
+use crate::state::holdings::{Held, Holdings};
+use crate::state::links::Links;
+use crate::state::members::Members;
+use crate::state::specs::Specs;
+use crate::state::table::Version;
+use crate::trust::admission;
+use crate::trust::effective_time::EffectiveTime;
+use crate::trust::myself::{INCARNATIONS_RESERVED, Myself};
+use crate::trust::ticket::Revoked;
+use crate::wire::gossip::Joined;
+
+/// Why a node cannot start.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// Neither the journal nor the configuration names a mesh.
+    NoMesh,
+    /// The ticket is for another mesh than the journal.
+    OtherMesh,
+    /// The node left on purpose and no new ticket was given.
+    HasLeft,
+}
+
+impl core::error::Error for RecoverError {}
+
+/// How long the node tries to reach the boards that a new ticket names.
+const CONTACTS_WANTED: Duration = Duration::from_secs(60);
+/// Refusals of the former ticket may arrive for this long after a change.
+const OLD_HELLOS_LAST: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Creates a node from the `durable` records of its journal and the states `held` by its store. `seed`
+    /// must be random and new for each start.
+    ///
+    /// Nothing is sent or written until the first [`Node::handle_timeout`].
+    ///
+    /// # Errors
+    /// The node belongs to no mesh, or its ticket contradicts its journal.
+    pub fn recover(
+        config: Config,
+        seed: [u8; 32],
+        durable: Durable,
+        held: Held,
+        now: Time,
+    ) -> Result<Self, RecoverError> {
+        let id = config.keypair.public();
+        let floor = floor(&durable, &id);
+        let offered = config.ticket.as_ref().map(|ticket| Belonging::by_ticket(ticket, &id));
+        // An operator who gives a member another ticket says that the boards of the ticket are right. So a board
+        // that was away for too long can follow the mesh again (rule `signed-tables`).
+        let ticket = |belonging: &Belonging| belonging.credential.ticket.digest();
+        let joined_with = durable.belonging.as_ref().map(ticket);
+        let mut voters = durable.voters;
+        if let Some(new) = offered.as_ref().map(ticket).filter(|new| Some(*new) != joined_with) {
+            voters.reset(new);
+        }
+        let mut members = Members::default();
+        for (target, signed) in durable.revocations {
+            members.revoke(target, signed);
+        }
+        // The others refuse a board whose ticket had been revoked when it came in. It needs the new ticket.
+        let stays = durable.belonging.as_ref().is_some_and(|known| {
+            let admission = durable.admission.as_ref();
+            !durable.left
+                && (admission.is_some() || is_founders(known))
+                && admission::came_in_time(&id, &known.credential, admission, &members, u64::MAX)
+        });
+        let belonging = match (durable.belonging, offered) {
+            (Some(known), Some(offered)) if known.mesh != offered.mesh => {
+                return Err(RecoverError::OtherMesh);
+            }
+            // A board that was admitted, or that founded the mesh, keeps its credential, since the new ticket
+            // may be revoked.
+            (Some(known), _) if stays => known,
+            (_, Some(offered)) => offered,
+            (Some(_), None) if durable.left => return Err(RecoverError::HasLeft),
+            (Some(known), None) => known,
+            (None, None) => return Err(RecoverError::NoMesh),
+        };
+        let membership = Membership::new(config.membership, now);
+        let preset = config.preset;
+        let mut specs = Specs::default();
+        for order in durable.specs.into_values() {
+            specs.put(order);
+        }
+        let authority = Authority::new(config.preset, durable.voter, durable.table, now);
+        let admission = durable.admission.filter(|signed| {
+            signed.peek().is_ok_and(|a| a.ticket == belonging.credential.ticket.digest())
+        });
+        let mut node = Self {
+            let_in: is_founders(&belonging) || admission.is_some(),
+            me: Myself::new(config, belonging, admission, durable.incarnation),
+            changed_ticket: None,
+            born: now,
+            phase: Phase::Fresh,
+            clock: EffectiveTime::new(now),
+            members,
+            links: Links::default(),
+            membership,
+            topics: Topics::default(),
+            admitted: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            last_refusal: None,
+            directory: Directory::new(floor, voters, authority.table().voters.clone()),
+            authority,
+            failover: Failover::new(preset, durable.grants_ms, now).with_keys(durable.keys),
+            copies: Copies::default(),
+            specs,
+            holdings: Holdings::new(held, &durable.pinned),
+            ops: Ops::default(),
+            bootstrap_at: now,
+            departure: super::departure::Departure::default(),
+            questions: Default::default(),
+            called_at: now,
+            stalls: Default::default(),
+            rng: ChaCha8Rng::from_seed(seed),
+        };
+        node.recall(durable.members.into_values(), now);
+        node.recall_assignments(durable.assigned.into_values(), now);
+        Ok(node)
+    }
+
+    /// Restores the assignments of the last process. Their services may still run under their shims.
+    fn recall_assignments(&mut self, tenures: impl Iterator<Item = KnownAssignment>, now: Time) {
+        let mut out = Effects::default();
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, &mut out);
+        for known in tenures {
+            failover.recall(&mut ctx, known);
+        }
+    }
+
+    /// Whether this node founded the mesh.
+    fn is_founder(&self) -> bool {
+        is_founders(&self.me.belonging)
+    }
+
+    fn recall(&mut self, members: impl Iterator<Item = Joined>, now: Time) {
+        let mut out = Effects::default();
+        let (Parts { membership, .. }, mut ctx) = self.ctx(now, &mut out);
+        for joined in members {
+            membership.recall(&mut ctx, joined);
+        }
+    }
+
+    /// Writes the records that must be durable before this node sends anything.
+    pub(super) fn start(&mut self, out: &mut Effects) {
+        self.phase = Phase::Starting;
+        let belongs = Record::Belongs {
+            root: self.me.belonging.root,
+            credential: self.me.belonging.credential.clone(),
+        };
+        self.ops.persist(belongs, Purpose::Memory, out);
+        if self.directory.voters().was_reset() {
+            let known = Box::new(self.directory.voters().clone());
+            self.ops.persist(Record::Voters(known), Purpose::Memory, out);
+        }
+        let upto = Incarnation(self.me.record().incarnation.0 + INCARNATIONS_RESERVED);
+        let lease_ms = u32::try_from(self.me.config().preset.lease.as_millis()).unwrap_or(u32::MAX);
+        self.ops.persist(Record::Grants { lease_ms }, Purpose::Memory, out);
+        // The journal keeps the order, so the other records are durable when this one is.
+        let purpose = Purpose::Incarnations(upto, None);
+        self.ops.persist(Record::Incarnations { upto }, purpose, out);
+    }
+
+    /// The first records are durable: take part in the mesh.
+    pub(super) fn begin(&mut self, now: Time, out: &mut Effects) {
+        if self.members.is_revoked(&Revoked::Node(self.me.id())) {
+            return self.halt(REVOKED.to_owned(), out);
+        }
+        self.phase = Phase::Running;
+        self.bootstrap_at = now;
+        let founder = self.is_founder();
+        let (Parts { membership, authority, .. }, mut ctx) = self.ctx(now, out);
+        membership.announce_self(&mut ctx);
+        if founder {
+            authority.found(&mut ctx);
+        }
+        out.push(Effect::Event(Event::Started {
+            node: self.me.id(),
+            mesh: self.me.belonging.mesh,
+            incarnation: self.me.record().incarnation.0,
+        }));
+        // These peers have said `hello` while this node could not answer. They dial again.
+        for peer in self.links.connected() {
+            out.push(Effect::Disconnect { peer });
+        }
+        self.look_for_contacts(now);
+    }
+
+    /// A board says that the ticket of this node is revoked. This node may have missed the revocation, so it takes the
+    /// operator's new ticket, if that ticket names the board. Returns whether another hello is worth a try.
+    pub(super) fn change_ticket(&mut self, now: Time, refuser: NodeId, out: &mut Effects) -> bool {
+        if let Some(at) = self.changed_ticket {
+            return now < at + OLD_HELLOS_LAST;
+        }
+        let Some(ticket) = &self.me.config().ticket else { return false };
+        let offered = Belonging::by_ticket(ticket, &self.me.id());
+        let is_named = ticket.body().bootstrap.iter().any(|contact| contact.node == refuser);
+        if !is_named
+            || self.is_founder()
+            || offered.credential.ticket == self.me.belonging.credential.ticket
+        {
+            return false;
+        }
+        let belongs =
+            Record::Belongs { root: offered.root, credential: offered.credential.clone() };
+        self.ops.persist(belongs, Purpose::Memory, out);
+        (self.me.belonging, self.me.admission, self.changed_ticket) = (offered, None, Some(now));
+        self.rise(now, Incarnation(0), out);
+        true
+    }
+
+    /// Tries to reach the boards that a new ticket names. So a ticket leads a member back that has lost the
+    /// addresses of all others, or of one part of the mesh.
+    fn look_for_contacts(&mut self, now: Time) {
+        let Some(ticket) = &self.me.config().ticket else { return };
+        for contact in ticket.body().bootstrap {
+            self.dial_ticket_board(&contact, now + CONTACTS_WANTED, now);
+        }
+    }
+}
+
+/// Whether this credential founded the mesh: its ticket names no boards to contact.
+fn is_founders(belonging: &Belonging) -> bool {
+    belonging.credential.ticket.peek().is_ok_and(|body| body.bootstrap.is_empty())
+}
+
+/// The version below which this board believes no table, because it has acted on a newer one.
+///
+/// The last record about that may be lost in a power cut. But a sole voter chooses a table by accepting it,
+/// and stores it before it tells anybody. So its accepted table counts as well.
+fn floor(durable: &Durable, id: &NodeId) -> Version {
+    let own = durable.table.as_ref().filter(|table| table.electorate().iter().eq([id]));
+    own.map_or(durable.last_table_acted_on, |table| table.version.max(durable.last_table_acted_on))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::List;
+    use crate::base::id::{Keypair, Term};
+    use crate::state::table::{Generation, Table};
+
+    /// Otherwise, after a power cut, a sole voter believes the older table of a former active, and grants it
+    /// a lease for an epoch that has ended.
+    #[test]
+    fn only_a_table_that_a_sole_voter_accepted_is_a_floor() {
+        let [me, other] = [1, 2].map(|byte| Keypair::from_seed(&[byte; 32]).public());
+        let version = |number| Version { generation: Generation(0), term: Term(1), number };
+        let of = |voters: &[NodeId], number, saw| {
+            let voters = List::capped(voters.iter().copied());
+            let table = Table { version: version(number), voters, ..Table::default() };
+            let durable = Durable {
+                table: Some(table),
+                last_table_acted_on: version(saw),
+                ..Durable::default()
+            };
+            floor(&durable, &me).number
+        };
+        assert_eq!(of(&[me], 13, 11), 13);
+        assert_eq!(of(&[me], 11, 13), 13);
+        assert_eq!(
+            of(&[me, other], 13, 11),
+            11,
+            "with two voters, an accepted table may not be chosen"
+        );
+        assert_eq!(of(&[other], 13, 11), 11);
+        assert_eq!(floor(&Durable::default(), &me), Version::default());
+    }
+
+    /// The voter may propose the same content again in a later term, when other voters must choose it too.
+    #[test]
+    fn a_table_that_a_sole_voter_chose_stays_a_floor_when_other_voters_join() {
+        let [me, other] = [1, 2].map(|byte| Keypair::from_seed(&[byte; 32]).public());
+        let voters = |ids: &[NodeId]| List::capped(ids.iter().copied());
+        let of = |me: NodeId, term, number, incoming| {
+            let version = Version { generation: Generation(0), term: Term(term), number };
+            let table = Table { version, voters: voters(&[me]), incoming, ..Table::default() };
+            Record::Table(Box::new(table))
+        };
+        let floor_of = |voter| {
+            let mut durable = Durable::default();
+            let joins = Some(voters(&[voter, other]));
+            let tables =
+                [of(voter, 1, 5, None), of(voter, 1, 6, joins.clone()), of(voter, 2, 7, joins)];
+            for record in [Record::Identity(me)].into_iter().chain(tables) {
+                durable.apply(record);
+            }
+            let mut again = Durable::default();
+            durable.records().into_iter().for_each(|record| again.apply(record));
+            assert_eq!(again.last_table_acted_on, durable.last_table_acted_on);
+            floor(&again, &me)
+        };
+        let chosen = Version { generation: Generation(0), term: Term(1), number: 5 };
+        assert_eq!(floor_of(me), chosen);
+        assert_eq!(floor_of(other), Version::default());
+    }
+}

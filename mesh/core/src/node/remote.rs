@@ -1,0 +1,128 @@
+//! Judges remote commands. The driver carries them out.
+
+use super::Node;
+use crate::base::machine::Time;
+use crate::base::signed::OpenError;
+use crate::trust::remote::{Challenge, RequestError, SignedRequest, Task};
+use crate::trust::ticket::Revoked;
+
+impl Node {
+    /// The task, if an operator has signed it for this board and this challenge, and is an operator now.
+    ///
+    /// # Errors
+    /// Why the request does not count.
+    pub fn judge_remote(
+        &self,
+        now: Time,
+        signed: &SignedRequest,
+        challenge: &Challenge,
+    ) -> Result<Task, RequestError> {
+        let SignedRequest { operator, credential, request } = signed;
+        credential
+            .verify_operator(&self.me.belonging.root, operator)
+            .map_err(|_| RequestError::Forged)?;
+        let request = request.open(operator).map_err(|error| match error {
+            OpenError::Signature => RequestError::Forged,
+            OpenError::Codec(_) => RequestError::Unknown,
+        })?;
+        if request.target != self.id() || request.challenge != *challenge {
+            return Err(RequestError::Replayed);
+        }
+        if credential
+            .ended_by()
+            .chain([Revoked::Node(*operator)])
+            .any(|it| self.members.is_revoked(&it))
+        {
+            return Err(RequestError::Revoked);
+        }
+        if credential.expires() != 0 && self.clock.for_tickets(now) >= credential.expires() {
+            return Err(RequestError::Expired);
+        }
+        Ok(request.task)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::{List, Text};
+    use crate::base::id::Keypair;
+    use crate::base::signed::Signed;
+    use crate::node::door::tests::node;
+    use crate::parts::call_context::samples::at;
+    use crate::trust::effective_time::BUILD_UNIX;
+    use crate::trust::remote::Request;
+    use crate::trust::ticket::{Revocation, Role, Ticket, TicketRequest};
+
+    const CHALLENGE: Challenge = [5; 32];
+    const ROOT: u8 = 1;
+
+    fn key(seed: u8) -> Keypair {
+        Keypair::from_seed(&[seed; 32])
+    }
+
+    fn request(node: &Node) -> Request {
+        Request { target: node.id(), challenge: CHALLENGE, task: Task::Status }
+    }
+
+    /// The operator's ticket lasts a minute.
+    fn sign(request: &Request, root: u8, role: Role) -> SignedRequest {
+        let (mesh_name, expires) = (Text::capped("m"), BUILD_UNIX + 60);
+        let wanted = TicketRequest { mesh_name, role, issued: 0, expires, bootstrap: List::new() };
+        let ticket = Ticket::issue(&key(root), wanted, [41; 32].into()).unwrap();
+        let operator = key(40).public();
+        let request = Signed::seal(request, &key(40)).unwrap();
+        SignedRequest { operator, credential: ticket.bind_operator(&operator), request }
+    }
+
+    #[test]
+    fn only_an_operator_of_this_mesh_commands() {
+        let (node, _) = node();
+        let (request, judge) = (request(&node), |it| node.judge_remote(at(9), &it, &CHALLENGE));
+        let good = sign(&request, ROOT, Role::Operator);
+        assert_eq!(judge(good.clone()), Ok(Task::Status));
+        let borrowed = SignedRequest { request: Signed::seal(&request, &key(9)).unwrap(), ..good };
+        let renamed = SignedRequest { operator: key(9).public(), ..borrowed.clone() };
+        for bad in [
+            sign(&request, ROOT, Role::Member),
+            sign(&request, 2, Role::Operator),
+            borrowed,
+            renamed,
+        ] {
+            assert_eq!(judge(bad), Err(RequestError::Forged));
+        }
+    }
+
+    #[test]
+    fn a_command_counts_for_one_board_and_one_challenge_and_names_no_path() {
+        let (node, peer) = node();
+        let judge = |it| node.judge_remote(at(9), &sign(&it, ROOT, Role::Operator), &CHALLENGE);
+        assert_eq!(
+            judge(Request { target: peer.id(), ..request(&node) }),
+            Err(RequestError::Replayed)
+        );
+        assert_eq!(
+            judge(Request { challenge: [6; 32], ..request(&node) }),
+            Err(RequestError::Replayed)
+        );
+        let task = Task::Logs(Text::capped("../kv"));
+        assert_eq!(judge(Request { task, ..request(&node) }), Err(RequestError::Unknown));
+    }
+
+    #[test]
+    fn an_operator_ends_by_expiry_and_by_revocation() {
+        let signed = sign(&request(&node().0), ROOT, Role::Operator);
+        assert_eq!(
+            node().0.judge_remote(at(60_000), &signed, &CHALLENGE),
+            Err(RequestError::Expired)
+        );
+        for target in
+            [Revoked::Node(signed.operator), Revoked::Ticket(signed.credential.ticket.digest())]
+        {
+            let (mut node, _) = node();
+            let revocation = Revocation { mesh: node.me.belonging.mesh, target, at: 0 };
+            node.members.revoke(target, Signed::seal(&revocation, &key(ROOT)).unwrap());
+            assert_eq!(node.judge_remote(at(9), &signed, &CHALLENGE), Err(RequestError::Revoked));
+        }
+    }
+}

@@ -1,0 +1,561 @@
+//! The answers to questions about services.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Node;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::{InstanceView, PublishedView, Reply, ResolvedView};
+use crate::interface::reason::{
+    CommandError, CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding,
+};
+use crate::interface::views::UNKNOWN;
+use crate::parts::copies::Source;
+use crate::parts::failover::active::{Assignment, Run};
+use crate::policy::placement::choose_standby;
+use crate::service::order::{Instance, Serving};
+use crate::service::spec::{Publish, ServiceSpec};
+use crate::state::table::Row;
+use crate::trust::judge::is_revoked;
+use crate::trust::record::Name;
+use crate::trust::ticket::host_in;
+
+/// The beginning of an exit's text if the service was never started.
+const COULD_NOT_START: &str = "it could not be started";
+/// The beginning of the reason if it did not pass its health check.
+const UNHEALTHY: &str = "it did not pass its health check";
+/// A commit that waits for longer than this is reported.
+const COMMITS_WAIT_SECONDS: u64 = 1;
+/// How long it is reported that older states had to make room.
+const ROOM_SHOWN: Duration = Duration::from_secs(86_400);
+
+impl Node {
+    /// Every instance in the newest table. Before a master has told one: what the journal and the store know.
+    pub(super) fn instances(&self, now: Time) -> Vec<InstanceView<Reason>> {
+        let rows = self.rows().into_values().map(|row| self.instance_view(now, row));
+        rows.chain(self.remembered_states().map(|known| self.view_of_state(known))).collect()
+    }
+
+    /// Before a master has told a table: the instances of which the store has a state, and the journal no row.
+    fn remembered_states(&self) -> impl Iterator<Item = &Instance> {
+        let rows = self.rows();
+        let untold = self.directory.newest().is_none();
+        self.holdings.instances().filter(move |known| untold && !rows.contains_key(*known))
+    }
+
+    /// The rows of the newest table. Before a master has told one: those that the journal knows.
+    pub(super) fn rows(&self) -> BTreeMap<Instance, &Row> {
+        if let Some(newest) = self.directory.newest() {
+            return newest.table.rows.iter().map(|row| (row.instance(), row)).collect();
+        }
+        let mut rows: BTreeMap<Instance, &Row> = BTreeMap::new();
+        let mine = self.failover.assignments().map(|(_, assignment)| &assignment.row);
+        for row in self.authority.table().rows.iter().chain(mine) {
+            let known = rows.entry(row.instance()).or_insert(row);
+            if known.age() < row.age() {
+                *known = row;
+            }
+        }
+        rows
+    }
+
+    /// An instance of which only a state is known: the standby's journal has no row.
+    fn view_of_state(&self, instance: &Instance) -> InstanceView<Reason> {
+        InstanceView {
+            instance: instance.to_string(),
+            state: UNKNOWN,
+            active: String::new(),
+            standby: None,
+            epoch: self.holdings.own(instance).next_back().map_or(0, |id| id.epoch.0),
+            endpoints: Vec::new(),
+            starts: None,
+            lease_ms: None,
+            ready: false,
+            unable: false,
+            fill: None,
+            copy_age_ms: None,
+            spec: None,
+            current: false,
+            why: ServiceReason::Remembered.into(),
+            about: String::new(),
+            failing: false,
+            published: Vec::new(),
+            addresses: Vec::new(),
+            address_fault: String::new(),
+            drill: None,
+            update: None,
+        }
+    }
+
+    fn instance_view(&self, now: Time, row: &Row) -> InstanceView<Reason> {
+        let instance = row.instance();
+        let serving = self.directory.serving(&instance);
+        let here = self.failover.assignments().find(|(known, _)| **known == instance);
+        let here = here.map(|(_, assignment)| assignment);
+        let serves = serving.is_some_and(|serving| serving.runs);
+        let runs_here = here.is_some_and(|it| it.run == Run::Running);
+        let told = self.directory.newest().is_some();
+        let state = match (row.retiring, self.members.is_up(&row.active)) {
+            _ if !told && !runs_here => UNKNOWN,
+            (true, _) if row.removing => "removing",
+            (true, true) if serves || runs_here => "stopping",
+            (true, _) => "stopped",
+            (false, false) => "down",
+            (false, true) if serves || runs_here => "running",
+            (false, true) => "starting",
+        };
+        // The endpoints of a board that is down help nobody.
+        let there = serving.filter(|_| state != "down" && state != UNKNOWN);
+        let endpoints = there.into_iter().flat_map(|serving| &serving.endpoints);
+        let here = here.filter(|_| state != UNKNOWN);
+        let reach = self.directory.reach(&instance);
+        let fault = there
+            .filter(|serving| serving.runs)
+            .map(|serving| serving.later.reach.fault.to_string());
+        InstanceView {
+            instance: instance.to_string(),
+            state,
+            active: self.name_of(&row.active),
+            standby: row.standby.as_ref().map(|standby| self.name_of(standby)),
+            epoch: row.epoch.0,
+            endpoints: endpoints.map(|e| format!("{}={}", e.name, e.address)).collect(),
+            starts: here.map(|assignment| assignment.starts),
+            lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
+            ready: self.is_ready(row),
+            unable: row.able == Some(false),
+            fill: row.fill.as_ref().filter(|_| state != "down").map(|fill| self.name_of(fill)),
+            copy_age_ms: self
+                .copies
+                .source(&instance)
+                .and_then(Source::confirmed_at)
+                .map(|at| now.since(at).as_millis() as u64),
+            spec: self.specs.get(&row.spec).map(ServiceSpec::digest),
+            current: serving.is_some_and(|serving| serving.runs && serving.spec == row.spec),
+            why: self.instance_why(now, row, state, here, serving),
+            about: self
+                .specs
+                .get(&row.spec)
+                .map(|spec| spec.later.about.to_string())
+                .unwrap_or_default(),
+            // The end of the run with the former specification is no failure of the present one.
+            failing: state == "starting"
+                && there.is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
+            published: reach
+                .published
+                .iter()
+                .map(|it| format!("{}={}", it.name, it.port))
+                .collect(),
+            addresses: reach.addresses.iter().map(ToString::to_string).collect(),
+            address_fault: fault.unwrap_or_default(),
+            update: there.and_then(|it| it.later.update.clone()),
+            drill: there
+                .and_then(|it| it.later.drill.clone())
+                .filter(|it| row.standby == Some(it.node)),
+        }
+    }
+
+    /// Whether the standby could take over: it is up, and it has a state and the program.
+    fn is_ready(&self, row: &Row) -> bool {
+        let has_images =
+            self.specs.get(&row.spec).is_some_and(|it| !it.later.containers.is_empty());
+        // A standby says that it is able when it has fetched the images, which may take minutes.
+        row.ready
+            && row.able.unwrap_or(!has_images)
+            && row.standby.is_some_and(|standby| self.members.is_up(&standby))
+    }
+
+    /// How many seconds commits of an instance on this board have been waiting, if that is long.
+    fn commits_wait(&self, now: Time, row: &Row) -> Option<u64> {
+        let since = self.copies.source(&row.instance()).and_then(Source::commits_wait_since)?;
+        Some(now.since(since).as_secs()).filter(|seconds| *seconds >= COMMITS_WAIT_SECONDS)
+    }
+
+    /// Why no other board can become its standby, as far as this board knows. None if one can.
+    pub(super) fn nowhere(&self, row: &Row) -> Option<String> {
+        let spec = self.specs.get(&row.spec)?;
+        let table = &self.directory.newest()?.table;
+        let master = self.authority.master().0.unwrap_or(row.active);
+        let none = BTreeSet::new();
+        let chosen = choose_standby(row, spec, &self.members, table, &master, &none);
+        chosen.err().map(|full| full.reasons)
+    }
+
+    /// Why no board can stand by for this instance, if there is none.
+    pub fn unprotected(&self, instance: &str) -> Option<ServiceReason> {
+        let row = self.rows().into_values().find(|row| row.instance().to_string() == instance)?;
+        let reasons = row.standby.is_none().then(|| self.nowhere(row)).flatten()?;
+        Some(ServiceReason::NoRoomForStandby(reasons))
+    }
+
+    /// The standby, if it is drained or leaving and no other board can replace it, and the reason.
+    fn stuck_standby(&self, row: &Row) -> Option<(String, String)> {
+        let table = &self.directory.newest()?.table;
+        let standby = row.standby.filter(|standby| table.is_draining_or_leaving(standby))?;
+        Some((self.name_of(&standby), self.nowhere(row)?))
+    }
+
+    /// What commits wait for.
+    fn waits_for(&self, row: &Row) -> CommitBlocker {
+        let Some(standby) = row.standby else { return CommitBlocker::NoStandby };
+        let name = self.name_of(&standby);
+        if !self.members.is_up(&standby) {
+            return CommitBlocker::StandbyAway(name);
+        }
+        let refuses = self.holdings.unable_since(&row.instance(), &standby);
+        let nowhere = row.fill.is_none().then(|| self.nowhere(row)).flatten();
+        match (refuses, nowhere) {
+            (None, _) => CommitBlocker::NotConfirmed(name),
+            (Some(_), None) => CommitBlocker::DiskFull(name),
+            (Some(_), Some(reasons)) => CommitBlocker::DiskFullNoRoom { standby: name, reasons },
+        }
+    }
+
+    /// The only board that holds the state of a stopped service, if there is one.
+    fn lone_copy(&self, row: &Row) -> Option<String> {
+        let stateful = self.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some());
+        let held = row.ready && row.standby.is_some_and(|standby| self.members.is_up(&standby));
+        (stateful && !held).then(|| self.name_of(&row.active))
+    }
+
+    /// Whether enough voters are up to decide.
+    fn can_decide(&self) -> bool {
+        let voters = self.directory.newest().map(|newest| &newest.table.voters);
+        voters.is_none_or(|voters| {
+            voters.iter().filter(|voter| self.members.is_up(voter)).count() * 2 > voters.len()
+        })
+    }
+
+    /// Whether the instance runs here although its lease is over.
+    fn is_isolated(&self, now: Time, here: Option<&Assignment>) -> bool {
+        here.is_some_and(|here| here.run == Run::Running && here.lease.until() <= now)
+    }
+
+    fn starts_again(&self, row: &Row, exit: String) -> ServiceReason {
+        let began = !exit.starts_with(COULD_NOT_START);
+        let logs = began.then(|| (row.service.to_string(), self.name_of(&row.active)));
+        ServiceReason::StartsAgain { exit, logs }
+    }
+
+    fn instance_why(
+        &self,
+        now: Time,
+        row: &Row,
+        state: &str,
+        here: Option<&Assignment>,
+        serving: Option<&Serving>,
+    ) -> Reason {
+        // The active reports to all members why the service does not run. A report about another
+        // specification does not help.
+        let told = serving.filter(|serving| serving.spec == row.spec && !serving.why.is_empty());
+        let ended = told.map(|serving| serving.why.to_string());
+        let active = || self.name_of(&row.active);
+        let reason = match (state, ended) {
+            (UNKNOWN, _) => ServiceReason::Remembered,
+            ("removing", _) => ServiceReason::Removing(active()),
+            ("stopping", _) => ServiceReason::Stopping,
+            ("stopped", _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
+            ("down", _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
+            ("down", _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
+            ("down", _) if row.able == Some(false) => {
+                ServiceReason::DownUnable { active: active(), service: row.service.to_string() }
+            }
+            ("down", _) => ServiceReason::Down(active()),
+            ("starting", Some(why)) if row.lost => {
+                ServiceReason::StateMissing { active: active(), why }
+            }
+            _ if row.lost => ServiceReason::StateLost(active()),
+            ("starting", Some(exit)) => self.starts_again(row, exit),
+            ("starting", None) => ServiceReason::Starting,
+            ("running", before) if self.is_unchecked(row, serving, before.as_deref()) => {
+                ServiceReason::Unchecked { before }
+            }
+            ("running", Some(why)) => ServiceReason::NotCopied { active: active(), why },
+            ("running", _) if let Some(seconds) = self.commits_wait(now, row) => {
+                ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
+            }
+            ("running", _) if self.is_isolated(now, here) => ServiceReason::Isolated,
+            _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
+            _ => match self.standby_why(row) {
+                Some(why) => why,
+                None if self.gave_room_lately(now, row) => ServiceReason::OlderStatesGone,
+                None => return Reason::Nothing,
+            },
+        };
+        reason.into()
+    }
+
+    /// Whether the instance runs and has not passed its health check yet. `told` is what its board says.
+    fn is_unchecked(&self, row: &Row, serving: Option<&Serving>, told: Option<&str>) -> bool {
+        let spec = self.specs.get(&row.spec);
+        let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
+        is_checked
+            && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
+            && told.is_none_or(|why| why.starts_with(UNHEALTHY))
+    }
+
+    /// Whether older states here made room on a disk that was nearly full.
+    fn gave_room_lately(&self, now: Time, row: &Row) -> bool {
+        let gave = self.copies.gave_room(&row.instance());
+        gave.is_some_and(|at| now.since(at) < ROOM_SHOWN)
+    }
+
+    /// Whether the operator who ordered the instance was revoked.
+    fn is_operator_revoked(&self, row: &Row) -> bool {
+        self.specs.order(&row.spec).is_some_and(|order| is_revoked(&self.members, order))
+    }
+
+    /// Who ordered the instance.
+    fn operator(&self, row: &Row) -> Option<Finding> {
+        let signed = self.specs.order(&row.spec)?;
+        let operator = signed.order.peek().ok()?.operator;
+        Some(Finding::Operator(operator, signed.credential.ticket.digest()))
+    }
+
+    /// What is wrong with the protection of an instance that runs.
+    fn standby_why(&self, row: &Row) -> Option<ServiceReason> {
+        let Some(standby) = row.standby else {
+            return Some(match self.nowhere(row) {
+                Some(reasons) => ServiceReason::NoRoomForStandby(reasons),
+                None => ServiceReason::NoStandby,
+            });
+        };
+        if row.fill.is_some() {
+            return Some(ServiceReason::StandbyReplaced);
+        }
+        if row.able == Some(false) {
+            let (standby, service) = (self.name_of(&standby), row.service.to_string());
+            return Some(ServiceReason::StandbyUnable { standby, service });
+        }
+        if row.ready && !self.is_ready(row) {
+            return Some(match self.nowhere(row) {
+                Some(reasons) => ServiceReason::StandbyAwayNoRoom(reasons),
+                None => ServiceReason::StandbyAway,
+            });
+        }
+        if let Some((standby, reasons)) = self.stuck_standby(row) {
+            return Some(ServiceReason::StandbyStuck { standby, reasons });
+        }
+        if !row.ready {
+            return Some(ServiceReason::StandbyFilling);
+        }
+        let stretched = self.copies.source(&row.instance())?.stretched()?;
+        Some(stretched.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
+    }
+
+    /// Where a service can be reached.
+    pub(super) fn resolve(&self, service: &Name) -> Reply<Reason> {
+        let instance = Instance { service: service.clone(), ordinal: 0 };
+        let remembered = self.remembered_states().any(|known| *known == instance);
+        if !remembered && !self.rows().contains_key(&instance) {
+            return CommandError::NoService(service.to_string()).into();
+        }
+        let serving = self.directory.serving(&instance);
+        // The last report of a board that was declared down helps nobody.
+        let serves = |s: &&Serving| s.runs && self.members.is_up(&s.node);
+        let Some(serving) = serving.filter(serves) else {
+            return CommandError::NotServing(service.to_string()).into();
+        };
+        if serving.endpoints.is_empty() {
+            let spec = self.rows().get(&instance).and_then(|row| self.specs.get(&row.spec));
+            let has_ports = spec.is_none_or(|spec| !spec.ports.is_empty());
+            return match has_ports {
+                // It has not said yet that it can be reached.
+                true => CommandError::NotServing(service.to_string()).into(),
+                false => CommandError::NoPorts(service.to_string()).into(),
+            };
+        }
+        let endpoints = serving.endpoints.iter();
+        Reply::Resolved(ResolvedView {
+            service: service.to_string(),
+            epoch: serving.epoch.0,
+            node: serving.node,
+            name: self.name_of(&serving.node),
+            endpoints: endpoints.map(|e| (e.name.to_string(), e.address.to_string())).collect(),
+        })
+    }
+
+    /// The specification of a `Start` or `Check` with its secrets, which no effect carries. None: this node lacks their key.
+    pub fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
+        self.failover.decrypt(instance, spec)
+    }
+
+    /// Whether a `Start` of this instance is the trial of an update. The trial ends when the runtime reports `Started`.
+    pub fn is_on_trial(&self, instance: &Instance) -> bool {
+        self.failover.is_on_trial(instance)
+    }
+
+    /// Whether this instance was taken over from a board that has failed. Then its newest writes may be lost in any case.
+    pub fn was_taken_over(&self, instance: &Instance) -> bool {
+        self.rows().get(instance).is_some_and(|row| !row.released && row.previous.0 != 0)
+    }
+
+    /// The containers of all services that this node runs or stands by for. None if it does not know all of them.
+    pub fn containers(&self) -> Option<Vec<String>> {
+        let me = self.me.id();
+        let is_party = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
+        // Until a master tells this node what runs, services may be missing. During a trial, the old version is.
+        self.directory.newest().filter(|_| !self.failover.may_revert())?;
+        let rows = self.rows();
+        let specs = rows.into_values().filter(is_party).map(|row| self.specs.get(&row.spec));
+        let specs: Vec<&ServiceSpec> = specs.collect::<Option<_>>()?;
+        let texts = specs.into_iter().map(|spec| spec.later.containers.to_string());
+        Some(texts.filter(|text| !text.is_empty()).collect())
+    }
+
+    /// The ports that this node answers on for services, and where each service runs now.
+    pub fn published(&self) -> Vec<PublishedView> {
+        let published = self.directory.published();
+        let view = |(instance, Publish { name, port }): (&Instance, &Publish)| {
+            let serving = self.directory.serving(instance);
+            let serving = serving.filter(|it| it.runs && self.members.is_up(&it.node));
+            let target = serving.and_then(|serving| {
+                let endpoint = serving.endpoints.iter().find(|endpoint| endpoint.name == *name)?;
+                self.target(serving, endpoint)
+            });
+            let (service, name) = (instance.to_string(), name.to_string());
+            let addresses = self.directory.reach(instance).addresses;
+            let addresses = addresses.iter().map(|address| address.ip).collect();
+            PublishedView { service, name, port: *port, target, addresses }
+        };
+        published.map(view).collect()
+    }
+
+    /// The address to which this node forwards clients of a service on another board. A false member must not lead them to
+    /// other computers, to the own services of this board, or round in a circle: only the port is the member's choice.
+    pub(super) fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
+        let (host, port) = endpoint.rsplit_once(':')?;
+        let port: u16 = port.parse().ok()?;
+        if self.directory.published().any(|(_, publish)| publish.port == port) {
+            return None;
+        }
+        if *node == self.me.id() {
+            return Some(endpoint.to_owned());
+        }
+        // The board may have moved to another address since it announced the service.
+        let hosts: Vec<String> = self.hosts_of(node).collect();
+        let known = hosts.iter().find(|known| *known == host).or(hosts.first());
+        let host = known.map_or("127.0.0.1", String::as_str);
+        let is_near = |host: &str| host.starts_with("127.") || host == "[::1]";
+        // The boards of a test or a demo are all on one computer.
+        let mut own = self.me.record().addresses.iter().map(|address| host_in(address));
+        let all_near = own.all(|host| host.is_none_or(|host| is_near(&host)));
+        (all_near || !is_near(host)).then(|| format!("{host}:{port}"))
+    }
+
+    /// The hosts in the addresses that a member announces.
+    pub(super) fn hosts_of(&self, node: &NodeId) -> impl Iterator<Item = String> {
+        let member = self.members.get(node);
+        let addresses = member.into_iter().flat_map(|member| &member.record.addresses);
+        addresses.filter_map(|address| host_in(address))
+    }
+
+    /// The states in this board's store.
+    fn states(&self, instance: &Instance) -> Option<Finding> {
+        let pinned: Vec<_> = self.holdings.pinned(instance).collect();
+        let held = self.holdings.own(instance).map(|id| (id, pinned.contains(&id)));
+        Some(held.collect::<Vec<_>>()).filter(|held| !held.is_empty()).map(Finding::States)
+    }
+
+    /// What this node knows of an instance of which it remembers only a state.
+    pub(super) fn state_findings(&self, instance: &str) -> Option<Vec<Reason>> {
+        let known = self.remembered_states().find(|known| known.to_string() == instance)?;
+        let why = Box::new(ServiceReason::Remembered.into());
+        let findings = [Some(Finding::Service(UNKNOWN, String::new(), why)), self.states(known)];
+        Some(findings.into_iter().flatten().map(Reason::from).collect())
+    }
+
+    /// What this node knows of an instance, most important first.
+    pub(super) fn instance_findings(&self, now: Time, row: &Row) -> Vec<Reason> {
+        let view = self.instance_view(now, row);
+        let instance = row.instance();
+        let standby = standby_finding(row, &view);
+        let mut findings =
+            vec![Finding::Service(view.state, view.active.clone(), Box::new(view.why))];
+        if !view.about.is_empty() {
+            findings.push(Finding::About(view.about));
+        }
+        findings.extend(standby);
+        findings.extend(view.copy_age_ms.map(Finding::CopyAge));
+        if let Some((_, here)) = self.failover.assignments().find(|(known, _)| **known == instance)
+        {
+            findings.push(Finding::Lease(view.lease_ms));
+            if let Some(exit) = &here.last_exit {
+                findings.push(Finding::Starts(here.starts, exit.to_string()));
+            }
+            if here.is_released() {
+                findings.push(Finding::GivenUp);
+            }
+        }
+        if let Some((to, until)) = self.failover.promise(&instance).filter(|(_, at)| *at > now) {
+            let left = until.since(now).as_millis() as u64;
+            findings.push(Finding::Promised(self.name_of(&to), left));
+        }
+        if let Some(why) = self.failover.unable(&instance) {
+            findings.push(Finding::Unable(why.to_owned()));
+        }
+        findings.extend(self.states(&instance));
+        findings.extend(self.operator(row));
+        findings.push(Finding::Row(row.epoch.0, row.revision));
+        findings.into_iter().map(Reason::from).collect()
+    }
+}
+
+/// What the standby of an instance could do.
+fn standby_finding(row: &Row, view: &InstanceView<Reason>) -> Option<Finding> {
+    let standby = view.standby.as_ref().filter(|_| !row.retiring)?;
+    let active = || view.active.clone();
+    let finding = match (row.ready, &view.fill) {
+        (true, _) if row.able == Some(false) && view.state == "down" => StandbyFinding::Unable,
+        (true, _) if row.able == Some(false) => StandbyFinding::WouldBeUnable(active()),
+        (true, _) if !view.ready => StandbyFinding::Away,
+        (true, None) if view.state == "running" => StandbyFinding::CarriesOn(active()),
+        (true, None) => StandbyFinding::Holds,
+        (true, Some(fill)) => StandbyFinding::Replaced(fill.clone()),
+        (false, _) => StandbyFinding::NotFilled,
+    };
+    Some(Finding::Standby(standby.clone(), finding))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::base::bounded::List;
+    use crate::base::id::NodeId;
+    use crate::interface::io::Effect;
+    use crate::node::Node;
+    use crate::node::door::tests::{meet, node, says};
+    use crate::parts::call_context::samples::board;
+    use crate::service::order::samples::run;
+    use crate::state::directory::Announcement;
+    use crate::state::table::samples::row;
+    use crate::state::table::{Row, Table};
+    use crate::wire::Message;
+    use crate::wire::failover::WantSpec;
+
+    #[test]
+    fn an_order_with_its_passwords_goes_only_to_voters_and_to_the_boards_of_the_row() {
+        let (mut node, voter) = node();
+        let others = [2, 3, 4, 5].map(|number| board(number, |_| ()));
+        for other in &others {
+            meet(&mut node, other, 10);
+            says(&mut node, 11, other.id(), other.hello(false).into());
+        }
+        let [active, standby, fill, other] = others.map(|board| board.id());
+        let hash = node.specs.put(run(1)).unwrap();
+        let gives = |node: &mut Node, to: NodeId| {
+            let effects = says(node, 20, to, WantSpec { hash }.into());
+            let spec = |e: &Effect| matches!(e, Effect::Send { message: Message::Spec(_), .. });
+            effects.iter().any(spec)
+        };
+        assert!(!gives(&mut node, active), "no table names it");
+        let row = Row { spec: hash, fill: Some(fill), ..row("kv", active, Some(standby)) };
+        let voters = List::capped([voter.id()]);
+        let mut table = Table { rows: vec![row], voters, ..Table::default() };
+        table.version.number = 1;
+        assert!(node.directory.put(Announcement { master: voter.id(), table }));
+        for party in [active, standby, fill, voter.id()] {
+            assert!(gives(&mut node, party));
+        }
+        assert!(!gives(&mut node, other));
+    }
+}

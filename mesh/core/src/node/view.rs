@@ -1,0 +1,362 @@
+//! The answers to questions about this node and the mesh.
+
+use core::time::Duration;
+
+use super::{DUPLICATE_KEY_SHOWN, LastRefusal, Node, Phase};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::{MasterView, NodeView, Reply, StatusView, ViewState, WhyView};
+use crate::interface::reason::{
+    BoardReason, CommandError, Finding, Gap, MasterReason, Outdated, Reason, ViewReason,
+};
+use crate::state::members::Member;
+use crate::state::table::Row;
+use crate::trust::ticket::Revoked;
+use crate::wire::gossip::Standing;
+use crate::wire::hello::Refusal;
+
+/// The news that a board missed arrives within this time, if it can be had at all.
+const DOUBT_SHOWN: Duration = Duration::from_secs(60);
+
+impl Node {
+    pub(super) fn status(&self, now: Time) -> StatusView<Reason> {
+        let nodes = self.nodes(now);
+        let count = |state| nodes.iter().filter(|node| node.state == state).count() as u32;
+        let (view, view_why) = self.view(now);
+        StatusView {
+            node: self.me.id(),
+            name: self.me.record().name.to_string(),
+            mesh: self.me.belonging.mesh,
+            mesh_name: self.mesh_name(),
+            incarnation: self.me.record().incarnation.0,
+            view,
+            view_why,
+            up: count("up"),
+            suspect: count("suspect"),
+            down: count("down"),
+            left: count("left"),
+            outdated: self.outdated().map_or(Reason::Nothing, Reason::from),
+            recoveries: self
+                .authority
+                .table()
+                .version
+                .generation
+                .max(self.directory.version().generation)
+                .max(self.directory.voters().generation())
+                .number(),
+            master: self.master_view(now),
+            waits_for: self.awaited_voters().map_or(Reason::Nothing, Reason::from),
+            nodes,
+        }
+    }
+
+    /// The members that run an older version, and what they leave open. None if there are none.
+    fn outdated(&self) -> Option<Outdated> {
+        let below = |gap: &Gap| self.members.below(gap.closed_by());
+        let gaps: Vec<Gap> =
+            Gap::ALL.into_iter().filter(|gap| below(gap).next().is_some()).collect();
+        let worst = gaps.iter().max_by_key(|gap| gap.closed_by())?;
+        let boards = below(worst).map(|member| member.record.name.to_string()).collect();
+        Some(Outdated { boards, gaps })
+    }
+
+    fn master_view(&self, now: Time) -> Option<MasterView<Reason>> {
+        let newest = self.directory.newest()?;
+        let voters = &newest.table.voters;
+        let voters_up = voters.iter().filter(|voter| self.members.is_up(voter)).count();
+        let reigns = self.authority.reign(now).is_some();
+        Some(MasterView {
+            node: newest.master,
+            name: self.name_of(&newest.master),
+            term: newest.table.version.term.0,
+            version: newest.table.version.number,
+            voters: voters.iter().map(|voter| self.name_of(voter)).collect(),
+            voters_up: voters_up as u32,
+            reigns,
+            why: self.master_why(&newest.master, voters, voters_up),
+        })
+    }
+
+    /// Why no master has told this node a table since it started. None if one has, or may do so in a moment.
+    fn awaited_voters(&self) -> Option<MasterReason> {
+        if self.directory.newest().is_some() || self.phase != Phase::Running || !self.let_in {
+            return None;
+        }
+        let me = self.me.id();
+        let missing = |node: &&NodeId| **node != me && !self.links.is_usable(node);
+        let named =
+            |nodes: Vec<&NodeId>| nodes.into_iter().map(|node| self.name_of(node)).collect();
+        let voters = &self.authority.table().voters;
+        if voters.contains(&me) {
+            let down: Vec<&NodeId> = voters.iter().filter(missing).collect();
+            let too_few = (voters.len() - down.len()) * 2 <= voters.len();
+            return too_few
+                .then(|| MasterReason::TooFewVoters { down: named(down), left: Vec::new() });
+        }
+        let may_vote = |node: &NodeId, member: &Member| {
+            *node != me
+                && member.standing != Standing::Left
+                && self.directory.voters().may_vote(node)
+        };
+        let others = self.members.iter().filter(|(node, member)| may_vote(node, member));
+        let others: Vec<&NodeId> = others.map(|(node, _)| node).collect();
+        let alone = !others.is_empty() && others.iter().all(missing);
+        alone.then(|| MasterReason::NoVoteHere(named(others)))
+    }
+
+    fn master_why(&self, master: &NodeId, voters: &[NodeId], up: usize) -> Reason {
+        let missing = voters.iter().filter(|voter| !self.members.is_up(voter));
+        let (left, down): (Vec<&NodeId>, Vec<&NodeId>) =
+            missing.partition(|voter| self.members.has_left(voter));
+        let named = |nodes: &[&NodeId]| nodes.iter().map(|node| self.name_of(node)).collect();
+        let voters = voters.len();
+        let reason = if self.is_refused_as_duplicate() {
+            MasterReason::RefusedAsDuplicate
+        } else if up * 2 <= voters {
+            MasterReason::TooFewVoters { down: named(&down), left: named(&left) }
+        } else if !self.members.is_up(master) {
+            MasterReason::Down
+        } else if up < voters && up * 2 <= voters + 1 {
+            MasterReason::OneLossFromStop { up, voters }
+        } else if voters == 1 {
+            MasterReason::DecidesAlone
+        } else {
+            return Reason::Nothing;
+        };
+        reason.into()
+    }
+
+    pub(super) fn nodes(&self, now: Time) -> Vec<NodeView<Reason>> {
+        self.members.iter().map(|(node, member)| self.node_view(now, node, member)).collect()
+    }
+
+    /// Everything known about a service by its name, or about a member by its name or the beginning of its
+    /// id.
+    pub(super) fn why(&self, now: Time, object: &str) -> Reply<Reason> {
+        // Another board may have the name of a board that left.
+        let there =
+            |member: &Member| member.standing != Standing::Left && *member.record.name == *object;
+        let there = self.members.iter().any(|(_, member)| there(member));
+        let named = |member: &Member| {
+            let counts = !there || member.standing != Standing::Left;
+            counts && *member.record.name == *object
+        };
+        // A name can look like the beginning of an id.
+        let by_name = self.members.iter().any(|(_, member)| named(member));
+        let found: Vec<(&NodeId, &Member)> = self
+            .members
+            .iter()
+            .filter(|(node, member)| match by_name {
+                true => named(member),
+                false => node.to_string().starts_with(object),
+            })
+            .collect();
+        let wanted = |row: &&Row| row.instance().to_string() == object;
+        if let Some(row) = self.rows().into_values().find(wanted) {
+            return Reply::Why(WhyView {
+                object: format!("service {object}"),
+                findings: self.instance_findings(now, row),
+            });
+        }
+        if let Some(findings) = self.state_findings(object) {
+            return Reply::Why(WhyView { object: format!("service {object}"), findings });
+        }
+        match found[..] {
+            [] => CommandError::NoObject(object.to_owned()).into(),
+            [(node, member)] => Reply::Why(WhyView {
+                object: format!("node {} ({node})", member.record.name),
+                findings: self.findings(now, node, member),
+            }),
+            _ => CommandError::Ambiguous(object.to_owned(), found.len()).into(),
+        }
+    }
+
+    pub(super) fn revocations(&self) -> Vec<String> {
+        self.members.revocations().map(|(target, _)| target.to_string()).collect()
+    }
+
+    fn mesh_name(&self) -> String {
+        let ticket = self.me.belonging.credential.ticket.peek();
+        ticket.map_or_else(|_| String::new(), |body| body.mesh_name.to_string())
+    }
+
+    fn view(&self, now: Time) -> (ViewState, Reason) {
+        let (silent, of) = self.membership.silent();
+        let others_up = self.members.up().count().saturating_sub(1);
+        let refused = || {
+            let last = self.refusal_to_show()?;
+            let refused = if last.by_me { ViewReason::Refuses } else { ViewReason::RefusedBy };
+            Some(refused(self.name_of(&last.node), last.reason))
+        };
+        let (state, reason) = match &self.phase {
+            Phase::Fresh | Phase::Starting => (ViewState::Starting, ViewReason::WaitsForDisk),
+            Phase::Halted(why) => (ViewState::Halted, ViewReason::Halted(why.clone())),
+            Phase::Leaving | Phase::Left => (ViewState::Left, ViewReason::Left),
+            Phase::Running if !self.let_in => {
+                (ViewState::Joining, refused().unwrap_or(ViewReason::NobodyAnswers))
+            }
+            Phase::Running if self.is_refused_as_duplicate() => {
+                return (ViewState::Isolated, refused().map_or(Reason::Nothing, Reason::from));
+            }
+            Phase::Running if self.members.len() <= 1 => {
+                (ViewState::Alone, ViewReason::NobodyJoined)
+            }
+            Phase::Running if self.membership.is_isolated() => {
+                (ViewState::Isolated, ViewReason::Isolated { silent, of })
+            }
+            Phase::Running if others_up == 0 => (ViewState::Alone, ViewReason::AllGone),
+            Phase::Running => {
+                let doubts = || {
+                    let doubted = self.directory.doubted()?;
+                    (now >= doubted.since + DOUBT_SHOWN)
+                        .then(|| ViewReason::Doubts(self.name_of(&doubted.by)))
+                };
+                let why = refused().or_else(doubts);
+                return (ViewState::Whole, why.map_or(Reason::Nothing, Reason::from));
+            }
+        };
+        (state, reason.into())
+    }
+
+    /// Whether members refuse this board because another board has the same key.
+    fn is_refused_as_duplicate(&self) -> bool {
+        self.refusal_to_show()
+            .is_some_and(|last| last.reason == Refusal::DuplicateKey && !last.by_me)
+    }
+
+    /// The last refusal, if it still holds.
+    fn refusal_to_show(&self) -> Option<LastRefusal> {
+        let is_over = |last: &LastRefusal| {
+            last.reason == Refusal::DuplicateKey && self.called_at >= last.at + DUPLICATE_KEY_SHOWN
+        };
+        self.last_refusal.filter(|last| !is_over(last))
+    }
+
+    fn node_view(&self, now: Time, node: &NodeId, member: &Member) -> NodeView<Reason> {
+        let me = *node == self.me.id();
+        let watch = self.membership.watch(node);
+        let suspect = self.membership.suspicions().get(node).is_some();
+        let state = match member.standing {
+            Standing::Up if suspect => "suspect",
+            Standing::Up => "up",
+            Standing::Down => "down",
+            Standing::Left => "left",
+        };
+        // A connection to a board that was declared down stays open only until that board notices.
+        let linked = self.links.is_usable(node) && member.standing != Standing::Down;
+        let path = match (me, linked) {
+            (true, _) => "self",
+            (false, true) => "linked",
+            (false, false) => "-",
+        };
+        NodeView {
+            node: *node,
+            name: member.record.name.to_string(),
+            me,
+            state,
+            class: member.record.board.class,
+            incarnation: member.incarnation().0,
+            version: member.record.board.version.to_string(),
+            path,
+            seen_ms: watch.and_then(|w| w.heard).map(|heard| now.since(heard).as_millis() as u64),
+            rtt_us: watch.and_then(|w| w.rtt).map(|rtt| rtt.as_micros() as u64),
+            addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
+            why: self.board_why(now, node, member).map_or(Reason::Nothing, Reason::from),
+        }
+    }
+
+    /// Why a member is not up, or does not take part in everything.
+    fn board_why(&self, now: Time, node: &NodeId, member: &Member) -> Option<BoardReason> {
+        let ago = now.since(member.since).as_secs();
+        match (member.standing, self.membership.suspicions().get(node)) {
+            (Standing::Up, Some(suspicion)) => {
+                let by = suspicion.by.iter().map(|by| self.name_of(by)).collect();
+                return Some(BoardReason::Suspected(by));
+            }
+            (Standing::Up, None) => {}
+            (Standing::Down, _) => return Some(BoardReason::Down(ago)),
+            (Standing::Left, _) if self.members.is_revoked(&Revoked::Node(*node)) => {
+                return Some(BoardReason::Revoked);
+            }
+            (Standing::Left, _) => return Some(BoardReason::Left(ago)),
+        }
+        let table = self.directory.newest().map(|newest| &newest.table);
+        if table.is_some_and(|table| table.is_leaving(node)) {
+            Some(BoardReason::Leaving)
+        } else if table.is_some_and(|table| table.is_drained(node)) {
+            Some(self.drained(node))
+        } else if !member.record.board.durable {
+            Some(BoardReason::Volatile)
+        } else if *node == self.me.id() {
+            self.stalls.reason(&self.me.config().preset, now)
+        } else {
+            None
+        }
+    }
+
+    /// How far the draining of a board has come.
+    fn drained(&self, node: &NodeId) -> BoardReason {
+        let table = self.directory.newest().map(|newest| &newest.table);
+        let names = |row: &Row| {
+            // A stopped service does not move.
+            !row.retiring && (row.active == *node || [row.standby, row.fill].contains(&Some(*node)))
+        };
+        let left = table.map_or(0, |table| table.rows.iter().filter(|row| names(row)).count());
+        let decides = table.is_some_and(|table| table.voters.contains(node));
+        let others = self.members.up().map(|(other, _)| other);
+        let goes = |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
+        let nobody = others.into_iter().all(goes);
+        match (left, decides) {
+            (1.., _) if nobody => BoardReason::DrainedLikeAll { left },
+            (0, false) => BoardReason::Drained,
+            (0, true) => BoardReason::StillDecides,
+            (left, _) => {
+                let rows = table.into_iter().flat_map(|table| &table.rows);
+                // A service whose standby stays moves to that standby first.
+                let moves =
+                    |row: &Row| row.able != Some(false) && row.standby.is_some_and(|it| !goes(&it));
+                let mut rows = rows.filter(|row| names(row) && row.fill.is_none() && !moves(row));
+                let stuck =
+                    rows.find_map(|row| Some((row.instance().to_string(), self.nowhere(row)?)));
+                BoardReason::Draining { left, stuck }
+            }
+        }
+    }
+
+    fn findings(&self, now: Time, node: &NodeId, member: &Member) -> Vec<Reason> {
+        let view = self.node_view(now, node, member);
+        let seconds = now.since(member.since).as_secs();
+        let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
+        if view.me {
+            findings.push(Finding::Answers(self.view(now).0));
+        }
+        if let Some(watch) = self.membership.watch(node) {
+            findings.push(match (watch.heard, watch.rtt) {
+                (Some(heard), Some(rtt)) => {
+                    Finding::Watched(now.since(heard).as_millis(), rtt.as_micros())
+                }
+                _ => Finding::NeverHeard,
+            });
+        } else if !view.me {
+            findings.push(Finding::Unwatched);
+        }
+        if let Some(link) = self.links.get(node) {
+            let at = link.address.as_ref().map_or("?", |address| address).to_owned();
+            if view.path == "linked" {
+                findings.push(Finding::Connected(at));
+            } else if self.links.is_usable(node) {
+                findings.push(Finding::Silent(at));
+            } else if let Some(error) = &link.last_error {
+                findings.push(Finding::NotConnected(error.clone()));
+            }
+        }
+        findings.push(Finding::Identity(member.incarnation().0, *node));
+        findings.push(Finding::Addresses(view.addresses));
+        findings.into_iter().map(Reason::from).collect()
+    }
+
+    /// The name of a member, this node included; the short id of a stranger.
+    pub fn name_of(&self, node: &NodeId) -> String {
+        self.members.get(node).map_or_else(|| node.short(), |m| m.record.name.to_string())
+    }
+}

@@ -1,0 +1,306 @@
+//! Authority: who is master, and the table that the master owns.
+//!
+//! The papers choose the master by a bully election, which has a winner in every partition. Here the bully
+//! order only says which board asks for votes first. A master needs the votes of a majority of the voters,
+//! and a lease that this majority renews again and again. The shape is Raft's (Ongaro, Ousterhout, USENIX
+//! ATC'14; PreVote and CheckQuorum from Ongaro's thesis, sections 9.6 and 6.2) with a log of one entry: the
+//! newest table replaces the one before, and one version at a time is being chosen.
+//!
+//! - `voter`: answers candidates and masters. It promises a master the lease that the master asks for, and
+//!   votes for nobody while that promise runs. After a restart it stays silent for as long as a forgotten
+//!   promise may run.
+//! - `candidate`: asks for votes when the promise has run out, the strongest board first.
+//! - `reign`: the master's heartbeats, its lease, and how a table becomes chosen.
+//! - [`changes`]: changes that other parts ask for. All that wait go into the next version of the table.
+//! - `departure`: whether a board may leave. The boards that stay must be able to decide without it.
+//! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
+//! - [`rank`]: the order in which boards ask for votes.
+//! - `recovery`: an operator says that a majority of the voters is gone for good.
+//!
+//! Votes and leases alone decide here; [`promises`](crate::base::promises) has their arithmetic. Gossip is only a
+//! hint.
+
+mod candidate;
+pub mod changes;
+mod departure;
+mod govern;
+pub mod rank;
+mod recovery;
+mod reign;
+mod voter;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand_chacha::rand_core::Rng;
+
+use self::changes::Moving;
+use self::reign::Reign;
+use super::call_context::CallContext;
+#[doc(hidden)]
+pub use super::ops::DurableVote as Stored;
+use super::ops::{DurableVote, Purpose};
+use crate::base::bounded::List;
+use crate::base::id::{NodeId, Term};
+use crate::base::machine::{Time, Timeout};
+use crate::base::promises::{Preset, Promise, promised};
+use crate::interface::io::Event;
+/// The names in release 0.1.0.
+#[doc(hidden)]
+pub use crate::interface::journal::VoterState as Remembered;
+use crate::interface::journal::{Record, VoterState};
+use crate::state::change::{Change, Verdict};
+use crate::state::specs::SpecHash;
+use crate::state::table::{Table, Version};
+use crate::state::voters::SignedTable;
+
+/// The shortest time between two attempts to be elected: two fsyncs on a good disk and some round trips (rule
+/// `retry-after-fsync`).
+const RETRY_MIN: Duration = Duration::from_millis(1500);
+/// The longest time between two attempts, however slow the disk is (rule `election-timer-reset`).
+const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Each next board in the order of rank asks for votes this much later.
+const RANK_DELAY: Duration = Duration::from_millis(250);
+/// A random delay of at most this much separates boards that would ask at the same moment.
+const JITTER: Duration = Duration::from_millis(100);
+
+/// Election, lease and table of one node.
+#[derive(Debug)]
+pub struct Authority {
+    preset: Preset,
+    term: Term,
+    /// The board that got this node's vote in `term`.
+    vote: Option<NodeId>,
+    /// The part of term, vote and lease that is durable.
+    stored: VoterState,
+    /// The newest table that this node has written, chosen or not (rule `joint-majority`).
+    table: Table,
+    /// A newer table, whose orders are not all here yet, and the term in which it was sent.
+    offered: Option<(Term, Box<Table>)>,
+    /// The orders that are missing here, and when this node asked for each.
+    wanted: BTreeMap<SpecHash, Time>,
+    /// The version of the newest table that is durable here.
+    durable: Version,
+    /// The newest version that is known to be chosen.
+    committed: Version,
+    role: Role,
+    promise: Promise,
+    /// The master whose heartbeats are being answered.
+    master: Option<NodeId>,
+    /// After a restart: the end of the longest promise that this node may have forgotten.
+    silent_until: Time,
+    /// True after a forced recovery, until something is decided: a newer table of the old generation still
+    /// counts.
+    gathers_tables: bool,
+    /// The table of the old generation that the recovered table continues.
+    continues_from: Version,
+    /// The answer to a heartbeat, which waits until the term and the length of the lease are durable.
+    owed: Option<Owed>,
+    /// When to ask for votes, if no master is heard earlier.
+    next_attempt: Time,
+    /// The slowest recent fsync; the value decays.
+    slow_disk: Duration,
+    persisting_since: Option<Time>,
+    announcement: Option<SignedTable>,
+    /// Changes that wait until the version in flight is chosen.
+    waiting: Vec<Change>,
+    /// Changes in the version in flight, and which row each changes.
+    in_flight: Vec<(u64, Option<Moving>)>,
+    verdicts: Vec<(u64, Verdict)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Owed {
+    to: NodeId,
+    sent: u64,
+    lease_ms: u32,
+}
+
+#[derive(Debug)]
+enum Role {
+    /// Follows the master, if there is one.
+    Follower,
+    /// Asks whether the others would vote for it (PreVote), and counts who would.
+    PreCandidate(BTreeSet<NodeId>),
+    /// Asks for votes, and counts them. Its own vote counts once it is durable.
+    Candidate(BTreeSet<NodeId>),
+    /// Is master.
+    Leader(Box<Reign>),
+}
+
+impl Authority {
+    /// The authority of a node that remembers `stored` and `table`.
+    pub fn new(preset: Preset, stored: VoterState, table: Option<Table>, now: Time) -> Self {
+        let table = table.unwrap_or_default();
+        let mut promise = Promise::default();
+        if stored.lease_ms > 0 {
+            let forgotten = Duration::from_millis(u64::from(stored.lease_ms));
+            promise.hold_until(now + promised(forgotten));
+        }
+        Self {
+            preset,
+            term: stored.term,
+            vote: stored.vote,
+            stored,
+            durable: table.version,
+            table,
+            offered: None,
+            wanted: BTreeMap::new(),
+            committed: Version::default(),
+            role: Role::Follower,
+            promise,
+            master: None,
+            silent_until: promise.until(),
+            gathers_tables: false,
+            continues_from: Version::default(),
+            owed: None,
+            next_attempt: now.max(promise.until()),
+            slow_disk: Duration::ZERO,
+            persisting_since: None,
+            announcement: None,
+            waiting: Vec::new(),
+            in_flight: Vec::new(),
+            verdicts: Vec::new(),
+        }
+    }
+
+    /// Writes the founder's first table, with the founder as the only voter.
+    pub(crate) fn found(&mut self, ctx: &mut CallContext<'_>) {
+        if self.table.voters.is_empty() {
+            self.table.voters = List::capped([ctx.me.id()]);
+            self.table.version.number = 1;
+            self.persist_table(ctx);
+        }
+    }
+
+    /// A table that was chosen just now, to be announced to everyone.
+    pub(crate) fn take_announcement(&mut self) -> Option<SignedTable> {
+        self.announcement.take()
+    }
+
+    /// The master that this node follows (or is), and the term.
+    pub fn master(&self) -> (Option<NodeId>, Term) {
+        (self.master, self.term)
+    }
+
+    /// The newest table here, chosen or not.
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// If this node is master and may decide: its term, and the end of its lease.
+    pub fn reign(&self, now: Time) -> Option<(Term, Time)> {
+        let Role::Leader(reign) = &self.role else { return None };
+        let serving = self.committed.term == self.term;
+        let until = reign.lease_end(&self.table, now, self.preset.lease)?;
+        (serving && now < until).then_some((self.term, until))
+    }
+
+    /// A record of this part is durable.
+    pub(crate) fn on_stored(&mut self, ctx: &mut CallContext<'_>, stored: DurableVote) {
+        if let Some(since) = self.persisting_since.take() {
+            let took = ctx.now.since(since);
+            self.slow_disk = took.max(self.slow_disk - self.slow_disk / 8);
+        }
+        match stored {
+            DurableVote::Term(remembered) => {
+                self.stored = remembered;
+                self.on_term_stored(ctx, remembered);
+            }
+            DurableVote::Table(version) => {
+                self.durable = self.durable.max(version);
+                self.on_table_stored(ctx);
+            }
+        }
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
+        match &self.role {
+            Role::Leader(_) => self.reign_on(ctx),
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
+                self.want_specs(ctx);
+                if ctx.now >= self.next_attempt && self.may_ask_for_votes(ctx) {
+                    self.ask_for_votes(ctx);
+                } else if ctx.now >= self.next_attempt {
+                    self.next_attempt = ctx.now + RETRY_MAX;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Timeout> {
+        Some(match &self.role {
+            Role::Leader(reign) => Timeout { at: reign.next_at(), reason: "heartbeat" },
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
+                Timeout { at: self.next_attempt, reason: "election" }
+            }
+        })
+    }
+
+    /// Follows in a newer term.
+    fn enter_term(&mut self, ctx: &mut CallContext<'_>, term: Term) {
+        self.step_down(ctx, "a newer term began");
+        self.term = term;
+        self.vote = None;
+        self.master = None;
+        self.owed = None;
+    }
+
+    /// Stops being master or candidate. Leases that this node granted as master still bind it (rule
+    /// `issued-lease-binds`).
+    fn step_down(&mut self, ctx: &mut CallContext<'_>, why: &str) {
+        if let Role::Leader(reign) = &self.role {
+            self.promise.hold_until(reign.issued());
+            self.master = None;
+            self.abandon_changes();
+            ctx.event(Event::SteppedDown { term: self.term.0, why: why.to_owned() });
+        }
+        self.role = Role::Follower;
+        // Another board may have better luck, so this one waits a little (rule `election-timer-reset`).
+        self.schedule(ctx, self.promise.until().max(ctx.now + RANK_DELAY));
+    }
+
+    /// Sets the time of the next attempt: not before `not_before`, and in the order of rank.
+    fn schedule(&mut self, ctx: &mut CallContext<'_>, not_before: Time) {
+        self.next_attempt = not_before.max(ctx.now) + self.place(ctx);
+    }
+
+    /// How long this board waits after the first board in the order of rank.
+    fn place(&self, ctx: &mut CallContext<'_>) -> Duration {
+        let me = ctx.me.id();
+        let band = RANK_DELAY * rank::place(&self.table, ctx.members, &me);
+        // A board that is drained or leaving lets all others try first.
+        let last = if self.table.is_draining_or_leaving(&me) { RETRY_MIN } else { Duration::ZERO };
+        last + band + JITTER / 256 * (ctx.rng.next_u32() >> 24)
+    }
+
+    fn schedule_retry(&mut self, ctx: &mut CallContext<'_>) {
+        let wait = RETRY_MIN.max(self.slow_disk * 4).min(RETRY_MAX);
+        self.schedule(ctx, ctx.now + wait);
+    }
+
+    fn persist_term(&mut self, ctx: &mut CallContext<'_>, lease_ms: u32) {
+        let remembered = VoterState {
+            term: self.term,
+            vote: self.vote,
+            lease_ms: lease_ms.max(self.stored.lease_ms),
+        };
+        self.persisting_since.get_or_insert(ctx.now);
+        let record = Record::Term {
+            term: remembered.term,
+            vote: remembered.vote,
+            lease_ms: remembered.lease_ms,
+        };
+        ctx.persist(record, Purpose::Authority(DurableVote::Term(remembered)));
+    }
+
+    fn persist_table(&mut self, ctx: &mut CallContext<'_>) {
+        self.persisting_since.get_or_insert(ctx.now);
+        ctx.set_own_voters(&self.table.voters);
+        let record = Record::Table(Box::new(self.table.clone()));
+        ctx.persist(record, Purpose::Authority(DurableVote::Table(self.table.version)));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! The candidate: a voter that wants to become master.
+//!
+//! It first asks whether the others would vote for it (PreVote). That question changes nothing at any board,
+//! so a board that cannot win does not disturb a master.
+
+use std::collections::BTreeSet;
+
+use super::reign::Reign;
+use super::{Authority, Role};
+use crate::base::id::{NodeId, Term};
+use crate::parts::call_context::CallContext;
+use crate::wire::Message;
+use crate::wire::authority::{PreVote, PreVoteOk, Vote, VoteOk};
+
+impl Authority {
+    /// Whether this node may ask for votes now.
+    pub(super) fn may_ask_for_votes(&self, ctx: &CallContext<'_>) -> bool {
+        let me = ctx.me.id();
+        self.table.electorate().contains(&me)
+            && ctx.me.record().board.durable
+            && !self.is_bound(ctx)
+    }
+
+    pub(super) fn ask_for_votes(&mut self, ctx: &mut CallContext<'_>) {
+        self.schedule_retry(ctx);
+        self.role = Role::PreCandidate(BTreeSet::from([ctx.me.id()]));
+        let term = Term(self.term.0 + 1);
+        self.send_to_electorate(ctx, PreVote { term, last: self.durable });
+        self.count_pre_votes(ctx);
+    }
+
+    pub(crate) fn on_pre_vote_ok(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        ok: PreVoteOk,
+    ) {
+        if !self.is_answer_to_us(ctx, from, ok.term) {
+            return;
+        }
+        let Role::PreCandidate(granted) = &mut self.role else { return };
+        if !ok.granted && ok.term > self.term {
+            return self.enter_term(ctx, ok.term);
+        }
+        if ok.granted && ok.term.0 == self.term.0 + 1 {
+            granted.insert(from);
+            self.count_pre_votes(ctx);
+        }
+    }
+
+    pub(crate) fn on_vote_ok(&mut self, ctx: &mut CallContext<'_>, from: NodeId, ok: VoteOk) {
+        if !self.is_answer_to_us(ctx, from, ok.term) {
+            return;
+        }
+        if ok.term > self.term {
+            return self.enter_term(ctx, ok.term);
+        }
+        let Role::Candidate(votes) = &mut self.role else { return };
+        if ok.granted && ok.term == self.term {
+            votes.insert(from);
+            self.count_votes(ctx);
+        }
+    }
+
+    /// This node's vote for itself is durable, so it counts.
+    pub(super) fn on_own_vote(&mut self, ctx: &mut CallContext<'_>) {
+        if let Role::Candidate(votes) = &mut self.role {
+            votes.insert(ctx.me.id());
+            self.count_votes(ctx);
+        }
+    }
+
+    fn count_pre_votes(&mut self, ctx: &mut CallContext<'_>) {
+        let Role::PreCandidate(granted) = &self.role else { return };
+        if !self.table.is_majority(|node| granted.contains(node)) || !self.may_ask_for_votes(ctx) {
+            return;
+        }
+        self.term.0 += 1;
+        self.vote = Some(ctx.me.id());
+        self.role = Role::Candidate(BTreeSet::new());
+        self.schedule_retry(ctx);
+        // Also makes the length of this node's own future lease durable, so that it stays silent for that
+        // long after a restart.
+        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        self.persist_term(ctx, lease_ms);
+        self.send_to_electorate(ctx, Vote { term: self.term, last: self.durable });
+    }
+
+    fn count_votes(&mut self, ctx: &mut CallContext<'_>) {
+        let Role::Candidate(votes) = &self.role else { return };
+        // The votes may have been on their way for long, so this node checks its own promise again.
+        if !self.table.is_majority(|node| votes.contains(node)) || self.promise.binds(ctx.now) {
+            return;
+        }
+        let me = ctx.me.id();
+        if !votes.contains(&me) {
+            return;
+        }
+        self.role = Role::Leader(Box::new(Reign::new(me, ctx.now, self.preset.lease)));
+        self.master = Some(me);
+        // The table that this node found must be chosen again in its own term before it decides anything.
+        self.table.version.term = self.term;
+        self.table.version.number += 1;
+        self.persist_table(ctx);
+        self.reign_on(ctx);
+    }
+
+    /// Keeps links to the other voters, so that they can elect a master together.
+    pub(super) fn keep_links(&self, ctx: &mut CallContext<'_>) {
+        let me = ctx.me.id();
+        let electorate = self.table.electorate();
+        if electorate.contains(&me) {
+            for node in electorate.into_iter().filter(|node| *node != me) {
+                self.want(ctx, node);
+            }
+        }
+    }
+
+    pub(super) fn send_to_electorate(
+        &self,
+        ctx: &mut CallContext<'_>,
+        message: impl Into<Message>,
+    ) {
+        let message = message.into();
+        let me = ctx.me.id();
+        for node in self.table.electorate().into_iter().filter(|node| *node != me) {
+            self.want(ctx, node);
+            ctx.send(node, message.clone());
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Departure: whether a board may leave the mesh (rule `leave-by-permission`).
+//!
+//! Of three voters, two decide. If two of them left at the same moment, each because it still sees the other
+//! one in the member list, the third would never have a majority again. So a board asks the master first. The
+//! master lists the board as leaving in a chosen table before it agrees. Then no later question, and no later
+//! master, counts on that board.
+
+use super::{Authority, Role};
+use crate::base::id::NodeId;
+use crate::parts::call_context::CallContext;
+use crate::state::change::{Change, ChangeOf};
+use crate::state::members::Member;
+use crate::wire::authority::{Depart, Departure, Intent, Word};
+use crate::wire::gossip::Standing;
+
+/// The id of changes whose result nobody waits for.
+const NOBODY: u64 = 0;
+
+impl Authority {
+    /// A board wants to leave.
+    pub(crate) fn on_depart(&mut self, ctx: &mut CallContext<'_>, from: NodeId, depart: Depart) {
+        if let Some(word) = self.judge_departure(ctx, from, depart.intent) {
+            ctx.send(from, Departure { sent: depart.sent, word });
+        }
+    }
+
+    /// Whether this board may leave. `None` if this node cannot say so.
+    pub(crate) fn judge_departure(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        node: NodeId,
+        intent: Intent,
+    ) -> Option<Word> {
+        self.reign(ctx.now)?;
+        let listed = self.table.is_leaving(&node);
+        // A change that is not chosen yet may still change the voters. And a master that was elected a moment
+        // ago does not know yet which boards answer.
+        let settled = self.committed == self.table.version
+            && self.table.incoming.is_none()
+            && self.waiting.is_empty();
+        let Role::Leader(reign) = &self.role else { return None };
+        if intent == Intent::Stays {
+            // The board may say this many times. One change is enough.
+            if listed && settled {
+                self.note_departure(ctx, node, false);
+            }
+            return None;
+        }
+        if !settled || ctx.now.since(reign.since()) < self.preset.heartbeat * 2 {
+            return Some(Word::Wait);
+        }
+        let votes = self.table.voters.contains(&node);
+        let replacing = self.new_voters(ctx).next().is_some();
+        if votes && !self.can_do_without(ctx, &node) {
+            return Some(if replacing { Word::Wait } else { Word::Needed });
+        }
+        if intent == Intent::Asks {
+            return Some(Word::Go);
+        }
+        if !listed {
+            self.note_departure(ctx, node, true);
+            return Some(Word::Wait);
+        }
+        // A master never removes itself: it first steps down, and another board becomes master.
+        let waits = node == ctx.me.id() || (votes && replacing);
+        Some(if waits { Word::Wait } else { Word::Go })
+    }
+
+    /// Whether a majority of the voters answers without this board, and none of that majority is leaving.
+    pub(super) fn can_do_without(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        let me = ctx.me.id();
+        let Role::Leader(reign) = &self.role else { return false };
+        let recent = ctx.now - self.preset.heartbeat * 2;
+        let there = |other: &NodeId| {
+            let peer = reign.peer(other);
+            *other == me || (peer.durable >= self.table.version && peer.heard > Some(recent))
+        };
+        let stays =
+            |other: &NodeId| !self.table.is_draining_or_leaving(other) && !has_left(ctx, other);
+        self.table.is_majority(|other| other != node && there(other) && stays(other))
+    }
+
+    /// Takes boards off the lists that have left, or that died while they were leaving.
+    pub(super) fn forget_departed(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let drained = self.table.drained.iter().filter(|node| has_left(ctx, node));
+        let leaving = self.table.leaving.iter();
+        let leaving = leaving.filter(|node| has_left(ctx, node) || self.has_died(ctx, node));
+        let drained: Vec<NodeId> = drained.copied().collect();
+        let leaving: Vec<NodeId> = leaving.copied().collect();
+        if drained.is_empty() && leaving.is_empty() {
+            return false;
+        }
+        self.propose(ctx, |table| {
+            table.drained.retain(|node| !drained.contains(node));
+            table.leaving.retain(|node| !leaving.contains(node));
+        });
+        true
+    }
+
+    /// Whether a leaving board is down for so long that it no longer counts, and is no voter.
+    fn has_died(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        let down = |member: &Member| {
+            let long = ctx.now.since(member.since) >= self.preset.voter_grace;
+            member.standing == Standing::Down && long
+        };
+        !self.table.electorate().contains(node) && ctx.members.get(node).is_some_and(down)
+    }
+
+    fn note_departure(&mut self, ctx: &mut CallContext<'_>, node: NodeId, leaving: bool) {
+        let what = ChangeOf::Leave { node, leaving };
+        self.submit(ctx, Change { id: NOBODY, what, order: None });
+    }
+}
+
+/// Whether the board has left by its own signed message, or was revoked.
+fn has_left(ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    ctx.members.has_left(node)
+}

@@ -1,0 +1,169 @@
+//! How many voters there are, and which boards (rule `joint-majority`).
+//!
+//! A mesh has one voter until it has three boards: of two voters, both would have to live. From then on it
+//! has three. A voter that stays away is replaced. While the voters change, a majority of the old *and* of
+//! the new voters is needed.
+
+use core::time::Duration;
+
+use super::rank::Rank;
+use super::{Authority, Role};
+use crate::base::bounded::List;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::Event;
+use crate::parts::call_context::CallContext;
+use crate::state::table::{Row, VOTERS_MAX, Voters};
+use crate::state::voters::can_sign;
+use crate::wire::gossip::Standing;
+
+/// A master that is drained or leaving waits this long for its services to move to other boards, before it
+/// steps down.
+const SERVICES_MOVE_MAX: Duration = Duration::from_secs(20);
+
+impl Authority {
+    /// Checks whether the voters should change, and starts the change as soon as it can succeed.
+    pub(super) fn govern(&mut self, ctx: &mut CallContext<'_>) {
+        let settled = self.committed == self.table.version && self.table.incoming.is_none();
+        if !settled || self.reign(ctx.now).is_none() {
+            return;
+        }
+        self.note_drained_or_leaving(ctx);
+        if self.should_step_down(ctx) {
+            return self.step_down(ctx, "this board is to decide no more, and another can");
+        }
+        if self.forget_departed(ctx) {
+            return;
+        }
+        let wanted = self.wanted_voters(ctx);
+        let fresh: Vec<NodeId> = self.new_voters(ctx).collect();
+        let me = ctx.me.id();
+        let Role::Leader(reign) = &mut self.role else { return };
+        let learners = fresh.iter().filter(|node| **node != me).copied().collect();
+        reign.teach(learners, ctx.now, self.preset.voter_grace);
+        // New voters must have the table and answer now, or the change would stop the mesh. This node may be
+        // one of them, if a joint table that ended its vote made it master.
+        let ready = |node: &NodeId| {
+            if *node == me {
+                return self.durable >= self.table.version;
+            }
+            let peer = reign.peer(node);
+            let recent = ctx.now - self.preset.heartbeat * 2;
+            peer.durable >= self.table.version && peer.heard > Some(recent)
+        };
+        let is_same = fresh.is_empty() && wanted.len() == self.table.voters.len();
+        if is_same {
+            return self.close(ctx);
+        }
+        if !fresh.iter().all(ready) {
+            return;
+        }
+        let incoming: Voters = List::capped(wanted);
+        self.propose(ctx, |table| table.incoming = Some(incoming));
+    }
+
+    /// Proposes the same table again if the last one was chosen while a voter could not sign, and all can. From that
+    /// table on, every board insists on signatures (rule `signed-tables`).
+    fn close(&mut self, ctx: &mut CallContext<'_>) {
+        let signing = |node: &NodeId| can_sign(ctx.members, node);
+        if ctx.directory.is_open() && self.table.voters.iter().all(signing) && signing(&ctx.me.id())
+        {
+            self.propose(ctx, |_| ());
+        }
+    }
+
+    /// A joint table was chosen: from now on only the new voters count.
+    pub(super) fn finish_voter_change(&mut self, ctx: &mut CallContext<'_>) {
+        let Some(incoming) = self.table.incoming.clone() else { return };
+        let names = incoming.iter().map(|node| ctx.name_of(node)).collect();
+        ctx.event(Event::VotersChanged { voters: names });
+        self.propose(ctx, |table| {
+            table.voters = incoming;
+            table.incoming = None;
+        });
+    }
+
+    fn note_drained_or_leaving(&mut self, ctx: &CallContext<'_>) {
+        let is_draining_or_leaving = self.table.is_draining_or_leaving(&ctx.me.id());
+        let Role::Leader(reign) = &mut self.role else { return };
+        reign.drained_or_leaving_since =
+            is_draining_or_leaving.then(|| reign.drained_or_leaving_since.unwrap_or(ctx.now));
+    }
+
+    /// Whether this master should step down, because it is drained or leaving and the other voters can decide
+    /// without it. A master never removes itself (rule `joint-majority`); the next one does.
+    ///
+    /// Until there is another master, nobody changes a row, and an active whose standby is being replaced
+    /// gets its lease from the master alone. So the master's services move first. The master does not wait
+    /// for ever, since there may be no better place for one of them.
+    fn should_step_down(&self, ctx: &CallContext<'_>) -> bool {
+        let me = ctx.me.id();
+        let Role::Leader(reign) = &self.role else { return false };
+        let Some(since) = reign.drained_or_leaving_since else { return false };
+        let named = |row: &Row| row.active == me || row.standby == Some(me) || row.fill.is_some();
+        let rests = self.table.rows.iter().any(|row| !row.retiring && named(row));
+        let waited = ctx.now.since(since) >= SERVICES_MOVE_MAX;
+        (waited || !rests) && self.can_do_without(ctx, &me)
+    }
+
+    /// The boards that should be voters, as far as this node knows. Voters that are there stay.
+    fn wanted_voters(&self, ctx: &CallContext<'_>) -> Vec<NodeId> {
+        let me = ctx.me.id();
+        let long_ago = ctx.now - self.preset.voter_grace;
+        let is_slow = |node: &NodeId| {
+            matches!(&self.role, Role::Leader(reign)
+                if reign.learns_slowly(node, self.table.version, long_ago))
+        };
+        // A voter that cannot sign opens the mesh to false tables (rule `signed-tables`).
+        let mut eligible: Vec<(bool, bool, Rank, NodeId)> = ctx
+            .members
+            .up()
+            .filter(|(node, member)| {
+                member.record.board.durable && !self.table.is_draining_or_leaving(node)
+            })
+            .map(|(node, member)| {
+                (!can_sign(ctx.members, node), is_slow(node), Rank::of(member), *node)
+            })
+            .collect();
+        eligible.sort_unstable();
+        let mut wanted: Vec<NodeId> = self
+            .table
+            .voters
+            .iter()
+            .filter(|node| {
+                **node == me
+                    || (!self.is_gone(ctx, node) && !self.table.is_draining_or_leaving(node))
+            })
+            .copied()
+            .collect();
+        for (.., node) in eligible {
+            if wanted.len() < VOTERS_MAX && !wanted.contains(&node) {
+                wanted.push(node);
+            }
+        }
+        if wanted.len() == VOTERS_MAX {
+            return wanted;
+        }
+        // A crash never reduces the number of voters. A signed leave does: with two boards, one decides.
+        let has_left =
+            |node: &NodeId| ctx.members.get(node).is_some_and(|m| m.standing == Standing::Left);
+        match self.table.voters.iter().any(has_left) {
+            true => vec![me],
+            false => self.table.voters.iter().copied().collect(),
+        }
+    }
+
+    /// Boards that should be voters and are not yet.
+    pub(super) fn new_voters(&self, ctx: &CallContext<'_>) -> impl Iterator<Item = NodeId> {
+        let wanted = self.wanted_voters(ctx);
+        wanted.into_iter().filter(|node| !self.table.voters.contains(node))
+    }
+
+    /// Whether a voter has left, or has not answered for so long that another board should take its place.
+    fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        let Role::Leader(reign) = &self.role else { return false };
+        let left = ctx.members.get(node).is_none_or(|m| m.standing == Standing::Left);
+        let silent_since: Time = reign.peer(node).heard.unwrap_or(reign.since());
+        left || ctx.now.since(silent_since) >= self.preset.voter_grace
+    }
+}

@@ -1,0 +1,131 @@
+//! Forced recovery of a mesh without a majority.
+
+use super::*;
+use crate::interface::reason::NotRecovered;
+use crate::service::order::samples::order;
+use crate::service::order::{Action, SignedOrder};
+use crate::state::directory::Announcement;
+use crate::state::table::Generation;
+
+/// An order as release 0.1.0 gives it.
+fn gone(dead: &[NodeId]) -> SignedOrder {
+    let dead = List::capped(dead.iter().copied());
+    order(1, Action::RecoverMesh { dead, begins: 0, alone: None })
+}
+
+fn next(dead: &[NodeId]) -> Generation {
+    Generation::default().next(&gone(dead).hash())
+}
+
+fn recover(bench: &mut Bench, ms: u64, dead: &[NodeId]) -> Result<(), NotRecovered> {
+    let signed = gone(dead);
+    let said = signed.order.peek().unwrap();
+    bench.authority.recover_by_force(&mut bench.around.ctx(START + ms), &signed, &said)
+}
+
+#[test]
+fn a_forced_recovery_is_refused_if_it_is_not_needed() {
+    let mut bench = Bench::new();
+    let (me, one, two) = (bench.me, bench.one, bench.two);
+    let asks = recover;
+    assert_eq!(asks(&mut bench, 0, &[one]), Err(NotRecovered::EnoughLive));
+    bench.authority.promise.hold_until(at(100));
+    assert_eq!(asks(&mut bench, 99, &[one, two]), Err(NotRecovered::MasterKnown));
+    assert_eq!(asks(&mut bench, 100, &[one, two]), Ok(()));
+    assert_eq!(bench.authority.table.voters, Voters::capped([me]));
+    assert_eq!(bench.authority.table.version.generation, next(&[one, two]));
+    assert_eq!(
+        (bench.authority.table.version.term, bench.authority.table.version.number),
+        (BEFORE, 8)
+    );
+
+    let mut reigns = Bench::elected(0);
+    assert_eq!(asks(&mut reigns, 1, &[one, two]), Err(NotRecovered::MasterKnown));
+    let mut knows_none = Bench::new();
+    knows_none.authority.table = Table::default();
+    assert_eq!(asks(&mut knows_none, 0, &[]), Err(NotRecovered::NoTable));
+    let mut forgets = Bench::new();
+    forgets.around = Surroundings::of(|config| config.board.durable = false);
+    assert_eq!(asks(&mut forgets, 0, &[one, two]), Err(NotRecovered::Volatile));
+}
+
+#[test]
+fn leases_of_a_lost_master_run_out_before_the_recovered_mesh_decides() {
+    let mut bench = Bench::new();
+    let dead = [bench.one, bench.two];
+    recover(&mut bench, 0, &dead).unwrap();
+    bench.act(0, |_, _| ());
+    assert!(bench.authority.promise.binds(at(4_999)) && !bench.authority.promise.binds(at(5_000)));
+    assert!(bench.authority.next_attempt >= at(5_000));
+    let mut slow = Bench::new();
+    slow.authority.preset = Preset { lease: Duration::from_secs(20), ..Preset::LAN };
+    recover(&mut slow, 0, &dead).unwrap();
+    assert_eq!(slow.authority.promise.until(), at(0) + promised(Duration::from_secs(20)));
+}
+
+fn told(bench: &mut Bench, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
+    let voters = List::capped([bench.one]);
+    let table = Table { version, voters, drained, ..Table::default() };
+    assert!(bench.around.directory.put(Announcement { master: bench.one, table }), "it is newer");
+    bench.act(10, Authority::on_announced)
+}
+
+#[test]
+fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows() {
+    let mut bench = Bench::new();
+    let (one, me) = (bench.one, bench.me);
+    let dead = [bench.one, bench.two];
+    recover(&mut bench, 0, &dead).unwrap();
+    let earlier = |number| Version { term: BEFORE, number, ..Version::default() };
+    told(&mut bench, earlier(7), vec![one]);
+    assert_eq!(bench.authority.table.drained, [], "the recovered table continues this one already");
+    told(&mut bench, earlier(20), vec![one]);
+    assert_eq!(bench.authority.table.drained, [one]);
+    assert_eq!(bench.authority.table.voters, Voters::capped([me]));
+    let gone_on = Version { generation: next(&dead), ..earlier(21) };
+    assert_eq!((bench.authority.table.version, bench.authority.durable), (gone_on, gone_on));
+    bench.act(6_000, Authority::handle_timeout);
+    assert!(bench.is_leader());
+    told(&mut bench, earlier(30), vec![]);
+    assert_eq!(bench.authority.table.drained, [one], "the new master decides already");
+}
+
+#[test]
+fn a_later_generation_ends_a_reign_and_two_recoveries_are_reported() {
+    let mut bench = Bench::elected(0);
+    let later = Version { generation: next(&[]), ..Version::default() };
+    let effects = told(&mut bench, later, vec![]);
+    assert!(matches!(&effects[..], [Effect::Event(Event::SteppedDown { .. })]), "{effects:?}");
+    assert_eq!((bench.authority.table.version, bench.authority.master().0), (later, None));
+    let other = Version { generation: Generation(next(&[]).0 + 1), ..Version::default() };
+    let effects = told(&mut bench, other, vec![]);
+    assert!(matches!(&effects[..], [Effect::Event(Event::RecoveredTwice { generation: 1 })]));
+    let mut stranger = Bench::new();
+    stranger.authority.table = Table::default();
+    told(&mut stranger, later, vec![]);
+    assert_eq!(
+        stranger.authority.table,
+        Table::default(),
+        "a board that was never a voter keeps no table"
+    );
+}
+
+#[test]
+fn a_heartbeat_of_another_generation_counts_only_with_a_later_table() {
+    let heard = |generation, with_table: bool| {
+        let mut bench = Bench::new();
+        bench.authority.table.version.generation = Generation(5 << 16);
+        let one = bench.one;
+        let version = Version { generation, term: Term(5), number: 1 };
+        let table = with_table.then(|| Box::new(Table { version, ..Table::default() }));
+        let app = App { generation, table, ..heartbeat(5, 0) };
+        let sent = bench.sent(0, |a, ctx| a.on_app(ctx, one, app));
+        assert_eq!(sent, [], "a master of another generation gets no answer");
+        bench.authority.table.version.number == 1
+    };
+    let [earlier, later] = [4 << 16, 6 << 16].map(Generation);
+    assert_eq!(
+        [heard(earlier, true), heard(later, false), heard(later, true)],
+        [false, false, true]
+    );
+}

@@ -1,0 +1,291 @@
+//! The voter: answers candidates and masters. Each of its promises is durable before the answer leaves, as
+//! far as a restart must not forget it (rule `durable-before-sent`).
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::{Authority, Owed, Role};
+use crate::base::id::{NodeId, Term};
+use crate::base::promises::LEASE_MAX;
+use crate::interface::journal::VoterState;
+use crate::parts::call_context::CallContext;
+use crate::state::table::{Table, Version};
+use crate::state::voters::{Confirmation, can_sign};
+use crate::wire::authority::{App, AppOk, PreVote, PreVoteOk, Signs, Vote, VoteOk};
+use crate::wire::failover::WantSpec;
+
+/// A term may be this much higher than this board's own.
+const TERM_LEAP_MAX: u64 = 1 << 32;
+/// Neighbours that are asked for a missing order, besides the boards that should have it.
+const ASKED_MAX: usize = 8;
+/// Orders that are asked for at the same time.
+const WANTED_AT_ONCE: usize = 8;
+
+impl Authority {
+    pub(crate) fn on_pre_vote(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        question: PreVote,
+    ) {
+        if !self.may_lead(ctx, from, question.last) || !self.is_plausible(ctx, from, question.term)
+        {
+            return;
+        }
+        let newer_here = question.last < self.table.version;
+        let free = !self.is_bound(ctx);
+        let granted = free && !newer_here && question.term > self.term;
+        // A refusal carries this board's own term. Otherwise a candidate that is behind would ask for the
+        // same term for ever.
+        let term = if granted { question.term } else { self.term };
+        ctx.send(from, PreVoteOk { term, granted });
+        if free && newer_here && self.may_ask_for_votes(ctx) {
+            // The other board cannot win, so this one asks for votes soon; otherwise both would wait for each
+            // other (rule `election-timer-reset`). It keeps to the order of rank: the other board asks
+            // several voters, and if all of them became candidates at the same moment, they would split the
+            // votes.
+            self.next_attempt = self.next_attempt.min(ctx.now + self.place(ctx));
+        }
+    }
+
+    pub(crate) fn on_vote(&mut self, ctx: &mut CallContext<'_>, from: NodeId, request: Vote) {
+        if !self.may_lead(ctx, from, request.last) || !self.is_plausible(ctx, from, request.term) {
+            return;
+        }
+        if self.is_bound(ctx) || request.term < self.term {
+            ctx.send(from, VoteOk { term: self.term, granted: false });
+            return;
+        }
+        if request.term > self.term {
+            self.enter_term(ctx, request.term);
+        }
+        let newer_here = request.last < self.table.version;
+        if newer_here || self.vote.is_some_and(|vote| vote != from) {
+            ctx.send(from, VoteOk { term: self.term, granted: false });
+            return;
+        }
+        self.vote = Some(from);
+        self.schedule_retry(ctx);
+        if self.stored.term == self.term && self.stored.vote == self.vote {
+            ctx.send(from, VoteOk { term: self.term, granted: true });
+        } else {
+            self.persist_term(ctx, 0);
+        }
+    }
+
+    pub(crate) fn on_app(&mut self, ctx: &mut CallContext<'_>, from: NodeId, app: App) {
+        let lease = Duration::from_millis(u64::from(app.lease_ms));
+        if lease > LEASE_MAX || app.table.as_ref().is_some_and(|t| t.version.term > app.term) {
+            return ctx.misbehaved(from, "a heartbeat that contradicts the protocol");
+        }
+        if !self.may_lead(ctx, from, app.committed) || !self.is_plausible(ctx, from, app.term) {
+            return;
+        }
+        let generation = self.table.version.generation;
+        if !self.table.voters.is_empty() && app.generation != generation {
+            // A master of an earlier generation learns by gossip that its mesh was recovered by force. A
+            // master of a later one counts here as soon as its table has come.
+            return match app.table {
+                Some(table) if app.generation > generation => {
+                    match ctx.directory.voters().are_those_of(&table) {
+                        true => self.adopt(ctx, *table),
+                        false => ctx.ask_for_proof([from]),
+                    }
+                }
+                _ => {}
+            };
+        }
+        if app.term < self.term {
+            ctx.send(from, AppOk { term: self.term, sent: 0, durable: self.durable });
+            return;
+        }
+        if app.term > self.term {
+            self.enter_term(ctx, app.term);
+        }
+        match &self.role {
+            Role::Leader(_) => return ctx.misbehaved(from, "a second master in one term"),
+            Role::PreCandidate(_) | Role::Candidate(_) => self.role = Role::Follower,
+            Role::Follower => {}
+        }
+        self.master = Some(from);
+        self.promise.extend(ctx.now, lease);
+        self.schedule(ctx, self.promise.until());
+        self.keep_links(ctx);
+        if let Some(table) = app.table {
+            self.offered = Some((app.term, table));
+            self.take_offered(ctx);
+        }
+        if self.table.version >= app.committed {
+            self.committed = self.committed.max(app.committed);
+        }
+        // After a restart this voter may have forgotten a promise to another master. Until that promise is
+        // over, its answer must not count for a lease.
+        let sent = if ctx.now < self.silent_until { 0 } else { app.sent };
+        if self.stored.term < self.term || self.stored.lease_ms < app.lease_ms {
+            // The first heartbeat of a term, or a longer lease than ever before. A restart must not forget
+            // either, so the answer waits for the disk.
+            let under_way = self.owed.is_some();
+            self.owed = Some(Owed { to: from, sent, lease_ms: app.lease_ms });
+            if !under_way {
+                self.persist_term(ctx, app.lease_ms);
+            }
+            return;
+        }
+        self.want_specs(ctx);
+        self.confirm(ctx, from, sent);
+    }
+
+    /// A term, perhaps with a vote, is durable. The answer that waited for it may leave.
+    pub(super) fn on_term_stored(&mut self, ctx: &mut CallContext<'_>, stored: VoterState) {
+        if stored.term != self.term {
+            return;
+        }
+        if let Some(owed) = self.owed {
+            if stored.lease_ms < owed.lease_ms {
+                return self.persist_term(ctx, owed.lease_ms);
+            }
+            self.owed = None;
+            return self.confirm(ctx, owed.to, owed.sent);
+        }
+        let Some(candidate) = stored.vote.filter(|vote| Some(*vote) == self.vote) else { return };
+        if candidate == ctx.me.id() {
+            self.on_own_vote(ctx);
+        } else if !self.is_bound(ctx) {
+            ctx.send(candidate, VoteOk { term: self.term, granted: true });
+        }
+    }
+
+    /// A table is durable: tells the master, or counts it if this node is the master.
+    pub(crate) fn on_table_stored(&mut self, ctx: &mut CallContext<'_>) {
+        match (&self.role, self.master) {
+            (Role::Leader(_), _) => self.count_acks(ctx),
+            (_, Some(master)) if self.stored.term == self.term => self.confirm(ctx, master, 0),
+            _ => {}
+        }
+    }
+
+    /// Answers a heartbeat, and says which table is durable here. Signs that table until it is chosen.
+    fn confirm(&self, ctx: &mut CallContext<'_>, master: NodeId, sent: u64) {
+        let durable = self.complete(ctx);
+        let me = ctx.me.id();
+        // A table of an earlier term had another master. The master of this term proposes it again.
+        let asked =
+            durable == self.table.version && durable > self.committed && durable.term == self.term;
+        if asked && can_sign(ctx.members, &me) && can_sign(ctx.members, &master) {
+            let what = Confirmation::of(&self.table, master, ctx.members);
+            let signature = what.sign(ctx.me.keypair());
+            ctx.send(master, Signs { version: durable, signature });
+        }
+        ctx.send(master, AppOk { term: self.term, sent, durable });
+    }
+
+    /// Takes the table that the master of this term sent last, as soon as every order that it names is here
+    /// (rule `orders-with-table`). Otherwise the master's disk might be lost, and this board might be elected
+    /// with a table that no board can complete: no later master could have a table chosen.
+    pub(crate) fn take_offered(&mut self, ctx: &mut CallContext<'_>) {
+        let of_now = |(term, table): &(Term, Box<Table>)| {
+            *term == self.term && table.version > self.table.version
+        };
+        let Some((term, table)) = self.offered.take().filter(of_now) else { return };
+        // This board must know the voters of the table. Otherwise, if the master dies, nobody can prove to the
+        // other boards that these are the voters (rule `signed-tables`).
+        if !ctx.directory.voters().are_those_of(&table) {
+            self.offered = Some((term, table));
+            ctx.ask_for_proof(self.master);
+            return;
+        }
+        if ctx.specs.missing(&table).next().is_some() {
+            self.offered = Some((term, table));
+            return self.want_specs(ctx);
+        }
+        self.table = *table;
+        self.persist_table(ctx);
+    }
+
+    /// The version of this board's durable table, if every order that it names is here too.
+    fn complete(&self, ctx: &CallContext<'_>) -> Version {
+        let whole = ctx.specs.missing(&self.table).next().is_none();
+        if whole { self.durable } else { Version::default() }
+    }
+
+    /// The tables whose orders this board needs: its newest one, and one that waits for its orders.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Table> + Clone {
+        let offered = self.offered.iter().map(|(_, table)| &**table);
+        core::iter::once(&self.table).chain(offered)
+    }
+
+    /// Asks for orders that these tables name and this board lacks. It asks the voters, the boards that the
+    /// row names, and some neighbours. A master may lack orders too, if it got its table in a forced
+    /// recovery. Each order is asked for at most once in half a heartbeat.
+    pub(super) fn want_specs(&mut self, ctx: &mut CallContext<'_>) {
+        let me = ctx.me.id();
+        let missing = self.tables().flat_map(|table| ctx.specs.missing(table));
+        let missing: BTreeSet<_> = missing.take(WANTED_AT_ONCE).collect();
+        let (now, again) = (ctx.now, self.preset.heartbeat / 2);
+        self.wanted.retain(|hash, at| missing.contains(hash) && now.since(*at) < again);
+        let due: Vec<_> =
+            missing.iter().filter(|hash| !self.wanted.contains_key(*hash)).copied().collect();
+        self.wanted.extend(due.iter().map(|hash| (*hash, now)));
+        for hash in due {
+            let row = self.tables().flat_map(|table| &table.rows).find(|row| row.spec == hash);
+            let named = row.into_iter().flat_map(|row| [Some(row.active), row.standby]);
+            let mut asked: BTreeSet<NodeId> = self.table.electorate();
+            asked.extend(named.chain([self.master]).flatten());
+            asked.extend(ctx.links.usable().take(ASKED_MAX));
+            asked.remove(&me);
+            for node in asked {
+                self.want(ctx, node);
+                ctx.send(node, WantSpec { hash });
+            }
+        }
+    }
+
+    /// Whether that board may be master, as far as this one knows (rule `signed-tables`). If not, and its table is
+    /// newer, this board asks for the proof that the voters have changed. The other board repeats its message.
+    fn may_lead(&self, ctx: &mut CallContext<'_>, node: NodeId, table: Version) -> bool {
+        let announced = ctx.directory.newest().map(|newest| newest.table.electorate());
+        let may = ctx.directory.voters().may_vote(&node)
+            || self.table.electorate().contains(&node)
+            || announced.is_some_and(|voters| voters.contains(&node));
+        if !may && table > self.table.version {
+            ctx.ask_for_proof([node]);
+        }
+        may
+    }
+
+    /// Whether elections can have led to this term. If a board accepted any number, one wrong message could
+    /// use up the highest term there is.
+    pub(super) fn is_plausible(&self, ctx: &mut CallContext<'_>, from: NodeId, term: Term) -> bool {
+        let plausible = term.0 <= self.term.0.saturating_add(TERM_LEAP_MAX);
+        if !plausible {
+            ctx.misbehaved(from, "a term that no election can have reached");
+        }
+        plausible
+    }
+
+    /// Whether this node is master and prepares that board to become a voter.
+    pub(crate) fn is_learner(&self, node: &NodeId) -> bool {
+        matches!(&self.role, Role::Leader(reign) if reign.learners.contains(node))
+    }
+
+    /// Whether an answer counts: it comes from a voter or a learner, and its term is plausible.
+    pub(super) fn is_answer_to_us(
+        &self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        term: Term,
+    ) -> bool {
+        let asked = self.is_learner(&from) || self.table.electorate().contains(&from);
+        asked && self.is_plausible(ctx, from, term)
+    }
+
+    /// Whether this node may not vote now: it is master itself, it promised a lease to a master, or it may
+    /// have forgotten such a promise.
+    pub(super) fn is_bound(&self, ctx: &CallContext<'_>) -> bool {
+        let reigning = match &self.role {
+            Role::Leader(reign) => ctx.now < reign.issued(),
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => false,
+        };
+        reigning || self.promise.binds(ctx.now)
+    }
+}

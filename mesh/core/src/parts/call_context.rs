@@ -1,0 +1,298 @@
+//! The data that a part works with during one call.
+
+use rand_chacha::ChaCha8Rng;
+
+use super::ops::{Ops, Purpose};
+use crate::base::bounded::List;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, Event};
+use crate::interface::journal::Record;
+use crate::service::order::Instance;
+use crate::state::directory::Directory;
+use crate::state::holdings::Holdings;
+use crate::state::links::Links;
+use crate::state::members::Members;
+use crate::state::specs::Specs;
+use crate::state::table::{CheckpointId, Voters};
+use crate::state::voters::SignedTable;
+use crate::trust::effective_time::EffectiveTime;
+use crate::trust::myself::Myself;
+use crate::trust::record::Board;
+use crate::wire::gossip::{Entries, Fact, Facts, News};
+use crate::wire::{Message, WIRE_GROWS};
+
+/// The data of one call. Every part reads all of it. Only `membership` writes `members` and `directory`, and
+/// only `copies` writes `holdings`. The known voters of the directory change through this context. Other parts
+/// change `links` only through `want_until`.
+pub(crate) struct CallContext<'a> {
+    pub(crate) now: Time,
+    pub(crate) time: EffectiveTime,
+    pub(crate) me: &'a Myself,
+    pub(crate) members: &'a mut Members,
+    pub(crate) links: &'a mut Links,
+    pub(crate) directory: &'a mut Directory,
+    pub(crate) specs: &'a mut Specs,
+    pub(crate) holdings: &'a mut Holdings,
+    pub(crate) ops: &'a mut Ops,
+    pub(crate) rng: &'a mut ChaCha8Rng,
+    pub(crate) out: &'a mut Effects,
+}
+
+impl CallContext<'_> {
+    /// Sends a message, if the `hello` of the peer was accepted. Returns whether it was sent.
+    pub(crate) fn send(&mut self, to: NodeId, message: impl Into<Message>) -> bool {
+        let usable = self.links.is_usable(&to);
+        if usable {
+            self.out.push(Effect::Send { to, message: message.into() });
+        }
+        usable
+    }
+
+    /// Sends news to a peer, in the format that the peer can read.
+    pub(crate) fn tell(&mut self, to: NodeId, facts: Facts) -> bool {
+        let grows = |board: &Board| board.wire.1 >= WIRE_GROWS;
+        let peer = self.members.get(&to).is_some_and(|peer| grows(&peer.record.board));
+        match peer && grows(&self.me.record().board) {
+            true => self.send(to, News::from(facts)),
+            false => {
+                let facts = facts.facts.into_iter().filter_map(Fact::for_version_1);
+                self.send(to, Facts { facts: List::capped(facts) })
+            }
+        }
+    }
+
+    /// Takes the voters of a chosen table. They are durable before any later table is, so that this board can
+    /// prove them to others (rule `signed-tables`).
+    pub(crate) fn follow(&mut self, told: &SignedTable) {
+        if self.directory.follow(told) {
+            self.remember_voters();
+        }
+    }
+
+    /// The voters of this board's own table have changed.
+    pub(crate) fn set_own_voters(&mut self, voters: &Voters) {
+        if self.directory.set_own_voters(voters) {
+            self.remember_voters();
+        }
+    }
+
+    /// Writes the known voters to the journal.
+    pub(crate) fn remember_voters(&mut self) {
+        let known = Box::new(self.directory.voters().clone());
+        self.persist(Record::Voters(known), Purpose::Memory);
+    }
+
+    /// Asks boards for the newest table and the proof that the voters have changed. Comparing hashes does not lead
+    /// to that, if both boards have just started and have heard of no table yet.
+    pub(crate) fn ask_for_proof(&mut self, of: impl IntoIterator<Item = NodeId>) {
+        for node in of {
+            if self.links.is_usable(&node) && self.directory.may_ask(node, self.now) {
+                let entries = List::default();
+                self.send(node, Entries { buckets: 0, entries, rest: true, reply: false });
+            }
+        }
+    }
+
+    /// A state has just become complete in this board's store.
+    pub(crate) fn holds(&mut self, instance: &Instance, id: CheckpointId) {
+        self.holdings.put(instance, id);
+        // Rounded up: a state of this second may have writes that an earlier moment of it has not.
+        self.holdings.date(instance, id, self.time.shown(self.now) + 1);
+    }
+
+    /// Writes a record to the journal. The node handles `purpose` when the record is durable.
+    pub(crate) fn persist(&mut self, record: Record, purpose: Purpose) {
+        self.ops.persist(record, purpose, self.out);
+    }
+
+    /// A hash of the members and the table. Two boards with the same hash agree about both.
+    pub(crate) fn view_hash(&self) -> u64 {
+        self.members.view_hash() ^ self.directory.hash()
+    }
+
+    pub(crate) fn event(&mut self, event: Event) {
+        self.out.push(Effect::Event(event));
+    }
+
+    pub(crate) fn misbehaved(&mut self, node: NodeId, what: impl Into<String>) {
+        self.event(Event::Misbehaved { node, what: what.into() });
+    }
+
+    pub(crate) fn name_of(&self, node: &NodeId) -> String {
+        self.members.get(node).map_or_else(|| node.short(), |m| m.record.name.to_string())
+    }
+}
+
+/// For tests.
+#[cfg(test)]
+pub(crate) mod samples {
+    use rand_chacha::rand_core::SeedableRng;
+
+    use super::*;
+    use crate::base::bounded::Text;
+    use crate::base::id::{CellId, Incarnation, Keypair};
+    use crate::base::promises::Preset;
+    use crate::interface::config::{Belonging, Config, MembershipTiming};
+    use crate::service::order::samples::{ticket, ticket_with};
+    use crate::state::directory::Announcement;
+    use crate::state::members::Member;
+    use crate::state::table::{Row, Table};
+    use crate::trust::record::{Admission, Board};
+    use crate::trust::ticket::{Address, Role, Ticket};
+    use crate::wire::gossip::Standing;
+    use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+
+    /// The data of a board that knows nobody yet, to test one part alone.
+    pub(crate) struct Surroundings {
+        pub(crate) me: Myself,
+        pub(crate) members: Members,
+        pub(crate) links: Links,
+        pub(crate) directory: Directory,
+        pub(crate) specs: Specs,
+        pub(crate) holdings: Holdings,
+        pub(crate) time: EffectiveTime,
+        ops: Ops,
+        rng: ChaCha8Rng,
+        out: Effects,
+    }
+
+    impl Surroundings {
+        pub(crate) fn new() -> Self {
+            Self::of(|_| ())
+        }
+
+        /// The same with another configuration.
+        pub(crate) fn of(unlike: impl FnOnce(&mut Config)) -> Self {
+            Self {
+                me: board(0, unlike),
+                members: Members::default(),
+                links: Links::default(),
+                directory: Directory::default(),
+                specs: Specs::default(),
+                holdings: Holdings::default(),
+                time: EffectiveTime::new(at(0)),
+                ops: Ops::default(),
+                rng: ChaCha8Rng::seed_from_u64(0),
+                out: Effects::default(),
+            }
+        }
+
+        /// A call at `ms` milliseconds.
+        pub(crate) fn ctx(&mut self, ms: u64) -> CallContext<'_> {
+            CallContext {
+                now: at(ms),
+                time: self.time,
+                me: &self.me,
+                members: &mut self.members,
+                links: &mut self.links,
+                directory: &mut self.directory,
+                specs: &mut self.specs,
+                holdings: &mut self.holdings,
+                ops: &mut self.ops,
+                rng: &mut self.rng,
+                out: &mut self.out,
+            }
+        }
+
+        /// The effects since the last call of this method.
+        pub(crate) fn effects(&mut self) -> Vec<Effect> {
+            self.out.drain().collect()
+        }
+
+        /// Announces a table with these rows and the version number `number`.
+        pub(crate) fn knows(&mut self, number: u64, rows: Vec<Row>) {
+            let mut table = Table { rows, ..Table::default() };
+            table.version.number = number;
+            assert!(
+                self.directory.put(Announcement { master: self.me.id(), table }),
+                "it is newer"
+            );
+        }
+
+        /// Adds this board to the members.
+        pub(crate) fn joins(&mut self) -> NodeId {
+            self.member(0, |_| ())
+        }
+
+        /// Adds a member that is up and has a link to this board.
+        pub(crate) fn peer(&mut self, number: u8) -> NodeId {
+            let peer = self.remembers(number);
+            self.links(peer);
+            peer
+        }
+
+        /// Adds a link to a board.
+        pub(crate) fn links(&mut self, peer: NodeId) {
+            self.links.on_connected(peer, &Address::default(), at(0));
+            self.links.on_admitted(peer, at(0));
+        }
+
+        /// Adds a member that is up, without a link.
+        pub(crate) fn remembers(&mut self, number: u8) -> NodeId {
+            self.member(number, |_| ())
+        }
+
+        /// The messages since the last call of this method, each with its receiver.
+        pub(crate) fn sent(&mut self) -> Vec<(NodeId, Message)> {
+            let effects = self.effects().into_iter();
+            let sent = effects.filter_map(|effect| match effect {
+                Effect::Send { to, message } => Some((to, message)),
+                _ => None,
+            });
+            sent.collect()
+        }
+
+        /// Adds a member that is up, with another configuration.
+        pub(crate) fn member(&mut self, number: u8, unlike: impl FnOnce(&mut Config)) -> NodeId {
+            let board = board(number, unlike);
+            let peer = board.id();
+            let (record, signed) = (board.record().clone(), board.signed().clone());
+            let (credential, admission) = (board.belonging.credential, None);
+            let (standing, since) = (Standing::Up, at(0));
+            let member = Member { record, signed, credential, admission, standing, since };
+            self.members.put(member).expect("there is room");
+            peer
+        }
+    }
+
+    /// The board with that number, with its key to sign.
+    pub(crate) fn board(number: u8, unlike: impl FnOnce(&mut Config)) -> Myself {
+        board_with(number, &ticket(Role::Member), unlike)
+    }
+
+    /// The same board, which came with a ticket that names a first contact. `by` let it in at `at`.
+    pub(crate) fn guest(number: u8, by: &Myself, at: u64) -> Myself {
+        let ticket = ticket_with(Role::Member, 0, &[board(0, |_| ()).id()]);
+        let mut guest = board_with(number, &ticket, |_| ());
+        let (node, ticket, by_id) = (guest.id(), ticket.id(), by.id());
+        guest.admission = Some(by.admit(&Admission { node, ticket, by: by_id, at }));
+        guest
+    }
+
+    fn board_with(number: u8, ticket: &Ticket, unlike: impl FnOnce(&mut Config)) -> Myself {
+        let keypair = Keypair::from_seed(&[10 + number; 32]);
+        let belonging = Belonging::by_ticket(ticket, &keypair.public());
+        let mut config = Config {
+            keypair,
+            name: Text::capped(&format!("n{number}")),
+            cell: CellId::default(),
+            board: Board {
+                durable: true,
+                wire: (WIRE_VERSION_MIN, WIRE_VERSION),
+                ..Board::default()
+            },
+            labels: List::new(),
+            ticket: None,
+            membership: MembershipTiming::default(),
+            preset: Preset::LAN,
+        };
+        unlike(&mut config);
+        Myself::new(config, belonging, None, Incarnation(0))
+    }
+
+    pub(crate) fn at(ms: u64) -> Time {
+        Time(ms * 1_000_000)
+    }
+}

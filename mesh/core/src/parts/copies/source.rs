@@ -1,0 +1,627 @@
+//! The active's side of copying: when to capture, which board gets an offer, when a commit is answered.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Copies, Notice};
+use crate::base::bounded::List;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::{Capture, CommitOutcome, Effect, Event};
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::service::spec::{Commit, Replicate};
+use crate::state::hosting::Hosting;
+use crate::state::table::CheckpointId;
+use crate::wire::copies::{Offer, Stored, Unstorable};
+
+/// After a restart, states are numbered from the incarnation shifted by this many bits. So no number is used
+/// twice.
+const INCARNATION_SHIFT: u32 = 32;
+/// Commits of one instance that wait at the same time. Its shim allows 16 connections.
+pub const COMMITS_MAX: usize = 64;
+/// An offer without an answer is repeated after this time.
+const OFFER_AGAIN: Duration = Duration::from_millis(500);
+/// A board whose disk takes no state gets the next offer after this time.
+const UNABLE_AGAIN: Duration = Duration::from_secs(5);
+/// An offer keeps the link to its target open for this long.
+const LINK_ERRAND: Duration = Duration::from_secs(30);
+/// A capture that failed is repeated after this time, and after twice as long each further time …
+const CAPTURE_AGAIN: Duration = Duration::from_secs(1);
+/// … until it has doubled so often.
+const DOUBLED_MAX: u32 = 4;
+/// While nothing changes, a board is asked again whether it holds the newest state: it may have lost its copies
+/// since it confirmed them.
+const ASK_AGAIN: Duration = Duration::from_secs(30);
+/// All members are told why captures fail after so many failures in a row …
+const TROUBLE_AFTER: u32 = 3;
+/// … and again after so many more: the reason may have changed.
+const TROUBLE_AGAIN: u32 = 60;
+/// How long the next capture waits until the successor of a ready standby holds the last one …
+const SUCCESSOR_PATIENCE: Duration = Duration::from_secs(5);
+/// … and how long it then takes until a capture may wait again.
+const SUCCESSOR_AGAIN: Duration = Duration::from_secs(40);
+/// A service stands still for at most one part in so many of the time, unless it asks for commits.
+const STANDS_PART: u32 = 20;
+/// The shortest time between two captures, whatever a service file says.
+const EVERY_MIN: Duration = Duration::from_millis(10);
+
+/// An instance whose active is this board.
+#[derive(Debug)]
+pub struct Source {
+    hosting: Hosting,
+    replicate: Replicate,
+    /// The number of the newest capture in this epoch, complete or not.
+    seq: u64,
+    capturing: Option<Capturing>,
+    /// The newest complete state, and when its capture began.
+    newest: Option<(CheckpointId, Time)>,
+    /// When the next capture is due.
+    next_at: Time,
+    /// While the next capture waits for the standby's successor: the end of that wait.
+    waits: Option<Time>,
+    /// The next capture does not wait for the successor before this time.
+    waits_again: Time,
+    /// The state that each target is fetching, and when it was last offered.
+    offered: BTreeMap<NodeId, (CheckpointId, Time)>,
+    /// When each target was last asked for a state, or confirmed one. An idle service forgets this after a while.
+    asked: BTreeMap<NodeId, Time>,
+    commits: Vec<Waiting>,
+    /// True if the next capture is the last one before a handover. The service then stays frozen.
+    closing: bool,
+    /// True after that capture. Another one would let the service go on.
+    closed: bool,
+    /// True if an operator asked for the next capture. That state is pinned.
+    by_hand: bool,
+    /// When the states were captured that targets may still confirm.
+    captured_at: BTreeMap<CheckpointId, Time>,
+    /// When the newest state was captured that another board has confirmed.
+    confirmed_at: Option<Time>,
+    /// How many captures have failed in a row since the service started.
+    failed: u32,
+    /// The time between two captures if that is longer than the service file says: the service would stand
+    /// still for too long.
+    stretched: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub(super) struct Capturing {
+    pub(super) id: CheckpointId,
+    since: Time,
+    last: bool,
+    by_hand: bool,
+    /// The state that is still the newest one if nothing has changed.
+    unless: Option<CheckpointId>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    ticket: u64,
+    /// The number of the capture that contains this commit. `None`: that capture has not begun.
+    part_of: Option<u64>,
+    since: Time,
+    until: Option<Time>,
+}
+
+impl Source {
+    fn new(hosting: Hosting, replicate: Replicate, seq: u64, now: Time) -> Self {
+        Self {
+            hosting,
+            replicate,
+            seq,
+            capturing: None,
+            newest: None,
+            next_at: now,
+            waits: None,
+            waits_again: now,
+            offered: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            commits: Vec::new(),
+            closing: false,
+            closed: false,
+            by_hand: false,
+            captured_at: BTreeMap::new(),
+            confirmed_at: None,
+            failed: 0,
+            stretched: None,
+        }
+    }
+
+    /// The time between two captures if it is longer than the service file says.
+    pub fn stretched(&self) -> Option<Duration> {
+        self.stretched
+    }
+
+    /// When the newest state was captured that another board has confirmed, on this board's clock.
+    pub fn confirmed_at(&self) -> Option<Time> {
+        self.confirmed_at
+    }
+
+    /// Since when the oldest open commit waits for another board.
+    pub fn commits_wait_since(&self) -> Option<Time> {
+        self.commits.iter().map(|commit| commit.since).min()
+    }
+
+    pub(super) fn capturing(&self) -> Option<&Capturing> {
+        self.capturing.as_ref()
+    }
+
+    pub(super) fn due(&self) -> Option<Time> {
+        let offers = self.offered.values().map(|(_, at)| *at + OFFER_AGAIN);
+        let commits = self.commits.iter().filter_map(|commit| commit.until);
+        let next_at = self.waits.map_or(self.next_at, |until| until.max(self.next_at));
+        let capture = (self.wants_capture() && self.capturing.is_none()).then_some(next_at);
+        offers.chain(commits).chain(capture).min()
+    }
+
+    /// Whether a capture is worth it. Without a target, or while all targets still fetch the last state, it
+    /// would only wear the disk.
+    fn wants_capture(&self) -> bool {
+        if !self.hosting.began_is_durable || self.closed {
+            return false;
+        }
+        let asked = self.closing || self.commits.iter().any(|commit| commit.part_of.is_none());
+        // A base of an earlier epoch does not count: the service has changed since.
+        let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
+        let taken = newest.is_none_or(|(newest, _)| {
+            let busy = |node: &NodeId| self.offered.get(node).is_some_and(|(id, _)| *id == newest);
+            !self.hosting.targets.iter().all(busy)
+        });
+        let worth_it = !self.hosting.targets.is_empty() && (taken || asked);
+        (self.hosting.runs || self.closing) && (worth_it || self.by_hand)
+    }
+
+    /// Whether the next capture waits for the standby's successor, which holds `confirmed`. If the standby
+    /// takes states faster, the successor would never hold as much and could never replace it (rule
+    /// `filled-holds-as-much`).
+    fn waits_for_successor(&mut self, confirmed: Option<CheckpointId>, now: Time) -> bool {
+        let newest = self.newest.map(|(newest, _)| newest);
+        // The first state that the successor fetches is a complete one and may take long, so nothing waits
+        // for it.
+        let has_first = confirmed.is_some_and(|id| id.epoch == self.hosting.epoch);
+        let late = |commit: &Waiting| {
+            commit.until.is_some_and(|until| until <= now + SUCCESSOR_PATIENCE * 2)
+        };
+        let hurries = self.closing || self.by_hand || self.commits.iter().any(late);
+        if self.hosting.successor.is_none() || !has_first || confirmed >= newest || hurries {
+            self.waits = None;
+        } else if self.waits.is_none() && now >= self.waits_again {
+            self.waits = Some(now + SUCCESSOR_PATIENCE);
+            self.waits_again = now + SUCCESSOR_PATIENCE + SUCCESSOR_AGAIN;
+        } else if self.waits.is_some_and(|until| until <= now) {
+            self.waits = None;
+        }
+        self.waits.is_some()
+    }
+
+    /// Whether a message of `node` about a state counts in this epoch.
+    fn may_hold(&self, node: &NodeId, id: CheckpointId) -> bool {
+        let offered = self.offered.get(node).is_some_and(|(offered, _)| *offered == id);
+        self.hosting.targets.contains(node) && (id.epoch == self.hosting.epoch || offered)
+    }
+
+    /// Makes captures rarer if the service stands still for too long.
+    fn stretch(&mut self, stood_ms: u32, since: Time) {
+        let least = Duration::from_millis(u64::from(stood_ms)) * STANDS_PART;
+        self.stretched = Some(least).filter(|least| *least > self.every());
+        // Somebody who waits has set an earlier time.
+        let waits = self.commits.iter().any(|commit| commit.part_of.is_none());
+        if !waits && !self.closing && !self.by_hand {
+            self.next_at = self.next_at.max(since + least);
+        }
+    }
+
+    /// The capture with the id `captured` has found that the state is still `newest`.
+    fn is_still(&mut self, captured: CheckpointId, newest: CheckpointId, confirmed: bool) {
+        let waiting = self.commits.iter_mut().filter(|it| it.part_of == Some(captured.seq));
+        waiting.for_each(|commit| commit.part_of = Some(newest.seq));
+        if confirmed {
+            self.confirmed_at = self.newest.map(|(_, at)| at);
+        }
+    }
+
+    fn every(&self) -> Duration {
+        Duration::from_millis(u64::from(self.replicate.every_ms)).max(EVERY_MIN)
+    }
+}
+
+impl Copies {
+    /// The facts about an instance on this board have changed.
+    pub(crate) fn on_hosting(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: Instance,
+        hosting: Hosting,
+    ) {
+        let spec = ctx.specs.get(&hosting.spec);
+        // A service without state has nothing to copy. Without its specification it does not run.
+        let Some(replicate) = spec.filter(|s| s.state.is_some()).map(|s| s.replicate) else {
+            return;
+        };
+        let epoch = hosting.epoch;
+        let known = self.sources.get_mut(&instance).filter(|source| source.hosting.epoch == epoch);
+        let retargeted = known.as_ref().is_none_or(|s| s.hosting.targets != hosting.targets);
+        match known {
+            Some(source) => {
+                source.offered.retain(|node, _| hosting.targets.contains(node));
+                source.asked.retain(|node, _| hosting.targets.contains(node));
+                ctx.holdings.forget_unable(&instance, |node| !hosting.targets.contains(node));
+                source.hosting = hosting;
+                source.replicate = replicate;
+                if !source.hosting.runs {
+                    source.failed = 0;
+                }
+            }
+            None => {
+                // After a restart in the same epoch, the numbers continue.
+                let own = ctx.holdings.own(&instance).filter(|id| id.epoch == epoch).max();
+                // The store may have lost states that this board captured before the restart and that others
+                // hold. Two states must never have the same number, so this process starts at a number of its
+                // own.
+                let first_of_process = ctx.me.record().incarnation.0 << INCARNATION_SHIFT;
+                let floor = if hosting.resumed { first_of_process } else { 0 };
+                let seq = own.map_or(0, |id| id.seq).max(floor);
+                let mut source = Source::new(hosting, replicate, seq, ctx.now);
+                source.newest = own.map(|id| (id, ctx.now));
+                ctx.holdings.forget_confirmed(&instance);
+                // Commits of the former epoch get an answer. A capture that still runs is taken over, since
+                // only one runs at a time.
+                self.end(ctx, &instance, CommitOutcome::Unknown);
+                let before = self.sources.remove(&instance).and_then(|s| s.capturing);
+                source.capturing = before.or_else(|| self.left_over.remove(&instance));
+                self.sources.insert(instance.clone(), source);
+            }
+        }
+        self.give_base(ctx, &instance);
+        if retargeted && let Some(source) = self.sources.get(&instance) {
+            let to = List::capped(source.hosting.targets.iter().copied());
+            ctx.out.push(Effect::Serve { instance: instance.clone(), to });
+        }
+        self.answer_commits(ctx, &instance);
+        if self.sources.get(&instance).is_some_and(|source| !source.hosting.runs) {
+            // The processes that asked for these commits ended with the service.
+            self.end(ctx, &instance, CommitOutcome::Unknown);
+        }
+        self.proceed(ctx, &instance);
+    }
+
+    /// Until the service starts in this epoch, the base that the row names is the newest state.
+    fn give_base(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        let base = source.hosting.base;
+        let base = base.filter(|base| ctx.holdings.own(instance).any(|own| own == *base));
+        if let Some(base) = base
+            && source.newest.is_none_or(|(newest, _)| newest < base)
+        {
+            source.newest = Some((base, ctx.now));
+            // The former base is no longer needed, and would be offered for ever.
+            source.offered.clear();
+        }
+    }
+
+    /// This board is no longer the active of the instance.
+    pub(crate) fn on_not_hosting(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        self.end(ctx, instance, CommitOutcome::Unknown);
+        if let Some(source) = self.sources.remove(instance) {
+            self.left_over.extend(source.capturing.map(|capturing| (instance.clone(), capturing)));
+            ctx.out.push(Effect::Serve { instance: instance.clone(), to: List::new() });
+        }
+    }
+
+    /// With `closing`, the next state is the last one before a handover, and the service stays frozen after
+    /// it. Without, the handover is cancelled.
+    pub(crate) fn close(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, closing: bool) {
+        let Some(source) = self.sources.get_mut(instance) else {
+            return self.notices.push(Notice::Final(instance.clone(), None));
+        };
+        (source.closing, source.closed) = (closing, false);
+        if closing {
+            source.next_at = ctx.now;
+        } else if let Some(capturing) = &mut source.capturing {
+            // The service goes on, so this state is not its last one, also if another handover begins.
+            capturing.last = false;
+        }
+        self.proceed(ctx, instance);
+    }
+
+    /// An operator wants a state now, and wants it pinned.
+    pub(crate) fn capture_now(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        if let Some(source) = self.sources.get_mut(instance) {
+            (source.next_at, source.by_hand) = (ctx.now, true);
+        }
+        self.proceed(ctx, instance);
+    }
+
+    pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
+        let due: Vec<Instance> = self
+            .sources
+            .iter()
+            .filter(|(_, source)| source.due().is_some_and(|at| at <= ctx.now))
+            .map(|(instance, _)| instance.clone())
+            .collect();
+        for instance in due {
+            self.give_up_late_commits(ctx, &instance);
+            self.proceed(ctx, &instance);
+        }
+    }
+
+    /// The service asks for a commit: everything up to now must be on the standby (rule `commit-on-standby`).
+    pub(crate) fn on_commit(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        ticket: u64,
+    ) {
+        let answer = |ctx: &mut CallContext<'_>, outcome| {
+            ctx.out.push(Effect::Commit { instance: instance.clone(), ticket, outcome });
+        };
+        let Some(source) = self.sources.get_mut(instance) else {
+            return answer(ctx, CommitOutcome::Unknown);
+        };
+        if source.replicate.commit == Commit::Async {
+            return answer(ctx, CommitOutcome::Ok(source.seq + 1));
+        }
+        if source.commits.len() >= COMMITS_MAX {
+            return answer(ctx, CommitOutcome::Unknown);
+        }
+        let patience = Duration::from_millis(u64::from(source.replicate.commit_timeout_ms));
+        let until = (!patience.is_zero()).then_some(ctx.now + patience);
+        source.commits.push(Waiting { ticket, part_of: None, since: ctx.now, until });
+        source.next_at = ctx.now;
+        self.proceed(ctx, instance);
+    }
+
+    /// A capture has ended.
+    pub(crate) fn on_captured(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        id: CheckpointId,
+        result: Result<Capture, String>,
+    ) {
+        if result.as_ref().is_ok_and(|capture| !capture.unchanged) {
+            ctx.holds(instance, id);
+        }
+        let Some(source) = self.sources.get_mut(instance) else {
+            self.left_over.remove(instance);
+            return self.keep_what_the_row_needs(ctx, instance);
+        };
+        let Some(capturing) = source.capturing.take_if(|capturing| capturing.id == id) else {
+            return;
+        };
+        match result {
+            // A state of a former epoch is no capture of this one.
+            _ if id.epoch != source.hosting.epoch => {}
+            Ok(capture) => {
+                let captured = id;
+                let id = if capture.unchanged { capturing.unless.unwrap_or(id) } else { id };
+                source.newest = Some((id, capturing.since));
+                let fetched = |id: &CheckpointId| source.offered.values().any(|(o, _)| o == id);
+                source.captured_at.retain(|id, _| fetched(id));
+                source.captured_at.insert(id, capturing.since);
+                source.stretch(capture.stood_ms, capturing.since);
+                if capture.unchanged {
+                    source.asked.retain(|_, at| ctx.now < *at + ASK_AGAIN);
+                    let mut targets = source.hosting.targets.iter();
+                    let confirmed =
+                        targets.any(|node| ctx.holdings.confirmed(instance, node) >= Some(id));
+                    source.is_still(captured, id, confirmed);
+                }
+                if std::mem::take(&mut source.failed) >= TROUBLE_AFTER {
+                    self.notices.push(Notice::Trouble(instance.clone(), String::new()));
+                }
+                if capturing.by_hand {
+                    Self::pin(ctx, instance, id);
+                }
+            }
+            Err(why) => {
+                source.next_at = ctx.now + CAPTURE_AGAIN * (1 << source.failed.min(DOUBLED_MAX));
+                source.by_hand |= capturing.by_hand;
+                let again = |commit: &mut Waiting| {
+                    commit.part_of = commit.part_of.filter(|part| *part != id.seq)
+                };
+                source.commits.iter_mut().for_each(again);
+                source.failed += 1;
+                if source.failed % TROUBLE_AGAIN == TROUBLE_AFTER {
+                    self.notices.push(Notice::Trouble(instance.clone(), why.clone()));
+                }
+                ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
+            }
+        }
+        if capturing.last && source.closing && id.epoch == source.hosting.epoch {
+            source.closing = false;
+            let newest = source.newest.filter(|(newest, _)| *newest == id).map(|(id, _)| id);
+            source.closed = newest.is_some();
+            self.notices.push(Notice::Final(instance.clone(), newest));
+        }
+        self.notices.push(Notice::Progress(instance.clone()));
+        self.answer_commits(ctx, instance);
+        self.proceed(ctx, instance);
+    }
+
+    /// States in this board's store cannot be read, so they no longer count (rule `rot-is-told`). Otherwise
+    /// they would be offered for ever. The next capture replaces them.
+    pub(crate) fn on_spoilt(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        states: &[CheckpointId],
+    ) {
+        let (spoilt, unpinned) = ctx.holdings.take(instance, states);
+        let Some(last) = spoilt.last() else { return };
+        let why =
+            format!("its state {}/{} here cannot be read: check the disk", last.epoch.0, last.seq);
+        ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
+        if unpinned {
+            Self::note_pins(ctx, instance);
+        }
+        if let Some(source) = self.sources.get_mut(instance) {
+            source.offered.retain(|_, (id, _)| !spoilt.contains(id));
+            let last_one = source.capturing.as_ref().is_some_and(|capturing| capturing.last);
+            let newest = source.newest.is_some_and(|(newest, _)| spoilt.contains(&newest));
+            if newest && !source.closing && !last_one {
+                // A handover may wait for this state. It must learn that the state will not come.
+                self.notices.push(Notice::Final(instance.clone(), None));
+            }
+        }
+        self.proceed(ctx, instance);
+    }
+
+    /// Another board holds a state, verified and durable.
+    pub(crate) fn on_stored(&mut self, ctx: &mut CallContext<'_>, from: NodeId, stored: &Stored) {
+        let Stored { instance, id } = stored;
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        if !source.may_hold(&from, *id) {
+            return;
+        }
+        if source.newest.is_none_or(|(newest, _)| *id > newest) {
+            return ctx.misbehaved(from, "it claims to hold a state that was never captured");
+        }
+        source.offered.retain(|node, (offered, _)| *node != from || *offered > *id);
+        source.asked.insert(from, ctx.now);
+        // A newer state may have been captured while this one was on its way.
+        let newest = source.newest.filter(|(newest, _)| newest == id).map(|(_, at)| at);
+        let captured = source.captured_at.get(id).copied().or(newest);
+        source.confirmed_at = source.confirmed_at.max(captured);
+        if ctx.holdings.confirm(instance, from, *id) {
+            let (name, epoch, seq) = (instance.to_string(), id.epoch.0, id.seq);
+            ctx.event(Event::Copied { instance: name, epoch, seq, by: from });
+            self.notices.push(Notice::Progress(instance.clone()));
+        }
+        self.answer_commits(ctx, instance);
+        self.proceed(ctx, instance);
+    }
+
+    /// The disk of another board takes no state.
+    pub(crate) fn on_unstorable(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        message: &Unstorable,
+    ) {
+        let Unstorable { instance, id, why } = message;
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        if !source.may_hold(&from, *id) {
+            return;
+        }
+        if let Some((_, at)) = source.offered.get_mut(&from) {
+            *at = ctx.now + (UNABLE_AGAIN - OFFER_AGAIN);
+        }
+        if ctx.holdings.note_unable(instance, from, ctx.now) {
+            let why = format!("{} cannot store it: {why}", ctx.name_of(&from));
+            ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
+        }
+    }
+
+    /// Captures if it is due, offers the newest state, and removes states that are no longer needed.
+    fn proceed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        let successor = source.hosting.successor;
+        let confirmed = successor.and_then(|node| ctx.holdings.confirmed(instance, &node));
+        let due = source.capturing.is_none() && source.wants_capture() && source.next_at <= ctx.now;
+        if due && !source.waits_for_successor(confirmed, ctx.now) {
+            source.seq += 1;
+            let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
+            let last = source.closing;
+            let by_hand = core::mem::take(&mut source.by_hand);
+            let unless = source
+                .newest
+                .map(|(newest, _)| newest)
+                .filter(|newest| !last && newest.epoch == id.epoch)
+                .filter(|newest| ctx.holdings.own(instance).any(|own| own == *newest));
+            source.capturing = Some(Capturing { id, since: ctx.now, last, by_hand, unless });
+            source.next_at = ctx.now + source.every();
+            for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
+                commit.part_of = Some(id.seq);
+            }
+            ctx.out.push(Effect::Capture { instance: instance.clone(), id, freeze: last, unless });
+        }
+        if let Some((newest, _)) = source.newest {
+            for target in &source.hosting.targets {
+                let confirmed = ctx.holdings.confirmed(instance, target);
+                let id = match source.offered.get(target) {
+                    Some((_, at)) if ctx.now < *at + OFFER_AGAIN => continue,
+                    Some((id, _))
+                        if id.epoch == newest.epoch
+                            && ctx.holdings.own(instance).any(|own| own == *id) =>
+                    {
+                        *id
+                    }
+                    _ if confirmed >= Some(newest) && source.asked.contains_key(target) => continue,
+                    // The newest state cannot be read. The next one will be offered.
+                    _ if ctx.holdings.own(instance).all(|own| own != newest) => continue,
+                    _ => newest,
+                };
+                source.offered.insert(*target, (id, ctx.now));
+                source.asked.insert(*target, ctx.now);
+                ctx.links.want_until(*target, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.send(*target, Offer { instance: instance.clone(), id });
+            }
+        }
+        self.keep_what_the_row_needs(ctx, instance);
+    }
+
+    /// The states that an active keeps: those that its targets hold or fetch (a delta needs them), its newest
+    /// one, and one that an operator wants to restore.
+    pub(super) fn kept_by_source(
+        &self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+    ) -> Vec<CheckpointId> {
+        let Some(source) = self.sources.get(instance) else { return Vec::new() };
+        let offered = source.offered.values().map(|(id, _)| *id);
+        let confirmed =
+            source.hosting.targets.iter().filter_map(|node| ctx.holdings.confirmed(instance, node));
+        let newest = source.newest.map(|(id, _)| id);
+        offered.chain(confirmed).chain(newest).chain(source.hosting.restoring).collect()
+    }
+
+    /// Answers the commits whose state is on every required board.
+    fn answer_commits(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        let epoch = source.hosting.epoch;
+        let held = source
+            .hosting
+            .required
+            .iter()
+            .map(|node| ctx.holdings.confirmed(instance, node).filter(|id| id.epoch == epoch))
+            .min()
+            .flatten();
+        let Some(held) = held else { return };
+        source.commits.retain(|commit| {
+            let done = commit.part_of.is_some_and(|part| part <= held.seq);
+            if done {
+                let (instance, ticket) = (instance.clone(), commit.ticket);
+                let outcome = CommitOutcome::Ok(held.seq);
+                ctx.out.push(Effect::Commit { instance, ticket, outcome });
+            }
+            !done
+        });
+    }
+
+    fn give_up_late_commits(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        let outcome = match source.hosting.required.is_empty() {
+            true => CommitOutcome::Unprotected,
+            false => CommitOutcome::Unknown,
+        };
+        let now = ctx.now;
+        source.commits.retain(|commit| {
+            let late = commit.until.is_some_and(|until| until <= now);
+            if late {
+                let (instance, ticket) = (instance.clone(), commit.ticket);
+                ctx.out.push(Effect::Commit { instance, ticket, outcome });
+            }
+            !late
+        });
+    }
+
+    /// The epoch ended, so this board cannot know whether the commits are kept.
+    fn end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, outcome: CommitOutcome) {
+        let Some(source) = self.sources.get_mut(instance) else { return };
+        for commit in core::mem::take(&mut source.commits) {
+            let (instance, ticket) = (instance.clone(), commit.ticket);
+            ctx.out.push(Effect::Commit { instance, ticket, outcome });
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! Failover: which board runs an instance now, and until when.
+//!
+//! The table says which board *should* run an instance. A lease says whether that board *may* run it at this
+//! moment. Each instance has three voters: its active, its standby and the master. Any two of them decide:
+//!
+//! - The active runs the instance while the standby or the master grants it a lease.
+//! - The standby takes over with the vote of the master, once no promise to the active binds either of them.
+//!
+//! Silence alone never starts anything. The shim kills a service when its lease ends, without help. So a
+//! board that was cut off has stopped the service before another board may start it.
+//!
+//! - [`active`]: an instance on this board: start, start again, stop.
+//! - [`renewal`]: the active asks for leases.
+//! - [`grantor`]: the standby and the master grant leases.
+//! - [`standby`]: counts the silence of the active, and takes over.
+//! - `serving`: the active tells where the service can be reached.
+//! - [`handover`]: the active gives its epoch up: for a planned move, or because the service does not start.
+//! - [`claims`]: what an active or a standby tells the master about its row.
+//! - `claim_decisions`, `standby_choice`: what the master decides about rows.
+//! - `ability`: whether this board could start the instances that it stands by for.
+//! - `trial`: a new specification is tried on the standby, and taken back if it fails.
+//! - `keys`: the keys for the secrets of instances.
+//! - [`orders`]: from an operator's signed order to a changed row, on the master.
+//!
+//! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
+//! promises. See `docs/design/failover.md`; Das & Sidhanta, section III, for active, standby and super-peer; Gray
+//! and Cheriton, SOSP 1989, for leases.
+
+mod ability;
+pub mod active;
+mod assignment;
+mod carried_out;
+mod claim_decisions;
+pub mod claims;
+pub mod grantor;
+pub mod handover;
+mod keys;
+mod order_decisions;
+pub mod orders;
+pub mod renewal;
+mod search;
+mod serving;
+pub mod standby;
+mod standby_choice;
+mod trial;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::ability::Ability;
+use self::active::{Assignment, Found};
+use self::carried_out::CarriedOut;
+use self::grantor::Granted;
+use self::orders::OrderQueue;
+use self::standby::StandbyWatch;
+use super::call_context::CallContext;
+#[doc(hidden)]
+pub use super::ops::DurablePromise as Kept;
+use crate::base::id::{Epoch, NodeId, Term};
+use crate::base::machine::{Time, Timeout};
+use crate::base::promises::{Preset, promised};
+use crate::base::signed::Signed;
+use crate::interface::io::Exit;
+use crate::service::order::{Instance, Serving};
+use crate::state::change::Change;
+/// Release 0.1.0 has these here.
+#[doc(hidden)]
+pub use crate::state::holdings::INSTANCES_MAX;
+use crate::state::hosting::Hosting;
+use crate::state::table::Row;
+use crate::wire::failover::WantSpec;
+
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub type Office = AuthoritySnapshot;
+
+/// The part of the core that runs services on one board at a time.
+#[derive(Debug)]
+pub struct Failover {
+    preset: Preset,
+    /// The instances that this board is to run.
+    assignments: BTreeMap<Instance, Assignment>,
+    /// After a restart: instances that the shims of this board run, while no known row says so.
+    found: BTreeMap<Instance, FoundRunning>,
+    /// Instances that do not belong to this board any more, and were told to stop, but have not ended yet. Each
+    /// has the epoch under which it runs.
+    ending: BTreeMap<Instance, Epoch>,
+    /// The instances that this board stands by for.
+    standby_watches: BTreeMap<Instance, StandbyWatch>,
+    /// Whether this board could start the instances that it stands by for, or is being filled with.
+    abilities: BTreeMap<Instance, Ability>,
+    /// The promises to actives.
+    granted: BTreeMap<Instance, Granted>,
+    /// When this process began.
+    started_at: Time,
+    /// After a restart: until when forgotten promises of the earlier process may bind this board.
+    silent_until: Time,
+    /// As master: when to look for rows without a standby.
+    appoint_at: Time,
+    /// As master: boards that were of no use as a standby.
+    passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
+    /// As master: what the boards that are being filled have said.
+    fills: BTreeMap<Instance, FillingBoard>,
+    keys: keys::Keys,
+    order_queue: OrderQueue,
+    carried_out: CarriedOut,
+    notices: Vec<Notice>,
+}
+
+/// An instance that a shim was running when this node started.
+#[derive(Debug)]
+struct FoundRunning {
+    found: Found,
+    /// How it ended, if it has ended since.
+    exit: Option<Exit>,
+}
+
+/// A board that was of no use as a standby.
+#[derive(Clone, Copy, Debug)]
+struct PassedOver {
+    /// Until then, other boards are tried first.
+    until: Time,
+    /// The length of that time.
+    lasts: Duration,
+    why: PassOverReason,
+}
+
+/// Why a board was of no use as a standby. A later variant is the stronger reason.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum PassOverReason {
+    /// The board was up, but it was not filled, its disk stored nothing, or no board heard it.
+    Silent,
+    /// The board does not have the program.
+    Unable,
+    /// The board had the epoch, and could not start the service.
+    Failed,
+}
+
+impl PassedOver {
+    fn began(&self) -> Time {
+        self.until - self.lasts
+    }
+}
+
+/// A board that is being filled.
+#[derive(Debug)]
+struct FillingBoard {
+    node: NodeId,
+    /// Whether the present standby is good enough: this board would only be better.
+    optional: bool,
+    /// Whether the board could start the instance, if it has said so already.
+    able: Option<bool>,
+}
+
+/// A request of this part to the node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Notice {
+    /// Ask the authority for this change.
+    Change(Box<Change>),
+    /// Tell all members where an instance serves.
+    Serving(Box<Signed<Serving>>),
+    /// Send this board the newest table: its message is based on an older one.
+    Tell(NodeId),
+    /// This board runs an instance, under these circumstances.
+    Hosting(Instance, Hosting),
+    /// This board does not run the instance any more.
+    NotHosting(Instance),
+    /// Capture the state of the instance now.
+    Checkpoint(Instance),
+    /// True: capture the last state before a handover. False: the handover is cancelled.
+    Close(Instance, bool),
+}
+
+/// What this part needs to know about the authority.
+#[derive(Clone, Debug, Default)]
+pub struct AuthoritySnapshot {
+    /// If this node is master: its term, and until when it may decide.
+    pub reign: Option<(Term, Time)>,
+    /// The master, by the last announcement or heartbeat.
+    pub master: Option<NodeId>,
+    /// The boards that might be master.
+    pub electorate: Vec<NodeId>,
+    /// Rows that are about to change; true if the epoch changes too.
+    pub changing: BTreeMap<Instance, bool>,
+    /// Boards that a member has lost contact with: no new instance is placed there.
+    pub suspected: BTreeSet<NodeId>,
+}
+
+impl AuthoritySnapshot {
+    /// The boards that hear about a needed change: the master, and all that might be master.
+    pub(crate) fn masters(&self) -> Vec<NodeId> {
+        let others = self.electorate.iter().filter(|node| Some(**node) != self.master);
+        self.master.iter().chain(others).copied().collect()
+    }
+}
+
+/// How many boards are asked for one specification at a time.
+const SPEC_ASKED_MAX: usize = 6;
+
+/// Asks for the order behind a row. The boards of the row, the voters (who got the order with the table) and
+/// some others are asked.
+fn want_spec(ctx: &mut CallContext<'_>, row: &Row) {
+    let named = [Some(row.active), row.standby].into_iter().flatten();
+    let newest = ctx.directory.newest();
+    let voters = newest.map(|newest| newest.table.electorate()).unwrap_or_default();
+    let mut asked: Vec<NodeId> = Vec::with_capacity(SPEC_ASKED_MAX);
+    for node in named.chain(voters).chain(ctx.links.usable().copied()) {
+        if node != ctx.me.id() && !asked.contains(&node) && asked.len() < SPEC_ASKED_MAX {
+            asked.push(node);
+        }
+    }
+    for node in asked {
+        ctx.send(node, WantSpec { hash: row.spec });
+    }
+}
+
+impl Failover {
+    /// Starts without assignments. `grants_ms` is the longest lease that an earlier process may have granted.
+    pub fn new(preset: Preset, grants_ms: u32, now: Time) -> Self {
+        let forgotten = promised(Duration::from_millis(u64::from(grants_ms)));
+        Self {
+            preset,
+            assignments: BTreeMap::new(),
+            found: BTreeMap::new(),
+            ending: BTreeMap::new(),
+            standby_watches: BTreeMap::new(),
+            abilities: BTreeMap::new(),
+            granted: BTreeMap::new(),
+            started_at: now,
+            silent_until: if grants_ms > 0 { now + forgotten } else { now },
+            appoint_at: now,
+            passed_over: BTreeMap::new(),
+            fills: BTreeMap::new(),
+            keys: keys::Keys::default(),
+            order_queue: OrderQueue::default(),
+            carried_out: CarriedOut::default(),
+            notices: Vec::new(),
+        }
+    }
+
+    /// The requests to the node since the last call.
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        core::mem::take(&mut self.notices)
+    }
+
+    /// The instances that this board runs or is to run.
+    pub fn assignments(&self) -> impl Iterator<Item = (&Instance, &Assignment)> {
+        self.assignments.iter()
+    }
+
+    /// The board that this board has promised the instance to, and until when; for checkers.
+    pub fn promise(&self, instance: &Instance) -> Option<(NodeId, Time)> {
+        self.granted.get(instance).map(|granted| (granted.to, granted.promise.until()))
+    }
+
+    /// Follows a newer table. Also called when this node has just started.
+    pub(crate) fn on_table(&mut self, ctx: &mut CallContext<'_>) {
+        let acted = self.follow_active_rows(ctx) | self.follow_standby_rows(ctx);
+        if acted {
+            let version = ctx.directory.version();
+            ctx.persist(
+                crate::interface::journal::Record::LastTableActedOn(version),
+                super::ops::Purpose::Memory,
+            );
+        }
+        self.follow_abilities(ctx);
+        self.keys.follow_table(ctx);
+        self.forget_what_is_gone(ctx);
+        self.appoint_at = ctx.now;
+        self.order_queue_follows_table(ctx);
+    }
+
+    /// Forgets instances that no row names any more: services come and go for as long as a board runs.
+    fn forget_what_is_gone(&mut self, ctx: &mut CallContext<'_>) {
+        let Some(newest) = ctx.directory.newest() else { return };
+        let (table, now) = (&newest.table, ctx.now);
+        let exists = |instance: &Instance| table.row(instance).is_some();
+        self.granted.retain(|instance, g| g.promise.binds(now) || exists(instance));
+        self.passed_over.retain(|instance, _| exists(instance));
+        let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
+        self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
+        ctx.holdings.retain(exists);
+        let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);
+        let named = |hash: &[u8; 32]| table.rows.iter().any(|row| row.spec == *hash);
+        ctx.specs.retain(|hash| named(hash) || assigned(hash));
+    }
+
+    pub(crate) fn handle_timeout(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        self.run_actives(ctx, snapshot);
+        self.check_abilities(ctx, snapshot);
+        self.watch_actives(ctx, snapshot);
+        self.appoint(ctx, snapshot);
+        self.order_queue.expire(ctx);
+        self.pass_on(ctx, snapshot);
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Timeout> {
+        let at = |at: Option<Time>, reason| {
+            at.filter(|at| *at != Time::NEVER).map(|at| Timeout { at, reason })
+        };
+        let renew = at(self.assignments.values().map(Assignment::due).min(), "renew");
+        let watch = at(self.standby_watches.values().map(|watch| watch.look_at).min(), "watch");
+        let ability = at(self.abilities.values().map(|a| a.look_at).min(), "ability");
+        let watch = Timeout::earlier(watch, ability);
+        let orders = at(self.order_queue.due(), "orders");
+        let appoint = at(Some(self.appoint_at), "appoint");
+        Timeout::earlier(Timeout::earlier(renew, watch), Timeout::earlier(orders, appoint))
+    }
+
+    /// The newest row that is known here. A restarted board may remember a newer row than other boards have
+    /// told it since.
+    fn row(&self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Row> {
+        let told = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
+        let remembered = self.assignments.get(instance).map(|assignment| &assignment.row);
+        told.into_iter().chain(remembered).max_by_key(|row| row.age()).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests;

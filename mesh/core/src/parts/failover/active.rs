@@ -1,0 +1,533 @@
+//! The active: an instance on this board, from its start to its end.
+//!
+//! ```text
+//! idle ──lease, state──▶ starting ──▶ running ──exit──▶ waiting ──▶ idle
+//!   ▲                        │            │ lease over, or the row moved on
+//!   └────────────────────────┴────────────┴──▶ stopping ──▶ idle, or gone
+//! ```
+
+use core::time::Duration;
+
+pub use super::assignment::{Assignment, Run};
+use super::trial::Trial;
+use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
+use crate::base::bounded::List;
+use crate::base::id::Epoch;
+pub use crate::interface::io::Found;
+use crate::interface::io::{Begin, Effect, Event, Exit, Report};
+use crate::interface::journal::{KnownAssignment, Record};
+use crate::parts::call_context::CallContext;
+use crate::parts::ops::{DurablePromise, Purpose};
+use crate::service::order::Instance;
+use crate::service::spec::{Commit, OnIsolation, PORTS_MAX, Restart, ServiceSpec};
+use crate::state::holdings::INSTANCES_MAX;
+use crate::state::hosting::Hosting;
+use crate::state::specs::SpecHash;
+use crate::state::table::Row;
+use crate::trust::record::Name;
+
+/// After running for so long under one epoch, a service counts as healthy here.
+const SETTLED_AFTER: Duration = Duration::from_secs(60);
+/// A disk that is missing may be mounted a little after the board has started. After this time, the standby carries on.
+const DISK_PATIENCE: Duration = Duration::from_secs(10);
+/// A missing disk is looked for again after this time.
+const DISK_AGAIN: Duration = Duration::from_secs(1);
+
+impl Failover {
+    /// Takes up rows that name this board as active, and drops those that do not any more. Returns whether
+    /// anything changed.
+    pub(super) fn follow_active_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let me = ctx.me.id();
+        let Some(newest) = ctx.directory.newest() else { return false };
+        let mine: Vec<Row> = newest.table.rows.iter().filter(|r| r.active == me).cloned().collect();
+        let gone: Vec<Instance> = self
+            .assignments
+            .keys()
+            .chain(self.found.keys())
+            .filter(|instance| match newest.table.row(instance) {
+                None => true,
+                // Other boards may tell a restarted board an older table than the one that it remembers.
+                Some(row) => {
+                    let known = self.assignments.get(*instance).map(|a| a.row.age());
+                    row.active != me && known.is_none_or(|age| age < row.age())
+                }
+            })
+            .cloned()
+            .collect();
+        let mut changed = !gone.is_empty();
+        for instance in gone {
+            self.drop_assignment(ctx, &instance);
+        }
+        for row in mine.into_iter().take(INSTANCES_MAX) {
+            changed |= self.assign(ctx, row);
+        }
+        changed
+    }
+
+    fn drop_assignment(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let found = self.found.remove(instance).filter(|ran| ran.exit.is_none());
+        self.note_split(ctx, instance);
+        let assigned = self.assignments.remove(instance).filter(Assignment::has_shim);
+        let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.run_epoch));
+        if let Some(epoch) = alive {
+            self.ending.insert(instance.clone(), epoch);
+        }
+        ctx.persist(Record::Unassigned(instance.clone()), Purpose::Memory);
+        // A removed service may end in peace. A service that belongs to another board now must stop at once.
+        let kill =
+            ctx.directory.newest().is_some_and(|newest| newest.table.row(instance).is_some());
+        ctx.out.push(Effect::Stop { instance: instance.clone(), kill });
+        self.notices.push(Notice::NotHosting(instance.clone()));
+    }
+
+    /// Handles a service that kept running here in isolation, without a lease (rule `isolated-run`), while
+    /// another board got a newer epoch: both copies may have written.
+    fn note_split(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        let Some(newest) = ctx.directory.newest() else { return };
+        let Some(row) = newest.table.row(instance) else { return };
+        let until = assignment.lease.until();
+        let alone = assignment.run == Run::Running && until <= ctx.now;
+        let keeps = ctx.specs.get(&assignment.row.spec).is_some_and(|spec| {
+            spec.on_isolation == OnIsolation::KeepRunning && spec.state.is_some()
+        });
+        let (old, new) = (assignment.row.epoch, row.epoch);
+        if !alone || !keeps || new <= old {
+            return;
+        }
+        let for_ms = u64::try_from(ctx.now.since(until).as_millis()).unwrap_or(u64::MAX);
+        let event =
+            Event::SplitRan { instance: instance.to_string(), old: old.0, new: new.0, for_ms };
+        ctx.event(event);
+        ctx.out.push(Effect::KeepAside { instance: instance.clone(), epoch: old });
+    }
+
+    /// Restores an assignment from the journal: the instance may still run under its shim.
+    pub(crate) fn recall(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
+        let instance = known.row.instance();
+        let mut assignment = Assignment::new(known.row, ctx.now);
+        assignment.kept = Some(assignment.row.epoch);
+        (assignment.began, assignment.began_kept) = (known.began, known.began);
+        assignment.resumed = known.began == Some(assignment.row.epoch);
+        assignment.recall_captures(ctx.holdings, &instance);
+        assignment.released = known.released;
+        assignment.switching = known.switching;
+        assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
+        // This board does not remember what a former standby granted to the earlier process.
+        assignment.former_until = self.silent_until.max(ctx.now + self.preset.lease);
+        self.assignments.insert(instance, assignment);
+    }
+
+    /// Takes up a row that names this board as active. Returns whether the row is new.
+    fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
+        let instance = row.instance();
+        let ran = self.found.remove(&instance);
+        let now = ctx.now;
+        let known = self.assignments.get(&instance).map(|assignment| assignment.row.clone());
+        if known.as_ref().is_some_and(|known| known.age() >= row.age()) {
+            return false;
+        }
+        let kept = DurablePromise::Assigned(instance.clone(), row.epoch);
+        ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(kept));
+        self.note_split(ctx, &instance);
+        let assignment = self
+            .assignments
+            .entry(instance.clone())
+            .or_insert_with(|| Assignment::new(row.clone(), now));
+        let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
+        let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
+        let restarts = moved || changed;
+        if moved {
+            let stood_by = self.abilities.get(&instance).map(|ability| ability.spec);
+            assignment.trial = core::mem::take(&mut assignment.trial).next(&row, stood_by);
+        } else if changed {
+            assignment.replace_trial(ctx);
+        }
+        if changed {
+            assignment.forget_failures();
+        }
+        if moved {
+            let before = core::mem::replace(assignment, Assignment::new(row.clone(), now));
+            (assignment.run, assignment.run_epoch) = (before.run, before.run_epoch);
+            (assignment.began, assignment.began_kept) = (before.began, before.began_kept);
+            (assignment.started_by, assignment.trial) = (before.started_by, before.trial);
+            // A power cut may have removed the records "assigned" and "began" of this epoch.
+            assignment.recall_captures(ctx.holdings, &instance);
+            ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
+        }
+        // A handover that has killed the service, or has been written down, is not taken back.
+        let thaws = assignment.handover.take_if(|handover| handover.can_be_undone()).is_some();
+        let guard = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
+        if known.as_ref().map(guard) != Some(guard(&row)) {
+            let (standby, epoch) = guard(&row);
+            let (instance, epoch) = (instance.to_string(), epoch.0);
+            ctx.event(Event::Protected { instance, epoch, standby });
+        }
+        assignment.row = row;
+        assignment.learnt = now;
+        assignment.lease.renew_at = now;
+        assignment.claim_at = now;
+        let stops = assignment.has_shim() && (restarts || assignment.row.retiring);
+        if let Some(epoch) = self.ending.remove(&instance) {
+            // The instance was here before, and has not ended yet. The next start must wait for that.
+            (assignment.run, assignment.run_epoch) = (Run::Stopping, epoch);
+        }
+        if let Some(FoundRunning { found, exit }) = ran {
+            self.adopt(ctx, instance.clone(), found);
+            if let Some(exit) = exit {
+                self.on_ended(ctx, &instance, exit);
+            }
+            return true;
+        }
+        if stops {
+            assignment.run = Run::Stopping;
+            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: moved });
+        } else if thaws {
+            self.notices.push(Notice::Close(instance.clone(), false));
+            ctx.out.push(Effect::Thaw { instance: instance.clone() });
+        }
+        self.tell_copies(&instance);
+        true
+    }
+
+    /// A shim that was found after a restart runs this instance.
+    fn on_found(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
+        if self.assignments.contains_key(&instance) {
+            self.adopt(ctx, instance, found);
+        } else if self.found.len() < INSTANCES_MAX {
+            // If no row ever names it, it ends with its lease.
+            self.found.insert(instance, FoundRunning { found, exit: None });
+        }
+    }
+
+    fn adopt(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
+        let Some(assignment) = self.assignments.get_mut(&instance) else { return };
+        assignment.run_epoch = found.epoch;
+        assignment.end_trial();
+        if assignment.row.epoch != found.epoch || !assignment.should_run() {
+            assignment.run = Run::Stopping;
+            ctx.out.push(Effect::Stop { instance, kill: true });
+            return;
+        }
+        assignment.note_began(ctx, &instance);
+        // The former agent may have died during a handover: the service may still be frozen.
+        ctx.out.push(Effect::Thaw { instance: instance.clone() });
+        let spec = ctx.specs.get(&assignment.row.spec);
+        assignment.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
+        let wanted = spec.map(ServiceSpec::digest);
+        if found.spec.is_some() && wanted.is_some() && found.spec != wanted {
+            // The former agent died after it learnt of another specification, and before it restarted the
+            // service.
+            assignment.run = Run::Stopping;
+            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+            return self.tell_copies(&instance);
+        }
+        assignment.run = Run::Running;
+        assignment.serves = true;
+        assignment.runs_since = ctx.now;
+        assignment.started_by = assignment.row.spec;
+        ctx.event(Event::Adopted { instance: instance.to_string(), epoch: found.epoch.0 });
+        self.announce_serving(ctx, &instance, &found.ports);
+        self.tell_copies(&instance);
+    }
+
+    /// Renews leases that are due, tells the master what needs a change, and starts what may start.
+    pub(super) fn run_actives(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        let due: Vec<Instance> = self
+            .assignments
+            .iter()
+            .filter(|(_, assignment)| assignment.due() <= ctx.now)
+            .map(|(instance, _)| instance.clone())
+            .collect();
+        for instance in due {
+            if let Some(assignment) = self.assignments.get_mut(&instance)
+                && matches!(assignment.run, Run::Waiting(until) if until <= ctx.now)
+            {
+                assignment.run = Run::Idle;
+            }
+            self.renew(ctx, snapshot, &instance);
+            self.start_if_allowed(ctx, &instance);
+            self.hand_over(ctx, &instance);
+            self.make_claim(ctx, snapshot, &instance);
+        }
+    }
+
+    /// Starts an instance if it has a lease, a state and a specification, and no other board may run it.
+    pub(super) fn start_if_allowed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let bound_to = self.promised_to(ctx, instance);
+        let silent = ctx.now < self.silent_until;
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let kept = assignment.kept == Some(assignment.row.epoch);
+        let idle = kept && assignment.run == Run::Idle && assignment.handover.is_none();
+        // Twice the kill bound: once to kill the service, and once as a useful time to run.
+        let lease_until = assignment.lease.until();
+        if !idle || !assignment.should_run() || lease_until < ctx.now + self.preset.kill_bound * 2 {
+            return;
+        }
+        // Own-vote rule: a promise of this board to a former active, remembered or forgotten, is a vote
+        // against this start. There are two exceptions: the promise to the board that gave this epoch up (it
+        // is the standby now), and an epoch under which the service has run here already. A promise to an
+        // earlier active still binds: that board has not said that it stopped.
+        let goes_on = assignment.began == Some(assignment.row.epoch);
+        let bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
+        if !goes_on && (bound || (silent && !assignment.row.released)) {
+            return;
+        }
+        if matches!(assignment.trial, Trial::Failed { .. }) || self.keys.wait(ctx, &assignment.row)
+        {
+            return;
+        }
+        let hash = assignment.row.spec;
+        let Some(spec) = ctx.specs.get(&hash) else {
+            let row = assignment.row.clone();
+            return want_spec(ctx, &row);
+        };
+        // The name is checked so that a signed order for another service is not run in place of this one.
+        if spec.name != instance.service {
+            return;
+        }
+        if !spec.later.update_by_move {
+            assignment.end_trial();
+        }
+        let spec = Box::new(spec.clone());
+        // A service that commits relies on copies, not on its own syncs.
+        let commits = spec.replicate.commit == Commit::Standby;
+        let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
+            (false, _) => Begin::Empty { anew: false },
+            // This board captured states, and has none now, while the standby has a copy: the store of this
+            // board is lost. So nothing shows whether the folder still has every acknowledged write.
+            (true, None) if goes_on && commits && assignment.has_acknowledged() => {
+                assignment.lost = true;
+                return;
+            }
+            (true, own) if goes_on => {
+                let after_power_cut = own.filter(|_| commits);
+                Begin::GoOn { after_power_cut }
+            }
+            (true, Some(id)) => Begin::From(id),
+            // Only the very first epoch may begin with nothing.
+            (true, None) if assignment.row.is_first() => {
+                Begin::Empty { anew: !assignment.row.released }
+            }
+            (true, None) => {
+                assignment.lost = true;
+                return;
+            }
+        };
+        assignment.run = Run::Starting;
+        assignment.run_epoch = assignment.row.epoch;
+        assignment.started_by = hash;
+        assignment.stop_grace = spec.stop_grace();
+        assignment.starts += 1;
+        ctx.out.push(Effect::Start {
+            instance: instance.clone(),
+            epoch: assignment.row.epoch,
+            until: lease_until,
+            kill_bound: self.preset.kill_bound,
+            spec,
+            begin,
+        });
+    }
+
+    /// Continues with the instances that waited for this specification.
+    pub(super) fn start_what_waits_for(&mut self, ctx: &mut CallContext<'_>, hash: &SpecHash) {
+        let waiting: Vec<Instance> = self
+            .assignments
+            .iter()
+            .filter(|(_, assignment)| assignment.row.spec == *hash && assignment.run == Run::Idle)
+            .map(|(instance, _)| instance.clone())
+            .collect();
+        for instance in waiting {
+            self.tell_copies(&instance);
+            self.start_if_allowed(ctx, &instance);
+        }
+    }
+
+    /// Handles what the runtime says about an instance.
+    pub(crate) fn on_report(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        report: Report,
+    ) {
+        if let Report::Ended { epoch, .. } | Report::Lost { epoch } | Report::Missing { epoch, .. } =
+            &report
+            && self.ending.get(instance) == Some(epoch)
+        {
+            self.ending.remove(instance);
+        }
+        match report {
+            Report::Found(found) => self.on_found(ctx, instance.clone(), found),
+            // A late report about an earlier epoch says nothing about this one.
+            Report::Started { epoch, .. }
+            | Report::Prepares { epoch }
+            | Report::Ended { epoch, .. }
+            | Report::Lost { epoch }
+            | Report::Missing { epoch, .. }
+            | Report::Address { epoch, .. }
+                if self.is_of_another_epoch(instance, epoch) => {}
+            Report::Prepares { .. } => self.on_started(ctx, instance, None),
+            Report::Started { ports, .. } => self.on_started(ctx, instance, Some(&ports)),
+            Report::Ended { epoch, exit } => match self.found.get_mut(instance) {
+                // A row will say whether it is started again.
+                Some(ran) if ran.found.epoch == epoch => ran.exit = Some(exit),
+                _ => self.on_ended(ctx, instance, exit),
+            },
+            Report::Lost { .. } => {
+                if let Some(assignment) = self.assignments.get_mut(instance) {
+                    // If the instance was to stop, the next start looks for a state again.
+                    assignment.lost |= assignment.run == Run::Starting;
+                    assignment.run = Run::Idle;
+                    assignment.claim_at = ctx.now;
+                    self.tell_copies(instance);
+                }
+            }
+            Report::Missing { why, .. } => self.on_missing(ctx, instance, why),
+            Report::Address { why, .. } => self.on_address(ctx, instance, why),
+            Report::Checked { order, result } => self.on_checked(ctx, instance, order, result),
+            Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
+            // The `copies` part answers commits.
+            Report::Commit { .. } => {}
+        }
+    }
+
+    /// The disk with the state is missing. The standby carries on if it can. Otherwise only the disk helps, and it
+    /// is looked for again and again.
+    fn on_missing(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, why: String) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if assignment.run != Run::Starting {
+            // It was to stop. The next start looks for the state again.
+            assignment.run = Run::Idle;
+            return self.tell_copies(instance);
+        }
+        let since = *assignment.missing_since.get_or_insert(ctx.now);
+        let row = &assignment.row;
+        let able = row.ready && row.able != Some(false);
+        let carried_on = able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
+        assignment.lost |= carried_on && ctx.now.since(since) >= DISK_PATIENCE;
+        assignment.run = Run::Waiting(ctx.now + DISK_AGAIN);
+        // Nothing was started.
+        assignment.starts = assignment.starts.saturating_sub(1);
+        assignment.claim_at = ctx.now;
+        let exit = Exit::Failed { why };
+        let news = assignment.last_exit.as_ref() != Some(&exit);
+        assignment.last_exit = Some(exit);
+        if news {
+            self.announce_serving(ctx, instance, &List::new());
+        }
+        self.tell_copies(instance);
+    }
+
+    fn is_of_another_epoch(&self, instance: &Instance, epoch: Epoch) -> bool {
+        let run_epoch = self.assignments.get(instance).map(|assignment| assignment.run_epoch);
+        run_epoch.is_some_and(|run_epoch| run_epoch != epoch)
+    }
+
+    /// The instance runs. `ports` is none until it can be reached.
+    fn on_started(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        ports: Option<&List<(Name, u16), PORTS_MAX>>,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let has_passed = ports.is_some() && assignment.has_shim() && assignment.end_trial();
+        let is_ready_now = assignment.run == Run::Running && !assignment.serves && ports.is_some();
+        if is_ready_now {
+            assignment.serves = true;
+            if has_passed {
+                self.tell_copies(instance);
+            }
+            return self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
+        }
+        // If a stop was asked for meanwhile, the next report is about the end.
+        if assignment.run != Run::Starting {
+            return;
+        }
+        assignment.serves = ports.is_some();
+        assignment.run = Run::Running;
+        assignment.runs_since = ctx.now;
+        assignment.failures = 0;
+        assignment.missing_since = None;
+        assignment.note_began(ctx, instance);
+        let epoch = assignment.row.epoch.0;
+        ctx.event(Event::Runs { instance: instance.to_string(), epoch });
+        self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
+        self.tell_copies(instance);
+    }
+
+    fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let restart = ctx
+            .specs
+            .get(&assignment.row.spec)
+            .map_or(Restart { max: 3, within_ms: 60_000 }, |spec| spec.restart_after(&exit));
+        let stopping = assignment.run == Run::Stopping;
+        let ran = assignment.run == Run::Running;
+        let served = ran && assignment.serves;
+        assignment.has_settled |= served && ctx.now.since(assignment.runs_since) >= SETTLED_AFTER;
+        let why = exit.to_string();
+        assignment.address_fault.clear();
+        assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
+        assignment.last_exit = Some(exit.clone());
+        if !stopping && exit != Exit::Fenced {
+            assignment.fail_trial(ctx, &exit);
+        }
+        // Being stopped or fenced is not a failure of the service: the next start need not wait.
+        assignment.run = match stopping || exit == Exit::Fenced {
+            true => Run::Idle,
+            false => Run::Waiting(assignment.note_end(ctx.now, restart)),
+        };
+        let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
+        assignment.only_base_state_left = assignment.keeps_failing() && !captured;
+        let hopeless = !stopping && assignment.should_resign(restart);
+        let epoch = assignment.row.epoch.0;
+        ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
+        self.announce_serving(ctx, instance, &List::new());
+        self.tell_copies(instance);
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.claim_at = ctx.now;
+        }
+        if hopeless {
+            self.resign(ctx, instance);
+        }
+        self.hand_over(ctx, instance);
+        self.start_if_allowed(ctx, instance);
+    }
+
+    /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
+    pub(super) fn tell_copies(&mut self, instance: &Instance) {
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        let row = &assignment.row;
+        // Both boards must confirm from the moment when both hold everything, even while the switch is still
+        // being written down: otherwise an acknowledged write might be on the former standby alone. If that
+        // standby was not ready, nothing is acknowledged before the switch is durable: after a power cut,
+        // nothing would show that there were acknowledged writes.
+        let recording = row.ready && assignment.is_recording_switch(row.revision);
+        let switches = assignment.is_switching() || recording;
+        let required = match switches {
+            true => row.standby.into_iter().chain(row.fill).collect(),
+            false => row.standby.filter(|_| row.ready).into_iter().collect(),
+        };
+        let gives = assignment.only_base_state_left
+            || assignment.cannot_begin()
+            || assignment.handover.is_some();
+        let hosting = Hosting {
+            epoch: row.epoch,
+            spec: row.spec,
+            base: (gives && assignment.has_base_only()).then_some(row.base),
+            targets: row.standby.into_iter().chain(row.fill).collect(),
+            successor: row.fill.filter(|_| row.ready && !switches),
+            required,
+            restoring: assignment.restoring.map(|(at, _)| at),
+            // No board shall get a state with half a migration.
+            runs: assignment.run == Run::Running && !assignment.trial.is_pending(),
+            began_is_durable: assignment.began == assignment.began_kept,
+            resumed: assignment.resumed,
+        };
+        self.notices.push(Notice::Hosting(instance.clone(), hosting));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,342 @@
+//! What this board knows of an instance that it is to run.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::handover::Handover;
+use super::renewal::Lease;
+use super::trial::Trial;
+use crate::base::id::{Epoch, NodeId};
+use crate::base::machine::Time;
+use crate::interface::io::Exit;
+use crate::interface::journal::Record;
+use crate::parts::call_context::CallContext;
+use crate::parts::ops::{DurablePromise, Purpose};
+use crate::service::order::Instance;
+use crate::service::spec::Restart;
+use crate::state::holdings::Holdings;
+use crate::state::specs::SpecHash;
+use crate::state::table::{CheckpointId, Row};
+
+/// The pause before a failed start is repeated; it doubles each time.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// The longest pause between two starts of a service that ends again and again.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// After so many failed starts in a row, another board is asked to try (rule `resign-after-failures`).
+const FAILURES_MAX: u32 = 3;
+/// A service that was moved here and cannot be started is given back after this time at the earliest.
+const GIVEN_BACK_AFTER: Duration = Duration::from_secs(60);
+/// A service that was asked to end keeps its lease for so long: more than the time after which its shim kills it.
+const STOP_MAX: Duration = Duration::from_secs(10);
+/// A drained board keeps a service for so long if its standby has given it back unstarted.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+
+/// An instance that this board is to run.
+#[derive(Debug)]
+pub struct Assignment {
+    /// The row that names this board as active.
+    pub row: Row,
+    /// What the instance is doing.
+    pub run: Run,
+    /// How the instance ended last; shown to users.
+    pub last_exit: Option<Exit>,
+    /// Why a floating address does not lead to the instance. Empty: it does.
+    pub(super) address_fault: String,
+    /// The further time that the running instance gets to end by itself.
+    pub(super) stop_grace: Duration,
+    /// How often the instance was started in this epoch.
+    pub starts: u64,
+    /// The epoch under which the instance was started or found last. Reports about other epochs are late.
+    pub(super) run_epoch: Epoch,
+    /// The order by which the instance was started last.
+    pub(super) started_by: SpecHash,
+    /// The lease: until when the instance may run.
+    pub lease: Lease,
+    /// What this board gave up for good: the epoch, the successor, and the last state.
+    pub released: Option<(Epoch, NodeId, CheckpointId)>,
+    /// The revision of the row from which on the former standby does not count.
+    pub switching: Option<u64>,
+    /// Whether the state that the instance needs is lost.
+    pub lost: bool,
+    /// Since when the disk with the state is missing.
+    pub(super) missing_since: Option<Time>,
+    pub(super) handover: Option<Handover>,
+    pub(super) trial: Trial,
+    /// The state from which an operator wants the instance started again. The operator's request fails at
+    /// this time.
+    pub(super) restoring: Option<(CheckpointId, Time)>,
+    /// Until then, a service whose handover failed is not handed over again, unless an operator orders it.
+    pub(super) hand_over_after: Time,
+    /// Until when the lease rested on grants of a former standby.
+    pub(super) former_until: Time,
+    /// The revision for which "the standby does not count" is being written to the disk.
+    pub(super) switch_kept_for: Option<u64>,
+    /// The newest epoch of this board that is durable here. Nothing starts under an epoch that a power cut
+    /// could remove from this board's memory: the board would then promise the service to a former active,
+    /// although it has written under the newer epoch itself.
+    pub(super) kept: Option<Epoch>,
+    /// The epoch under which the service last wrote to its folder here.
+    pub(super) began: Option<Epoch>,
+    /// The newest epoch for which `began` is durable.
+    pub(super) began_kept: Option<Epoch>,
+    /// When to tell the master again about a needed change.
+    pub(super) claim_at: Time,
+    /// Whether the instance ran under this epoch in an earlier process of this board.
+    pub(super) resumed: bool,
+    /// The newest state of this epoch that this board held when it restarted.
+    pub(super) newest_at_restart: Option<CheckpointId>,
+    /// When this board learnt of this row.
+    pub(super) learnt: Time,
+    /// When this board learnt of this epoch.
+    pub(super) appointed: Time,
+    /// The board that handed the instance over to this one.
+    pub(super) handed_over_by: Option<NodeId>,
+    /// Since when the instance runs.
+    pub(super) runs_since: Time,
+    /// Whether the ports of the instance are announced. A hosted service may run for some time before that.
+    pub(super) serves: bool,
+    /// Whether the instance has run well under this epoch. Then `handed_over_by` does not matter any more.
+    pub(super) has_settled: bool,
+    /// The recent ends of the instance.
+    pub(super) ended: VecDeque<Time>,
+    pub(super) failures: u32,
+    /// Whether the state that the epoch began with is all that is left. The instance did begin here, but it
+    /// can be neither started nor captured, and no state of this epoch was captured earlier (because of a
+    /// power cut, for example).
+    pub(super) only_base_state_left: bool,
+}
+
+/// What an instance is doing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Run {
+    /// Nothing: it has no lease, state or specification, or is not to run.
+    Idle,
+    /// The shim was told to start it.
+    Starting,
+    /// It runs.
+    Running,
+    /// The shim was told to stop it.
+    Stopping,
+    /// It has ended, and is started again at this time.
+    Waiting(Time),
+}
+
+impl Assignment {
+    pub(super) fn new(row: Row, now: Time) -> Self {
+        Self {
+            handed_over_by: row.standby.filter(|_| row.released),
+            row,
+            run: Run::Idle,
+            last_exit: None,
+            address_fault: String::new(),
+            stop_grace: Duration::ZERO,
+            starts: 0,
+            run_epoch: Epoch::default(),
+            started_by: SpecHash::default(),
+            lease: Lease::new(now),
+            released: None,
+            switching: None,
+            lost: false,
+            missing_since: None,
+            handover: None,
+            trial: Trial::None,
+            restoring: None,
+            hand_over_after: now,
+            former_until: now,
+            switch_kept_for: None,
+            kept: None,
+            began: None,
+            began_kept: None,
+            claim_at: now,
+            resumed: false,
+            newest_at_restart: None,
+            learnt: now,
+            appointed: now,
+            runs_since: now,
+            serves: false,
+            has_settled: false,
+            ended: VecDeque::new(),
+            failures: 0,
+            only_base_state_left: false,
+        }
+    }
+
+    /// Whether this board gave up the present epoch.
+    pub fn is_released(&self) -> bool {
+        self.released.is_some_and(|(epoch, ..)| epoch == self.row.epoch)
+    }
+
+    /// Whether the former standby does not count any more, while the row still names it.
+    pub fn is_switching(&self) -> bool {
+        self.switching == Some(self.row.revision)
+    }
+
+    /// Whether "the standby does not count" is being written to the disk for this revision.
+    pub(super) fn is_recording_switch(&self, revision: u64) -> bool {
+        self.switch_kept_for == Some(revision)
+    }
+
+    /// Whether the instance never ran anywhere: there is no state that a standby would have to hold.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.row.is_first() && !self.row.ready && self.began.is_none()
+    }
+
+    /// Whether the instance has not begun under this epoch here: the state that it would begin with is the
+    /// only one.
+    pub(super) fn is_unused(&self) -> bool {
+        self.began != Some(self.row.epoch)
+    }
+
+    /// Whether the state that this epoch began with, or was to begin with, is the only one that is left.
+    pub(super) fn has_base_only(&self) -> bool {
+        self.only_base_state_left || self.is_unused()
+    }
+
+    /// Whether the instance failed to begin under this epoch.
+    pub(super) fn cannot_begin(&self) -> bool {
+        self.is_unused() && self.failures > 0
+    }
+
+    /// Whether a state was captured under this epoch, or is the one that an unused epoch begins with.
+    pub(super) fn belongs_to_epoch(&self, holdings: &Holdings, id: CheckpointId) -> bool {
+        let begins = || self.is_base(id) && holdings.start_of(&self.row) == Some(id);
+        id.epoch == self.row.epoch || (self.has_base_only() && begins())
+    }
+
+    /// Whether the row names this state.
+    pub(super) fn is_base(&self, id: CheckpointId) -> bool {
+        id == self.row.base && id != CheckpointId::default()
+    }
+
+    /// Whether the standby should try to run the instance, since it cannot begin here.
+    pub(super) fn standby_should_try(&self, now: Time) -> bool {
+        self.is_unused() && self.failures >= FAILURES_MAX && !self.was_just_handed_over(now)
+    }
+
+    /// Whether a third board should try: neither this board nor the one that handed the instance over can
+    /// start it.
+    pub(super) fn needs_another(&self, now: Time) -> bool {
+        self.is_unused() && self.failures >= FAILURES_MAX && self.was_just_handed_over(now)
+    }
+
+    /// Whether the instance is down after repeated failures, and waits for the next try.
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.failures >= FAILURES_MAX && matches!(self.run, Run::Idle | Run::Waiting(_))
+    }
+
+    /// Whether the present standby has given the instance back without starting it: it cannot run there.
+    pub(super) fn standby_gave_it_back(&self, now: Time) -> bool {
+        let row = &self.row;
+        let unused = row.base.epoch < row.previous && row.base != CheckpointId::default();
+        let back = row.standby.is_some() && row.standby == self.handed_over_by;
+        row.released && unused && back && now.since(self.appointed) < KEPT_FOR
+    }
+
+    /// Whether a handover has brought the instance here, and it has not run well since. Two boards must not
+    /// pass a broken service to and fro. If the service fails here, it may still go to a third board, and
+    /// back to the former one now and then.
+    pub(super) fn was_just_handed_over(&self, now: Time) -> bool {
+        let failed = matches!(self.last_exit, Some(Exit::Failed { .. }));
+        let back = self.row.standby == self.handed_over_by;
+        let goes_on = failed && (!back || now.since(self.appointed) >= GIVEN_BACK_AFTER);
+        self.row.released && !self.has_settled && !goes_on
+    }
+
+    /// Whether the shim of the last start may still be there. It will report its end.
+    pub(super) fn has_shim(&self) -> bool {
+        matches!(self.run, Run::Starting | Run::Running | Run::Stopping)
+    }
+
+    /// Whether the instance is to run here, as soon as it has a lease.
+    pub(super) fn should_run(&self) -> bool {
+        !self.row.retiring && !self.lost && !self.is_released()
+    }
+
+    /// Whether the instance needs a lease at this time: it is to run, or it was asked to end and may save its data.
+    pub(super) fn needs_lease(&self, now: Time) -> bool {
+        self.should_run() || self.row.retiring && self.is_saving(now)
+    }
+
+    /// Whether the instance was asked to end, and may still take its time. If the request is lost, the end of the lease ends the
+    /// instance.
+    pub(super) fn is_saving(&self, now: Time) -> bool {
+        let asked = self.run == Run::Stopping && self.handover.is_none();
+        asked && self.run_epoch == self.row.epoch && now < self.learnt + STOP_MAX + self.stop_grace
+    }
+
+    pub(super) fn due(&self) -> Time {
+        if self.row.retiring && !self.is_saving(self.lease.renew_at) {
+            return if self.row.removing { self.claim_at } else { Time::NEVER };
+        }
+        let renew =
+            if self.needs_lease(self.lease.renew_at) { self.lease.renew_at } else { Time::NEVER };
+        let due = renew.min(self.claim_at);
+        match self.run {
+            Run::Waiting(until) => until.min(due),
+            Run::Idle | Run::Starting | Run::Running | Run::Stopping => due,
+        }
+    }
+
+    /// Notes that the instance has ended, and returns when to start it again. After `restart.max` ends within
+    /// `restart.within`, the pauses are long.
+    pub(super) fn note_end(&mut self, now: Time, restart: Restart) -> Time {
+        let within = Duration::from_millis(u64::from(restart.within_ms));
+        while self.ended.front().is_some_and(|at| now.since(*at) > within) {
+            self.ended.pop_front();
+        }
+        let recent = self.ended.len();
+        if recent <= usize::from(restart.max) {
+            self.ended.push_back(now);
+        }
+        if recent >= usize::from(restart.max) {
+            return now + BACKOFF_MAX;
+        }
+        now + BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(recent as u32))
+    }
+
+    /// Failures of an old specification say nothing about a new one.
+    pub(super) fn forget_failures(&mut self) {
+        self.last_exit = None;
+        self.ended.clear();
+        self.failures = 0;
+        if matches!(self.run, Run::Waiting(_)) {
+            self.run = Run::Idle;
+        }
+    }
+
+    /// Whether the instance has failed so often that another board should try.
+    pub(super) fn should_resign(&self, restart: Restart) -> bool {
+        self.failures >= FAILURES_MAX || self.ended.len() > usize::from(restart.max)
+    }
+
+    /// Whether commits may have been acknowledged under this epoch: by a standby that was ready, or by both
+    /// boards during a switch.
+    pub(super) fn has_acknowledged(&self) -> bool {
+        self.row.ready || self.is_switching()
+    }
+
+    /// A state that an earlier process captured under this epoch proves that the instance began here.
+    pub(super) fn recall_captures(&mut self, holdings: &Holdings, instance: &Instance) {
+        let epoch = self.row.epoch;
+        self.newest_at_restart = holdings.own(instance).filter(|id| id.epoch == epoch).max();
+        if self.newest_at_restart.is_some() {
+            (self.began, self.began_kept, self.resumed) = (Some(epoch), Some(epoch), true);
+        }
+    }
+
+    /// Notes that it is durable that this board has this epoch.
+    pub(super) fn note_kept(&mut self, epoch: Epoch) {
+        self.kept = self.kept.max(Some(epoch));
+    }
+
+    /// Notes that from now on the folder of this instance may hold writes that no other board has.
+    pub(super) fn note_began(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        self.only_base_state_left = false;
+        if self.began != Some(self.row.epoch) {
+            self.began = Some(self.row.epoch);
+            let (instance, epoch) = (instance.clone(), self.row.epoch);
+            let record = Record::Began(instance.clone(), epoch);
+            ctx.persist(record, Purpose::Promise(DurablePromise::Began(instance, epoch)));
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Claims: what an active or a standby tells the master about its row.
+//!
+//! A claim is a fact that stays true until the row changes. So the board repeats it until the row has
+//! changed. `claim_decisions` is the master's side.
+
+use core::time::Duration;
+
+use super::active::{Assignment, Run};
+use super::{AuthoritySnapshot, Failover};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::journal::Record;
+use crate::parts::call_context::CallContext;
+use crate::parts::ops::{DurablePromise, Purpose};
+use crate::service::order::Instance;
+use crate::state::table::{CheckpointId, Row};
+use crate::wire::failover::{Claim, Claimed};
+
+/// How long one claim keeps the link to a master wanted.
+const LINK_ERRAND: Duration = Duration::from_secs(30);
+/// After so long, a board whose disk stores no state counts as useless as a standby.
+const UNSTORABLE_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Failover {
+    /// Another board holds a newer state of an instance: a claim may be due, or a handover may go on.
+    pub(crate) fn on_progress(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        self.hand_over(ctx, instance);
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.claim_at = ctx.now;
+        }
+    }
+
+    /// As active: tells the master if the row needs a change.
+    pub(super) fn make_claim(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+    ) {
+        let heartbeat = self.preset.heartbeat;
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if ctx.now < assignment.claim_at {
+            return;
+        }
+        assignment.claim_at = ctx.now + heartbeat;
+        let row = assignment.row.clone();
+        let rested = ctx.now >= assignment.hand_over_after;
+        // A drained standby would hand the instance back at once, and so on for ever.
+        let moves = ctx.directory.newest().is_some_and(|newest| {
+            let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
+            drained(&ctx.me.id()) && !row.standby.is_some_and(|standby| drained(&standby))
+        });
+        let moves = moves && !assignment.standby_gave_it_back(ctx.now);
+        if rested && (moves || assignment.standby_should_try(ctx.now)) {
+            // An error means that no other board is ready to carry on yet. It is tried again.
+            let _ = self.begin_handover(ctx, instance);
+        }
+        self.switch_if_filled(ctx, snapshot, instance);
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        if let Some(claimed) = self.claim_of(ctx, assignment) {
+            self.claim(ctx, snapshot, &row, claimed);
+        }
+    }
+
+    fn claim_of(&self, ctx: &CallContext<'_>, assignment: &Assignment) -> Option<Claimed> {
+        let row = &assignment.row;
+        if row.retiring {
+            // The shim of an earlier process may not have been found yet. After `former_until` its lease is
+            // over.
+            let found = ctx.now >= assignment.former_until;
+            let rests = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
+            return (row.removing && rests).then_some(Claimed::Stopped);
+        }
+        if let Some((epoch, to, last)) = assignment.released
+            && epoch == row.epoch
+        {
+            // This waits until it is durable: a master may act on the message long after it was sent (rule
+            // `durable-before-sent`).
+            return assignment.handover.is_none().then_some(Claimed::Release { to, last });
+        }
+        if let Some(order) = assignment.trial.goes_back_to(row) {
+            return Some(Claimed::Revert(order));
+        }
+        if let Some((at, _)) = assignment.restoring.filter(|(_, until)| ctx.now < *until) {
+            return Some(Claimed::Restore(at));
+        }
+        if assignment.lost {
+            return Some(Claimed::Lost);
+        }
+        if (assignment.cannot_begin() || assignment.only_base_state_left)
+            && let Some(start) = ctx.holdings.start_of(row)
+            && start > row.base
+            && start.epoch < row.epoch
+        {
+            // Other boards are given the state that the row names, no other one.
+            return Some(Claimed::Begins(start));
+        }
+        if assignment.is_switching() {
+            // By now the grants of the former standby have run out here, whatever presets other boards use.
+            // Its successor counts silence from the moment when it learns of its role (rule
+            // `former-standby-ignored`).
+            let over = ctx.now >= assignment.former_until;
+            return over.then_some(Claimed::Filled);
+        }
+        self.claim_about_copies(ctx, assignment)
+    }
+
+    /// Whether the standby, or the board that is being filled, is of use.
+    fn claim_about_copies(
+        &self,
+        ctx: &CallContext<'_>,
+        assignment: &Assignment,
+    ) -> Option<Claimed> {
+        let row = &assignment.row;
+        let instance = row.instance();
+        // If only this board does not hear the standby, its own link may be broken. So it waits twice as long
+        // as for a standby that was declared down. A standby that is not ready protects nothing, and is
+        // replaced sooner.
+        let takeover = self.preset.lease + self.preset.grace;
+        let dead = row.standby.is_some_and(|standby| !ctx.members.is_up(&standby));
+        let patience = match row.ready {
+            true if dead => takeover,
+            true => takeover * 2,
+            false => self.preset.heartbeat * 4,
+        };
+        let silent = |since: Time| ctx.now.since(since.max(assignment.learnt)) > patience;
+        let unable = |node: &NodeId| {
+            let since = ctx.holdings.unable_since(&instance, node);
+            since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_PATIENCE)
+        };
+        // A board that left on purpose does not come back: there is no silence to wait for.
+        let left = |node: &NodeId| ctx.members.has_left(node);
+        let standby = row.standby;
+        let granted =
+            standby.and_then(|standby| assignment.lease.sent(&standby)).unwrap_or_default();
+        let useless = |node: &NodeId| {
+            let drained =
+                ctx.directory.newest().is_some_and(|n| n.table.is_draining_or_leaving(node));
+            // A drained former active stays the standby until the instance has begun here: perhaps no other
+            // board can start it.
+            let drained = drained && !assignment.is_unused();
+            silent(granted) || drained || unable(node) || left(node)
+        };
+        let holds = |node: &NodeId| {
+            let id = ctx.holdings.confirmed(&instance, node);
+            id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
+        };
+        if let Some(fill) = row.fill {
+            // If the standby is useful again, the fill is aborted: the new board may never hold as much, if
+            // states are made faster than it fetches them.
+            let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
+            let back = back && !row.ready && row.able != Some(false);
+            let silent = !ctx.members.is_up(&fill) && silent(assignment.learnt);
+            let is_draining_or_leaving =
+                ctx.directory.newest().is_some_and(|n| n.table.is_draining_or_leaving(&fill));
+            let gone = silent || left(&fill) || is_draining_or_leaving;
+            return (gone || back || unable(&fill)).then_some(Claimed::AbortFill);
+        }
+        let standby = standby?;
+        if !row.ready && holds(&standby) {
+            return Some(Claimed::Ready);
+        }
+        let useless = useless(&standby);
+        if !useless && assignment.needs_another(ctx.now) {
+            return Some(Claimed::NeedAnother);
+        }
+        useless.then_some(Claimed::NeedStandby)
+    }
+
+    /// Switches to the board that was filled, if it holds everything that the standby holds and the lease
+    /// also rests on the master. From then on the former standby does not count (rule `standby-replacement`).
+    fn switch_if_filled(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+    ) {
+        let kill_bound = self.preset.kill_bound;
+        let heartbeat = self.preset.heartbeat;
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let row = &assignment.row;
+        let (Some(fill), Some(standby)) = (row.fill, row.standby) else { return };
+        let idle = assignment.handover.is_none() && assignment.should_run();
+        if !idle
+            || assignment.switching == Some(row.revision)
+            || assignment.is_recording_switch(row.revision)
+        {
+            return;
+        }
+        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+        let of_now = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
+        let filled = ctx.holdings.confirmed(instance, &fill).filter(of_now);
+        let held = ctx.holdings.confirmed(instance, &standby).filter(of_now);
+        // A restarted active does not know what the standby had confirmed. It was at most what this board
+        // held then (rule `filled-holds-as-much`).
+        let held = held.or(assignment.newest_at_restart);
+        let by_master = assignment.lease.until_without(&standby);
+        let carried =
+            by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
+        let blank = assignment.is_blank();
+        if (filled.is_some() && filled >= held || stateless || blank) && carried {
+            let revision = row.revision;
+            assignment.switch_kept_for = Some(revision);
+            self.tell_copies(instance);
+            let instance = instance.clone();
+            let record = Record::Switching { instance: instance.clone(), revision };
+            ctx.persist(record, Purpose::Promise(DurablePromise::Switching(instance, revision)));
+        }
+    }
+
+    /// Sends a claim to the master and to all boards that might be master.
+    pub(super) fn claim(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        claimed: Claimed,
+    ) {
+        let claim = Claim {
+            instance: row.instance(),
+            epoch: row.epoch,
+            revision: row.revision,
+            claim: claimed,
+        };
+        for master in snapshot.masters() {
+            if master == ctx.me.id() {
+                self.on_claim(ctx, snapshot, master, claim.clone());
+            } else {
+                ctx.links.want_until(master, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.send(master, claim.clone());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

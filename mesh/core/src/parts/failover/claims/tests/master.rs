@@ -1,0 +1,475 @@
+//! The master: how it decides about claims, and which boards it chooses as standby.
+
+use super::*;
+use crate::base::id::{OpId, PublicKey};
+use crate::interface::io::Event;
+use crate::parts::failover::tests::{Bench, kv, state};
+use crate::service::order::Action;
+use crate::service::order::samples::order;
+
+/// The master of a mesh in which another board runs `kv`, a third one stands by, and a fourth one is free.
+struct MasterBench {
+    bench: Bench,
+    row: Row,
+    free: NodeId,
+}
+
+fn master(stateful: bool, change: impl FnOnce(&mut Row, &Bench)) -> MasterBench {
+    let mut bench = Bench::new();
+    let free = bench.around.peer(3);
+    let spec = bench.runs(stateful);
+    bench.reigns(600_000);
+    let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
+    change(&mut row, &bench);
+    bench.follows(0, vec![row.clone()]);
+    MasterBench { bench, row, free }
+}
+
+impl MasterBench {
+    fn judged(&mut self, ms: u64, from: NodeId, claim: Claimed) -> Option<Row> {
+        let row = self.row.clone();
+        self.bench.judged(ms, &row, from, claim).map(|row| row.expect("not removed"))
+    }
+
+    fn rest(&self, node: NodeId) -> Option<(Duration, PassOverReason)> {
+        let of = self.bench.failover.passed_over.get(&kv())?;
+        of.get(&node).map(|rest| (rest.lasts, rest.why))
+    }
+}
+
+#[test]
+fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_told() {
+    let MasterBench { mut bench, row, .. } = master(true, |row, _| row.ready = false);
+    let one = bench.one;
+    let mut claims = |epoch, revision, change: fn(&mut AuthoritySnapshot)| {
+        let claim = Claim { instance: kv(), epoch: Epoch(epoch), revision, claim: Claimed::Ready };
+        let snapshot = bench.snapshot.clone();
+        change(&mut bench.snapshot);
+        bench.act(10, |f, ctx, snapshot| f.on_claim(ctx, snapshot, one, claim));
+        bench.snapshot = snapshot;
+        let notices = bench.failover.take_notices();
+        let tells = notices.contains(&Notice::Tell(one));
+        (tells, notices.iter().any(|n| matches!(n, Notice::Change(_))))
+    };
+    assert_eq!(claims(3, 9, |_| ()), (false, true));
+    assert_eq!(claims(3, 8, |_| ()), (true, false));
+    assert_eq!(claims(2, 20, |_| ()), (true, false));
+    assert_eq!(claims(3, 10, |_| ()), (false, false), "the board knows a newer row");
+    assert_eq!(claims(3, 9, |snapshot| snapshot.reign = None), (false, false));
+    let changing = |snapshot: &mut AuthoritySnapshot| snapshot.changing = [(kv(), false)].into();
+    assert_eq!(claims(3, 9, changing), (false, false));
+    assert_eq!(row.revision, 9);
+}
+
+#[test]
+fn a_claim_of_a_board_that_does_not_run_the_instance_is_reported() {
+    let MasterBench { mut bench, row, .. } = master(true, |_, _| ());
+    let two = bench.two;
+    let claim = |claim| Claim { instance: kv(), epoch: row.epoch, revision: 9, claim };
+    for claimed in [Claimed::Ready, Claimed::Lost, Claimed::NeedStandby, Claimed::Restore(row.base)]
+    {
+        let effects =
+            bench.act(1, |f, ctx, snapshot| f.on_claim(ctx, snapshot, two, claim(claimed)));
+        assert!(
+            matches!(effects[..], [Effect::Event(Event::Misbehaved { node, .. })] if node == two)
+        );
+    }
+}
+
+#[test]
+fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
+    let takes = |stateful, ms, change: fn(&mut Row, &Bench)| {
+        let mut m = master(stateful, change);
+        m.bench.failover.has_promised(&kv(), m.bench.one, at(1_000));
+        let two = m.bench.two;
+        m.judged(ms, two, Claimed::Take { from: state(3, 5) })
+    };
+    let next = takes(true, 1_000, |_, _| ()).expect("it takes over");
+    let before = master(true, |_, _| ());
+    let expected = Row {
+        epoch: Epoch(4),
+        previous: Epoch(3),
+        active: before.bench.two,
+        standby: Some(before.bench.one),
+        base: state(3, 5),
+        ready: false,
+        fill: Some(before.free),
+        ..before.row
+    };
+    assert_eq!(next, expected);
+    assert_eq!(takes(true, 999, |_, _| ()), None, "the master's promise binds");
+    assert_eq!(takes(true, 1_000, |row, _| row.ready = false), None);
+    assert_eq!(takes(true, 1_000, |row, _| row.retiring = true), None);
+    assert_eq!(takes(true, 1_000, |row, bench| row.standby = Some(bench.me)), None);
+    assert!(takes(false, 1_000, |_, _| ()).unwrap().ready, "there is no state to hold");
+    let lost = takes(true, 1_000, |row, _| row.lost = true).unwrap();
+    assert!(!lost.lost && !lost.released && lost.able.is_none());
+    let said = |row: &mut Row, bench: &Bench| (row.able, row.fill) = (Some(true), Some(bench.me));
+    let next = takes(true, 1_000, said).unwrap();
+    assert_eq!(
+        (next.able, next.fill),
+        (None, Some(before.free)),
+        "both fields are about other boards now"
+    );
+    let newer = takes(true, 1_000, |row, _| row.base = state(3, 9)).unwrap();
+    assert_eq!(newer.base, state(3, 9), "never less than the row names");
+    let mut silent = master(true, |_, _| ());
+    silent.bench.failover.silent_until = at(2_000);
+    let two = silent.bench.two;
+    let take = || Claimed::Take { from: state(3, 5) };
+    assert_eq!(silent.judged(1_999, two, take()), None);
+    assert!(silent.judged(2_000, two, take()).is_some());
+}
+
+#[test]
+fn a_standby_without_the_program_takes_over_only_to_pass_the_service_on() {
+    let takes = |free: bool, lost| {
+        let mut m = master(true, |row, _| (row.able, row.lost) = (Some(false), lost));
+        if !free {
+            m.bench.snapshot.suspected.insert(m.free);
+            m.bench.snapshot.suspected.insert(m.bench.me);
+        }
+        let two = m.bench.two;
+        m.judged(10, two, Claimed::Take { from: state(3, 5) }).map(|row| row.fill.is_some())
+    };
+    assert_eq!(takes(true, false), Some(true));
+    assert_eq!(takes(false, false), None, "the former active may come back");
+    assert_eq!(takes(false, true), Some(false), "the former active cannot come back");
+}
+
+#[test]
+fn a_service_is_removed_when_its_active_has_stopped_it_or_no_promise_binds_its_standby() {
+    let removes = |removing, from: fn(&Bench) -> NodeId, ms| {
+        let mut m = master(true, |row, _| (row.retiring, row.removing) = (true, removing));
+        m.bench.failover.has_promised(&kv(), m.bench.one, at(1_000));
+        let (from, row) = (from(&m.bench), m.row.clone());
+        m.bench.judged(ms, &row, from, Claimed::Stopped) == Some(None)
+    };
+    assert!(removes(true, |bench| bench.one, 10));
+    assert!(!removes(false, |bench| bench.one, 10));
+    assert!(!removes(true, |bench| bench.two, 999), "the master is bound");
+    assert!(removes(true, |bench| bench.two, 1_000));
+    assert!(!removes(true, |bench| bench.me, 1_000), "the master is not the standby");
+}
+
+#[test]
+fn a_board_is_filled_if_one_is_needed_and_none_is_being_filled() {
+    for claim in [Claimed::NeedStandby, Claimed::NeedAnother] {
+        let mut m = master(true, |_, _| ());
+        let one = m.bench.one;
+        let filled = m.judged(10, one, claim).expect("one is free");
+        assert_eq!(filled, Row { fill: Some(m.free), ..m.row.clone() });
+        let mut m = master(true, |row, bench| row.fill = Some(bench.me));
+        assert_eq!(m.judged(10, one, claim), None);
+    }
+}
+
+#[test]
+fn a_board_whose_fill_was_aborted_is_passed_over_unless_it_died_or_is_drained() {
+    let rests = |change: fn(&mut MasterBench)| {
+        let mut m = master(true, |_, _| ());
+        let (one, free) = (m.bench.one, m.free);
+        m.row = Row { fill: Some(free), revision: 10, ..m.row };
+        m.bench.follows(1, vec![m.row.clone()]);
+        change(&mut m);
+        assert_eq!(m.judged(10, one, Claimed::AbortFill).map(|row| row.fill), Some(None));
+        m.rest(free)
+    };
+    let dead = |m: &mut MasterBench| {
+        m.bench.around.members.set_standing(&m.free, Standing::Down, at(5));
+    };
+    assert_eq!(rests(|_| ()), Some((PASSED_OVER_FOR, PassOverReason::Silent)));
+    assert_eq!(rests(dead), None);
+    let drained = |m: &mut MasterBench| {
+        let mut announced = m.bench.around.directory.newest().unwrap().clone();
+        (announced.table.version.number, announced.table.drained) = (9, vec![m.free]);
+        assert!(m.bench.around.directory.put(announced));
+    };
+    assert_eq!(rests(drained), None);
+}
+
+#[test]
+fn the_filled_board_becomes_the_standby() {
+    let filled = |optional: Option<bool>, change: fn(&mut Row)| {
+        let mut m = master(true, |_, _| ());
+        let (one, two, free) = (m.bench.one, m.bench.two, m.free);
+        m.row = Row { fill: Some(free), revision: 10, ..m.row };
+        change(&mut m.row);
+        m.bench.follows(1, vec![m.row.clone()]);
+        if let Some(optional) = optional {
+            m.bench
+                .failover
+                .fills
+                .insert(kv(), FillingBoard { node: free, optional, able: Some(true) });
+        }
+        let row = m.judged(10, one, Claimed::Filled).expect("it was filled");
+        assert_eq!((row.standby, row.fill), (Some(free), None));
+        (row.ready, row.able, m.rest(two).is_some())
+    };
+    assert_eq!(filled(None, |_| ()), (true, None, true), "the former standby was of no use");
+    assert_eq!(filled(Some(false), |_| ()), (true, Some(true), true));
+    assert_eq!(
+        filled(Some(true), |_| ()),
+        (true, Some(true), false),
+        "the former standby was good enough"
+    );
+    assert!(filled(None, |row| row.ready = false).0);
+    let first = |row: &mut Row| (row.ready, row.previous, row.base) = Default::default();
+    assert!(!filled(None, first).0, "the instance never ran, so there is no state to hold");
+    let mut none = master(true, |_, _| ());
+    let one = none.bench.one;
+    assert_eq!(none.judged(10, one, Claimed::Filled), None);
+}
+
+#[test]
+fn claims_of_the_active_about_its_standby_and_its_state_change_the_row() {
+    let changed = |claim, change: fn(&mut Row, &Bench)| {
+        let mut m = master(true, change);
+        let one = m.bench.one;
+        m.judged(10, one, claim).map(|row| (row.ready, row.lost, row.epoch.0, row.previous.0))
+    };
+    assert_eq!(changed(Claimed::Ready, |row, _| row.ready = false), Some((true, false, 3, 2)));
+    assert_eq!(changed(Claimed::Ready, |_, _| ()), None, "the row says it already");
+    assert_eq!(changed(Claimed::Ready, |row, _| (row.ready, row.standby) = (false, None)), None);
+    assert_eq!(changed(Claimed::Lost, |row, _| row.ready = false), Some((true, true, 3, 2)));
+    let alone = |row: &mut Row, _: &Bench| row.standby = None;
+    assert_eq!(changed(Claimed::Lost, alone), Some((false, true, 3, 2)));
+    let restore = Claimed::Restore(state(1, 5));
+    assert_eq!(changed(restore, |row, _| row.lost = true), Some((false, false, 4, 0)));
+}
+
+#[test]
+fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
+    let released = |to: fn(&MasterBench) -> NodeId, last, change: fn(&mut Row, &Bench)| {
+        let mut m = master(true, change);
+        m.bench.failover.has_promised(&kv(), m.bench.one, at(9_000));
+        let (one, to) = (m.bench.one, to(&m));
+        let row = m.judged(10, one, Claimed::Release { to, last }).expect("a new epoch");
+        assert_eq!(row.epoch, Epoch(4));
+        let forgotten = m.bench.failover.promise(&kv()).is_none();
+        assert_eq!(forgotten, row.released, "the promise to the active that gave its epoch up");
+        (row.active != one, row.ready, row.base, row.previous.0, m.rest(one))
+    };
+    let standby = |m: &MasterBench| m.bench.two;
+    assert_eq!(released(standby, state(3, 7), |_, _| ()), (true, true, state(3, 7), 3, None));
+    let unready = |row: &mut Row, _: &Bench| row.ready = false;
+    assert_eq!(released(standby, state(3, 7), unready), (false, false, state(3, 7), 3, None));
+    let unable = |row: &mut Row, _: &Bench| row.able = Some(false);
+    assert_eq!(released(standby, state(3, 7), unable), (false, true, state(3, 7), 3, None));
+    assert_eq!(released(|m| m.free, state(3, 7), |_, _| ()), (false, false, state(3, 7), 3, None));
+    let failed = Some((UNABLE_FOR, PassOverReason::Failed));
+    assert_eq!(released(standby, state(2, 40), |_, _| ()), (true, true, state(2, 40), 3, failed));
+    assert_eq!(
+        released(standby, state(2, 30), |_, _| ()).2,
+        state(2, 40),
+        "never less than the row named"
+    );
+    let first = |row: &mut Row, _: &Bench| (row.ready, row.previous, row.base) = Default::default();
+    let none = CheckpointId::default();
+    assert_eq!(
+        released(standby, none, first),
+        (true, false, none, 0, None),
+        "the instance never ran"
+    );
+    let ran = |row: &mut Row, _: &Bench| (row.previous, row.base) = Default::default();
+    assert_eq!(released(standby, none, ran).3, 3, "the instance ran");
+}
+
+#[test]
+fn a_board_may_recover_a_state_only_while_an_operator_wants_it() {
+    let recovers = |ordered: bool, another: bool| {
+        let mut m = master(true, |_, _| ());
+        let (two, op) = (m.bench.two, OpId(1));
+        if ordered {
+            let signed = order(7, Action::Recover { service: kv().service, from: two });
+            m.bench.act(5, |f, ctx, snapshot| f.on_order(ctx, snapshot, op, signed));
+        }
+        let by = if another { m.free } else { two };
+        let row = m.judged(10, by, Claimed::Recover(state(2, 30)))?;
+        assert_eq!((row.active, row.standby, row.previous.0), (two, None, 0));
+        Some((row.base, row.ready, row.lost, row.epoch.0))
+    };
+    assert_eq!(recovers(true, false), Some((state(2, 30), false, false, 4)));
+    assert_eq!(recovers(false, false), None);
+    assert_eq!(recovers(true, true), None, "the order named another board");
+}
+
+#[test]
+fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_passed_over_for_longer_each_time() {
+    let mut m = master(true, |_, _| ());
+    let (two, free) = (m.bench.two, m.free);
+    assert_eq!(
+        m.judged(10, free, Claimed::Able(true)),
+        None,
+        "that board is neither standby nor being filled"
+    );
+    let row = m.judged(10, two, Claimed::Able(false)).expect("that is news");
+    assert_eq!(row, Row { able: Some(false), ..m.row.clone() });
+    assert_eq!(m.rest(two), Some((UNABLE_FIRST, PassOverReason::Unable)), "it may be restarting");
+    m.judged(20, two, Claimed::Able(false));
+    assert_eq!(
+        m.rest(two),
+        Some((UNABLE_FIRST, PassOverReason::Unable)),
+        "while the board is passed over, its answer is known"
+    );
+    let mut ms = 10;
+    for lasts in [60, 120, 240, 480, 960, 1_800, 1_800] {
+        ms += 1_801_000;
+        m.judged(ms, two, Claimed::Able(false));
+        assert_eq!(m.rest(two).unwrap().0, Duration::from_secs(lasts));
+    }
+    m.judged(ms + 1, two, Claimed::Able(true));
+    assert_eq!(m.rest(two), None);
+    assert_eq!(UNABLE_FOR_MAX, Duration::from_secs(1_800));
+}
+
+#[test]
+fn filling_a_board_without_the_program_is_aborted_if_there_is_another_board() {
+    let drops = |optional, free: bool, able| {
+        let mut m = master(true, |row, bench| row.fill = Some(bench.me));
+        m.bench
+            .failover
+            .fills
+            .insert(kv(), FillingBoard { node: m.bench.me, optional, able: None });
+        if !free {
+            m.bench.snapshot.suspected.insert(m.free);
+        }
+        let me = m.bench.me;
+        let row = m.judged(10, me, Claimed::Able(able));
+        assert_eq!(m.bench.failover.fills[&kv()].able, Some(able));
+        row.map(|row| row.fill)
+    };
+    assert_eq!(drops(false, true, false), Some(None));
+    assert_eq!(drops(false, false, false), None, "better than none");
+    assert_eq!(drops(true, false, false), Some(None), "the present standby is good enough");
+    assert_eq!(drops(true, true, true), None);
+}
+
+#[test]
+fn a_standby_that_is_able_again_is_not_replaced() {
+    let fill = |optional, before| {
+        let mut m = master(true, |row, bench| (row.fill, row.able) = (Some(bench.me), before));
+        m.bench
+            .failover
+            .fills
+            .insert(kv(), FillingBoard { node: m.bench.me, optional, able: None });
+        let two = m.bench.two;
+        m.judged(10, two, Claimed::Able(true)).map(|row| row.fill.is_some())
+    };
+    assert_eq!(fill(true, Some(false)), Some(false));
+    assert_eq!(fill(false, Some(false)), Some(true), "the present standby was of no use");
+    assert_eq!(fill(true, None), Some(true));
+}
+
+/// The changes that the master asks for when it looks for rows without a standby.
+fn looks(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
+    bench.failover.take_notices();
+    bench.act(ms, |f, ctx, snapshot| f.appoint(ctx, snapshot));
+    bench.changes()
+}
+
+#[test]
+fn a_row_without_a_standby_gets_one_which_is_ready_if_there_is_no_state() {
+    for stateful in [true, false] {
+        let MasterBench { mut bench, .. } = master(stateful, |row, _| row.standby = None);
+        let changes = looks(&mut bench, 10);
+        let [Some(row)] = &changes[..] else { panic!("{changes:?}") };
+        assert!(row.standby.is_some_and(|node| node != row.active && node != bench.me));
+        assert_eq!(row.ready, !stateful);
+        assert_eq!(looks(&mut bench, 1_009), [], "a second later");
+        assert_eq!(looks(&mut bench, 1_010).len(), 1);
+        bench.snapshot.changing.insert(kv(), false);
+        assert_eq!(looks(&mut bench, 2_010), []);
+        let reign = bench.snapshot.reign.take();
+        (bench.snapshot.master, bench.snapshot.changing) = (Some(bench.me), Default::default());
+        assert_eq!(looks(&mut bench, 3_010), []);
+        bench.snapshot.reign = reign;
+        assert_eq!(looks(&mut bench, 4_010).len(), 1, "the reign was only interrupted");
+        bench.snapshot = AuthoritySnapshot::default();
+        assert_eq!(looks(&mut bench, 5_010), []);
+        assert_eq!(bench.failover.appoint_at, Time::NEVER);
+    }
+    let MasterBench { mut bench, .. } =
+        master(true, |row, _| (row.standby, row.retiring) = (None, true));
+    assert_eq!(looks(&mut bench, 10), []);
+}
+
+#[test]
+fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
+    let better = |ms, change: fn(&mut Row, &Bench)| {
+        let mut m = master(true, change);
+        let changes = looks(&mut m.bench, ms);
+        let optional = m.bench.failover.fills.get(&kv()).is_some_and(|fill| fill.optional);
+        assert_eq!(optional, !changes.is_empty());
+        changes.len()
+    };
+    let here = |row: &mut Row, bench: &Bench| row.standby = Some(bench.me);
+    assert_eq!(better(29_999, here), 0, "the other boards have just come");
+    assert_eq!(better(30_000, here), 1);
+    let unable = |row: &mut Row, _: &Bench| row.able = Some(false);
+    assert_eq!(better(10, unable), 1);
+    assert_eq!(better(30_000, |_, _| ()), 0);
+    for not in [
+        (|row: &mut Row, _: &Bench| row.lost = true) as fn(&mut Row, &Bench),
+        |row, _| row.retiring = true,
+        |row, bench| row.fill = Some(bench.me),
+    ] {
+        let mut m = master(true, |row, bench| {
+            unable(row, bench);
+            not(row, bench);
+        });
+        assert_eq!(looks(&mut m.bench, 10), []);
+    }
+    let unready = |row: &mut Row, bench: &Bench| (row.standby, row.ready) = (Some(bench.me), false);
+    assert_eq!(better(30_000, unready), 0, "the standby has to be ready first");
+    let mut m = master(true, here);
+    m.bench.snapshot.changing.insert(kv(), false);
+    assert_eq!(looks(&mut m.bench, 30_000), []);
+}
+
+#[test]
+fn the_memory_of_passed_over_boards_is_limited_and_old_entries_make_room() {
+    let mut m = master(true, |_, _| ());
+    let board = |n: u8| PublicKey([n; 32]);
+    let pass = |m: &mut MasterBench, ms, n| {
+        let rest = (Duration::from_secs(10), PassOverReason::Silent);
+        m.bench.failover.pass_over(&m.bench.around.ctx(ms), &m.row, board(n), rest);
+        m.bench.failover.passed_over[&kv()].len()
+    };
+    for n in 0..32 {
+        assert_eq!(pass(&mut m, u64::from(n), n), usize::from(n) + 1);
+    }
+    assert_eq!(pass(&mut m, 9_999, 77), 32);
+    assert_eq!(m.rest(board(77)), None, "all boards are still passed over");
+    assert_eq!(pass(&mut m, 10_000, 77), 32);
+    assert!(m.rest(board(77)).is_some() && m.rest(board(0)).is_none());
+    m.bench.failover.pass_over(
+        &m.bench.around.ctx(10_001),
+        &m.row,
+        board(77),
+        (Duration::from_secs(1), PassOverReason::Failed),
+    );
+    let rest = m.bench.failover.passed_over[&kv()][&board(77)];
+    assert_eq!(
+        (rest.until, rest.why),
+        (at(20_000), PassOverReason::Failed),
+        "never a shorter time, and the stronger reason"
+    );
+    let mut m = master(true, |_, _| ());
+    pass(&mut m, 0, 1);
+    assert_eq!(pass(&mut m, 1_809_999, 2), 2, "the length of the next time depends on it");
+    assert_eq!(pass(&mut m, 1_810_000, 2), 1);
+}
+
+#[test]
+fn if_all_boards_were_tried_one_of_them_is_still_better_than_none() {
+    let mut m = master(true, |_, _| ());
+    for n in 100..132 {
+        let rest = (Duration::from_secs(10), PassOverReason::Unable);
+        m.bench.failover.pass_over(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), rest);
+    }
+    let ctx = m.bench.around.ctx(10);
+    let untried = m.bench.failover.choose_untried(&ctx, &m.bench.snapshot, &m.row, |_| true);
+    assert_eq!(untried, None);
+    assert_eq!(m.bench.failover.choose(&ctx, &m.bench.snapshot, &m.row), Some(m.free));
+}

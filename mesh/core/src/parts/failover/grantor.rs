@@ -1,0 +1,152 @@
+//! The grantor: promises an active that no other board will run its instance for a while.
+//!
+//! Standby and master grant in the same way. A board that is both keeps one promise for the two roles. A
+//! grant needs proof that the active hears this grantor (*round-trip proof*). Without it, an active that
+//! sends but does not hear would be granted leases for ever. It could not use them, and no other board could
+//! take over.
+
+use core::time::Duration;
+
+use super::{AuthoritySnapshot, Failover};
+use crate::base::id::{Epoch, NodeId};
+use crate::base::machine::Time;
+use crate::base::promises::{Promise, nested};
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::state::holdings::INSTANCES_MAX;
+use crate::wire::failover::{Grant, Renew};
+
+/// The promise to the active of one instance.
+#[derive(Clone, Copy, Debug)]
+pub struct Granted {
+    pub(super) promise: Promise,
+    /// The active that was promised the instance.
+    pub(super) to: NodeId,
+    /// The epoch of the promise.
+    pub(super) epoch: Epoch,
+    /// The newest grant that the active has confirmed.
+    acked: u64,
+    /// When the active last proved that it hears this board, or asked for the first time.
+    pub(super) heard: Time,
+}
+
+impl Granted {
+    fn begin(renew: &Renew, to: NodeId, now: Time, promise: Promise) -> Self {
+        Self { promise, to, epoch: renew.epoch, acked: renew.acked, heard: now }
+    }
+
+    /// Whether `renew` starts a new series of grants. It does for another active or epoch. It also does when
+    /// the promise has been over for so long that the standby had its chance to take over.
+    fn starts_anew(&self, renew: &Renew, from: NodeId, now: Time, lease: Duration) -> bool {
+        let other = self.to != from || self.epoch != renew.epoch;
+        other || now >= self.promise.until() + lease
+    }
+}
+
+impl Failover {
+    /// An active asks for a lease.
+    pub(crate) fn on_renew(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        renew: Renew,
+    ) {
+        let me = ctx.me.id();
+        let Some(row) = self.row(ctx, &renew.instance) else { return };
+        let entitled = row.active == from && row.epoch == renew.epoch;
+        if !entitled || row.lost {
+            // The active may not know yet that it was replaced.
+            if row.epoch > renew.epoch && snapshot.reign.is_some() {
+                self.notices.push(super::Notice::Tell(from));
+            }
+            return;
+        }
+        let asked = Duration::from_millis(u64::from(renew.lease_ms)).min(self.preset.lease);
+        // The epoch may be about to change. Then no board gets a longer lease for the old one (rule
+        // `batched-changes`).
+        let moves = snapshot.changing.get(&renew.instance).is_some_and(|moves| *moves);
+        let stands = row.standby == Some(me);
+        let (lease, as_master) = match snapshot.reign {
+            // A grant as standby may outlive this board's reign, so it comes first. While another board is
+            // being filled, the active needs grants of a master.
+            _ if stands && row.fill.is_none() => (asked, false),
+            Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
+            _ if stands => (asked, false),
+            _ => return,
+        };
+        let silent = ctx.now < self.silent_until && stands && !self.still_binds(ctx, &renew);
+        let full =
+            self.granted.len() >= INSTANCES_MAX && !self.granted.contains_key(&renew.instance);
+        if lease < self.preset.heartbeat || silent || full {
+            return;
+        }
+        if !self.accept(ctx.now, row.given_up_by(), from, &renew, lease) {
+            return;
+        }
+        let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+        let Renew { instance, epoch, sent, .. } = renew;
+        let grant = Grant { instance, epoch, sent, lease_ms, as_master };
+        if from == me {
+            self.on_grant(ctx, snapshot, from, &grant);
+        } else {
+            ctx.send(from, grant);
+        }
+    }
+
+    /// Whether a promise to this active still binds this board, although the board has restarted and
+    /// forgotten it. If so, this board has promised nothing to another board since, and has not taken over
+    /// itself. So it may renew the promise. The active's request says how long its lease still rests on this
+    /// board, and which incarnation it asks. So a delayed request to an earlier process does not count.
+    fn still_binds(&self, ctx: &CallContext<'_>, renew: &Renew) -> bool {
+        let left = Duration::from_millis(u64::from(renew.left_ms)).min(self.preset.lease);
+        ctx.me.is_of_this_life(renew.life) && nested(left) > ctx.now.since(self.started_at)
+    }
+
+    /// Extends the promise. Returns false if that is not allowed.
+    fn accept(
+        &mut self,
+        now: Time,
+        given_up_by: Option<NodeId>,
+        from: NodeId,
+        renew: &Renew,
+        lease: Duration,
+    ) -> bool {
+        let limit = self.preset.lease;
+        let granted = match self.granted.get_mut(&renew.instance) {
+            Some(granted) => granted,
+            None => {
+                let granted = Granted::begin(renew, from, now, Promise::default());
+                self.granted.entry(renew.instance.clone()).or_insert(granted)
+            }
+        };
+        if granted.to != from && granted.promise.binds(now) && Some(granted.to) != given_up_by {
+            return false;
+        }
+        if granted.starts_anew(renew, from, now, limit) {
+            let promise = if granted.to == from { granted.promise } else { Promise::default() };
+            *granted = Granted::begin(renew, from, now, promise);
+        } else if renew.acked > granted.acked {
+            (granted.acked, granted.heard) = (renew.acked, now);
+        } else if now.since(granted.heard) > limit {
+            return false;
+        }
+        granted.promise.extend(now, lease);
+        true
+    }
+
+    /// Sets a promise, for tests of what else it forbids.
+    #[cfg(test)]
+    pub(super) fn has_promised(&mut self, instance: &Instance, to: NodeId, until: Time) {
+        let mut promise = Promise::default();
+        promise.hold_until(until);
+        let granted = Granted { promise, to, epoch: Epoch(1), acked: 0, heard: Time(0) };
+        self.granted.insert(instance.clone(), granted);
+    }
+
+    /// Own-vote rule: the other board to which a promise for this instance binds this one.
+    pub(super) fn promised_to(&self, ctx: &CallContext<'_>, instance: &Instance) -> Option<NodeId> {
+        let granted = self.granted.get(instance)?;
+        (granted.to != ctx.me.id() && granted.promise.binds(ctx.now)).then_some(granted.to)
+    }
+}

@@ -1,0 +1,170 @@
+//! The keys for [secrets](crate::trust::secrets) go to the boards that the table names for a service, and to no others (rule
+//! `orders-for-their-boards`).
+//!
+//! A board asks the other boards of its row, and the board on which the order was given. So that board may be off once one
+//! board of the service has the key, and a board that joins later can still become the standby.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::Failover;
+use crate::base::id::{Digest16, NodeId};
+use crate::base::machine::Time;
+use crate::interface::journal::Record;
+use crate::parts::call_context::CallContext;
+use crate::parts::ops::Purpose;
+use crate::service::order::Instance;
+use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
+use crate::trust::secrets::{KeptKeys, Secrets, SecretsKey};
+use crate::wire::failover::{Key, WantKey};
+
+/// A start or a check waits for a key for this time. Then it fails, so that the operator learns the reason.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The link to the ordering board outlasts the longest pause between two tries.
+const LINKED_FOR: Duration = Duration::from_secs(30);
+
+/// The keys of this board, for rows of the table only.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    known: BTreeMap<Instance, KeptKeys>,
+    /// The keys that this board has asked for, and since when.
+    wanted: BTreeMap<Instance, (Digest16, Time)>,
+}
+
+impl Keys {
+    /// Asks for the key of this row if it is missing. Returns whether to wait for it.
+    pub(super) fn wait(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> bool {
+        let secrets = ctx.specs.get(&row.spec).and_then(|spec| spec.later.secrets.as_ref());
+        let Some(&Secrets { origin, id, .. }) = secrets else { return false };
+        let want = WantKey { instance: row.instance(), origin, id };
+        if let Some(key) = self.find(ctx, &want) {
+            self.keep(ctx, &want.instance, key);
+            return false;
+        }
+        ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
+        for board in [origin, row.active].into_iter().chain(row.standby) {
+            ctx.send(board, want.clone());
+        }
+        let asked = self.wanted.get(&want.instance).filter(|(wanted, _)| *wanted == id);
+        let since = asked.map_or(ctx.now, |(_, since)| *since);
+        self.wanted.insert(want.instance, (id, since));
+        ctx.now < since + PATIENCE
+    }
+
+    /// Forgets the keys of services that were removed.
+    pub(super) fn follow_table(&mut self, ctx: &mut CallContext<'_>) {
+        let Some(newest) = ctx.directory.newest() else { return };
+        self.wanted.retain(|instance, _| newest.table.row(instance).is_some());
+        let gone = self.known.keys().filter(|instance| newest.table.row(instance).is_none());
+        for instance in gone.cloned().collect::<Vec<_>>() {
+            self.known.remove(&instance);
+            ctx.persist(Record::Key(instance, KeptKeys::new()), Purpose::Memory);
+        }
+    }
+
+    fn keep(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, key: SecretsKey) {
+        let kept = self.known.entry(instance.clone()).or_default();
+        if kept.first() != Some(&key) {
+            *kept = KeptKeys::capped([key].into_iter().chain(kept.first().cloned()));
+            ctx.persist(Record::Key(instance.clone(), kept.clone()), Purpose::Memory);
+        }
+    }
+
+    fn find(&self, ctx: &CallContext<'_>, want: &WantKey) -> Option<SecretsKey> {
+        match want.origin == ctx.me.id() {
+            true => Some(SecretsKey::derive(ctx.me.keypair(), &want.instance.service, want.id)),
+            false => self.known.get(&want.instance)?.iter().find(|key| key.id == want.id).cloned(),
+        }
+    }
+}
+
+impl Failover {
+    /// Takes the keys from the journal.
+    #[must_use]
+    pub(crate) fn with_keys(mut self, known: BTreeMap<Instance, KeptKeys>) -> Self {
+        self.keys.known = known;
+        self
+    }
+
+    /// The specification with its secrets. None: this board does not have their key.
+    pub(crate) fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
+        match spec.later.secrets {
+            None => Some(spec.clone()),
+            Some(_) => self.keys.known.get(instance)?.iter().find_map(|key| spec.decrypt(key)),
+        }
+    }
+
+    pub(crate) fn on_want_key(&self, ctx: &mut CallContext<'_>, from: NodeId, want: WantKey) {
+        let row = self.row(ctx, &want.instance);
+        if row.is_some_and(|row| names(&row, from))
+            && let Some(key) = self.keys.find(ctx, &want)
+        {
+            ctx.send(from, Key { instance: want.instance, key });
+        }
+    }
+
+    pub(crate) fn on_key(&mut self, ctx: &mut CallContext<'_>, Key { instance, key }: Key) {
+        let spec = self.row(ctx, &instance).and_then(|row| ctx.specs.get(&row.spec));
+        if !self.keys.wanted.contains_key(&instance)
+            || spec.and_then(|it| it.decrypt(&key)).is_none()
+        {
+            return;
+        }
+        self.keys.wanted.remove(&instance);
+        self.keys.keep(ctx, &instance, key);
+        if let Some(ability) = self.abilities.get_mut(&instance) {
+            ability.check_soon(ctx.now);
+        }
+        self.start_if_allowed(ctx, &instance);
+    }
+}
+
+fn names(row: &Row, board: NodeId) -> bool {
+    [Some(row.active), row.standby, row.fill].contains(&Some(board))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::Bench;
+    use super::*;
+    use crate::base::bounded::{List, Text};
+    use crate::interface::io::Effect;
+    use crate::parts::call_context::samples::board;
+    use crate::service::order::Action;
+    use crate::service::order::samples::{order, spec};
+    use crate::state::table::samples::row;
+    use crate::wire::Message;
+
+    #[test]
+    fn a_standby_keeps_only_the_right_key_and_gives_it_only_to_the_boards_of_the_row() {
+        let mut bench = Bench::new();
+        let (me, active, other) = (bench.me, bench.one, bench.two);
+        let origin = board(1, |_| ());
+        let env = List::capped([(Text::capped("PASSWORD"), Text::capped("tulip"))]);
+        let spec = ServiceSpec { env, ..spec() }.encrypt(origin.keypair()).unwrap();
+        let id = spec.later.secrets.as_ref().unwrap().id;
+        let hash = bench.around.specs.put(order(1, Action::Run(spec.clone().into()))).unwrap();
+        let row = Row { spec: hash, ..row("kv", active, Some(me)) };
+        let want = WantKey { instance: row.instance(), origin: active, id };
+        let key = |of| Key {
+            instance: row.instance(),
+            key: SecretsKey::derive(origin.keypair(), of, id),
+        };
+        bench.follows(0, vec![row.clone()]);
+        assert!(bench.sent(0, Failover::handle_timeout).contains(&(active, want.clone().into())));
+
+        assert_eq!(bench.act(1, |f, ctx, _| f.on_key(ctx, key("other"))), []);
+        let kept = bench.act(1, |f, ctx, _| f.on_key(ctx, key("kv")));
+        assert!(matches!(kept[..], [Effect::Persist { record: Record::Key(..), .. }]));
+
+        let asks =
+            |bench: &mut Bench| bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()));
+        assert_eq!(asks(&mut bench), []);
+        bench.follows(2, vec![Row { fill: Some(other), ..row.clone() }]);
+        assert_eq!(asks(&mut bench), [(other, Message::Key(key("kv")))]);
+
+        bench.follows(3, Vec::new());
+        assert_eq!(bench.failover.decrypt(&row.instance(), &spec), None, "it was removed");
+    }
+}

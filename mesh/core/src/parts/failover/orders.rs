@@ -1,0 +1,695 @@
+//! The way of an operator's signed order to a changed row.
+//!
+//! Any board accepts an order and passes it to the master. The master checks the order, stores it durably,
+//! and asks the authority for the change.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::order_decisions::{
+    decide_drain, decide_row, decide_run, is_passed, service_of, who_carries_out,
+};
+use super::search::Search;
+use super::trial::needs_move;
+use super::{AuthoritySnapshot, Failover, Notice, want_spec};
+use crate::base::bounded::Text;
+use crate::base::id::{Epoch, NodeId, OpId};
+use crate::base::machine::Time;
+use crate::interface::io::{Effect, Reply};
+use crate::interface::journal::Record;
+use crate::interface::reason::{CommandError, Conflict, Unanswered};
+use crate::parts::call_context::CallContext;
+use crate::parts::ops::Purpose;
+use crate::service::order::{Action, Instance, Order, OrderError, SignedOrder};
+use crate::state::change::{Change, Verdict};
+use crate::state::noted::{Noted, noted};
+/// Release 0.1.0 has this limit here.
+#[doc(hidden)]
+pub use crate::state::specs::ORDERS_OPEN_MAX;
+use crate::state::specs::SpecHash;
+use crate::state::table::{CheckpointId, Row};
+use crate::trust::judge::is_revoked;
+use crate::trust::record::Name;
+use crate::wire::failover::{Claimed, Pass, Spec, Submit, Submitted};
+
+/// How long an order may take. After that its result is reported as unknown.
+const ORDER_PATIENCE: Duration = Duration::from_secs(8);
+/// The same for an order that another board carries out: a planned move takes up to two leases and a restart.
+const PASSED_PATIENCE: Duration = Duration::from_secs(6);
+/// The time between two attempts to reach the master.
+const ORDER_RETRY: Duration = Duration::from_millis(200);
+
+/// Orders that are not answered yet.
+#[derive(Default, Debug)]
+pub(super) struct OrderQueue {
+    next: u64,
+    retry_at: Time,
+    open: BTreeMap<u64, Open>,
+}
+
+#[derive(Debug)]
+struct Open {
+    asked_by: Asker,
+    until: Time,
+    /// When the order may be sent to a master again.
+    not_before: Time,
+    stage: Stage,
+    /// The search for a board that can start the service.
+    search: Search,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Asker {
+    /// A command on this board.
+    Here(OpId),
+    /// Another board, and its number for the order.
+    Board(NodeId, u64),
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// No master is known or can be reached yet.
+    Waiting(Box<SignedOrder>),
+    /// This master has the order and decides.
+    WithMaster(NodeId, Box<SignedOrder>),
+    /// This board writes the order to its journal.
+    Storing(Box<Order>, SpecHash),
+    /// The authority decides.
+    Deciding(Box<Order>, SpecHash),
+    /// The order is decided again soon, because the row has changed or a board for the start was not found
+    /// yet.
+    DecideAgain(Box<Order>, SpecHash),
+    /// Another board carries it out.
+    WithBoard(OnItsWay),
+}
+
+/// An order that another board carries out, and how to see in the table that it is done.
+#[derive(Clone, Debug)]
+pub(super) struct Passed {
+    pub(super) instance: Instance,
+    /// The epoch that the order ends.
+    pub(super) epoch: Epoch,
+    pub(super) by: NodeId,
+    pub(super) done: Done,
+}
+
+/// The row that shows that the order is done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Done {
+    /// The active released its epoch.
+    Moved,
+    /// The new epoch starts from this state.
+    Restored(CheckpointId),
+    /// The named board is active. It may claim the epoch although the row does not name it.
+    Recovered,
+}
+
+impl Passed {
+    fn is_done(&self, row: &Row) -> bool {
+        let by_hand = row.previous == Epoch::default();
+        match self.done {
+            Done::Moved => row.released,
+            Done::Restored(base) => by_hand && row.base == base,
+            Done::Recovered => by_hand && row.active == self.by,
+        }
+    }
+}
+
+/// An order that another board carries out. It is sent again and again, since that board may have an older
+/// table.
+#[derive(Debug)]
+struct OnItsWay {
+    passed: Passed,
+    order: Box<Order>,
+    signed: Box<SignedOrder>,
+}
+
+/// The numbers of orders begin with the incarnation of the board, followed by so many bits.
+const INCARNATION_SHIFT: u32 = 32;
+
+/// The answer to an order.
+type Answer = Result<(), CommandError>;
+
+impl OrderQueue {
+    fn open(&mut self, ctx: &CallContext<'_>, asked_by: Asker, stage: Stage) -> u64 {
+        // Numbers differ between incarnations, so a late answer to an order of the last incarnation meets no
+        // new order.
+        self.next = self.next.max(ctx.me.record().incarnation.0 << INCARNATION_SHIFT) + 1;
+        // Another board that sent the order waits as long as ORDER_PATIENCE and must have the answer by then.
+        let patience = match stage {
+            Stage::WithBoard(_) => PASSED_PATIENCE,
+            _ => ORDER_PATIENCE,
+        };
+        let until = ctx.now + patience;
+        let search = Search::default();
+        self.open.insert(self.next, Open { asked_by, until, not_before: ctx.now, stage, search });
+        self.next
+    }
+
+    /// The orders that other boards carry out.
+    fn passed(&self) -> Vec<(u64, Passed)> {
+        let passed = |(id, open): (&u64, &Open)| match &open.stage {
+            Stage::WithBoard(way) => Some((*id, way.passed.clone())),
+            _ => None,
+        };
+        self.open.iter().filter_map(passed).collect()
+    }
+
+    /// The order behind a change of the epoch. The table stores it together with the change, so that the same
+    /// order is not carried out again.
+    pub(super) fn order_behind(&self, before: &Row, after: &Row) -> Option<Noted> {
+        let instance = before.instance();
+        self.open.values().find_map(|open| match &open.stage {
+            Stage::WithBoard(OnItsWay { passed, order, .. })
+                if passed.instance == instance
+                    && passed.epoch == before.epoch
+                    && after.epoch != before.epoch
+                    && passed.is_done(after) =>
+            {
+                Some(noted(order))
+            }
+            _ => None,
+        })
+    }
+
+    /// The order that is to replace that of the row when its active hands over.
+    pub(super) fn update_of(&self, row: &Row) -> Option<SpecHash> {
+        self.open.values().find_map(|open| {
+            let Stage::WithBoard(OnItsWay { passed, order, signed }) = &open.stage else {
+                return None;
+            };
+            let is_meant = passed.instance == row.instance() && passed.epoch == row.epoch;
+            (is_meant && matches!(order.action, Action::Run(_))).then(|| signed.hash())
+        })
+    }
+
+    /// Whether an operator ordered that board to start the instance, even if the row names other boards.
+    pub(super) fn recovers(&self, instance: &Instance, by: &NodeId) -> bool {
+        let wanted =
+            |p: &Passed| p.done == Done::Recovered && p.by == *by && p.instance == *instance;
+        self.passed().iter().any(|(_, passed)| wanted(passed))
+    }
+
+    pub(super) fn due(&self) -> Option<Time> {
+        let waits = |open: &Open| {
+            matches!(open.stage, Stage::Waiting(_) | Stage::WithBoard(_) | Stage::DecideAgain(..))
+        };
+        let due =
+            |open: &Open| if waits(open) { open.until.min(self.retry_at) } else { open.until };
+        self.open.values().map(due).min()
+    }
+
+    pub(super) fn expire(&mut self, ctx: &mut CallContext<'_>) {
+        let late: Vec<u64> =
+            self.open.iter().filter(|(_, open)| open.until <= ctx.now).map(|(id, _)| *id).collect();
+        for id in late {
+            let error = match self.open.get(&id).map(|open| &open.stage) {
+                Some(Stage::Waiting(_)) => CommandError::NoMaster,
+                Some(Stage::WithBoard(_)) => CommandError::NotCarriedOut,
+                Some(Stage::DecideAgain(..)) => CommandError::Conflict(Conflict::Again),
+                _ => CommandError::Unknown(Unanswered::Late),
+            };
+            self.close(ctx, id, Err(error));
+        }
+    }
+
+    fn close(&mut self, ctx: &mut CallContext<'_>, id: u64, answer: Answer) {
+        if let Some(open) = self.open.remove(&id) {
+            tell(ctx, open.asked_by, answer);
+        }
+    }
+}
+
+fn tell(ctx: &mut CallContext<'_>, asker: Asker, answer: Answer) {
+    match asker {
+        Asker::Here(op) => {
+            let reply = answer.map_or_else(Reply::from, |()| Reply::Done);
+            ctx.out.push(Effect::Reply { op, reply });
+        }
+        Asker::Board(node, seq) => {
+            // The other board shows the text unchanged.
+            let (done, code, text) = match answer {
+                Ok(()) => (true, "", String::new()),
+                Err(error) => (false, error.code(), error.to_string()),
+            };
+            let (code, text) = (Text::capped(code), Text::capped(&text));
+            ctx.send(node, Submitted { seq, done, code, text });
+        }
+    }
+}
+
+/// Sends the specification to the board that is to recover a service. The row does not name that board yet, so no
+/// other board gives it the specification (rule `orders-for-their-boards`).
+fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
+    let Action::Recover { service, .. } = action else { return };
+    let instance = Instance { service: service.clone(), ordinal: 0 };
+    let row = ctx.directory.newest().and_then(|newest| newest.table.row(&instance));
+    if let Some(order) = row.and_then(|row| ctx.specs.order(&row.spec)).cloned() {
+        ctx.send(to, Spec { order });
+    }
+}
+
+/// An order that some board of the mesh could not read is refused.
+fn all_can_read(ctx: &CallContext<'_>, order: &Order) -> Answer {
+    let Action::Run(spec) = &order.action else { return Ok(()) };
+    let below: Vec<&str> =
+        ctx.members.below(spec.wire_version()).map(|member| &*member.record.name).collect();
+    if below.is_empty() {
+        return Ok(());
+    }
+    let names = below.into_iter().map(str::to_owned).collect();
+    Err(CommandError::UpdateFirst(spec.name.to_string(), names))
+}
+
+impl Failover {
+    /// Handles an order that an operator gave on this board.
+    pub(crate) fn on_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        op: OpId,
+        order: SignedOrder,
+    ) {
+        self.take_order(ctx, snapshot, Asker::Here(op), order);
+    }
+
+    /// Handles an order that another board passed on.
+    pub(crate) fn on_submit(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        submit: Submit,
+    ) {
+        let asker = Asker::Board(from, submit.seq);
+        if snapshot.reign.is_none() {
+            return tell(ctx, asker, Err(CommandError::NotMaster));
+        }
+        self.take_order(ctx, snapshot, asker, submit.order);
+    }
+
+    /// Handles the answer of a master, or the refusal of a board that should carry out an order.
+    pub(crate) fn on_submitted(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        answer: &Submitted,
+    ) {
+        let Some(open) = self.order_queue.open.get_mut(&answer.seq) else { return };
+        match &open.stage {
+            Stage::WithMaster(to, _) if *to != from => return,
+            Stage::WithMaster(_, signed)
+                if !answer.done && *answer.code == *CommandError::NotMaster.code() =>
+            {
+                // The mesh elects another master.
+                open.stage = Stage::Waiting(signed.clone());
+                open.not_before = ctx.now + ORDER_RETRY;
+                return;
+            }
+            Stage::WithMaster(..) => {}
+            // Only the table shows that the order is done.
+            Stage::WithBoard(way) if way.passed.by == from && !answer.done => {}
+            _ => return,
+        }
+        let error = || CommandError::told(&answer.code, &answer.text);
+        let verdict = if answer.done { Ok(()) } else { Err(error()) };
+        self.order_queue.close(ctx, answer.seq, verdict);
+    }
+
+    /// An order is durable here. Decides about it if it waited for that.
+    pub(crate) fn on_spec_kept(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        hash: &SpecHash,
+    ) {
+        let waiting: Vec<u64> = self
+            .order_queue
+            .open
+            .iter()
+            .filter(|(_, open)| matches!(&open.stage, Stage::Storing(_, kept) if kept == hash))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in waiting {
+            self.decide_now(ctx, snapshot, id);
+        }
+        self.start_what_waits_for(ctx, hash);
+    }
+
+    /// Decides about an order that was waiting.
+    fn decide_now(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot, id: u64) {
+        let Some(open) = self.order_queue.open.get_mut(&id) else { return };
+        let (Stage::Storing(order, hash) | Stage::DecideAgain(order, hash)) = &open.stage else {
+            return;
+        };
+        let (order, hash) = (order.clone(), *hash);
+        // The operator may have been revoked while the order waited (rule `operators-end`).
+        if ctx.specs.order(&hash).is_some_and(|signed| is_revoked(ctx.members, signed)) {
+            let error = CommandError::Refused(OrderError::Revoked.to_string());
+            return self.order_queue.close(ctx, id, Err(error));
+        }
+        open.stage = Stage::Deciding(order.clone(), hash);
+        self.decide(ctx, snapshot, id, &order, hash);
+    }
+
+    /// The authority has decided about a change.
+    pub(crate) fn on_verdict(&mut self, ctx: &mut CallContext<'_>, id: u64, verdict: Verdict) {
+        if verdict == Verdict::Conflict
+            && let Some(open) = self.order_queue.open.get_mut(&id)
+            && let Stage::Deciding(order, hash) = &open.stage
+        {
+            // The order holds for any revision of the row, so it is tried again. A board that passed the
+            // order on must get the answer before it gives up.
+            open.until = open.until.min(ctx.now + PASSED_PATIENCE);
+            open.stage = Stage::DecideAgain(order.clone(), *hash);
+            return;
+        }
+        let answer = match verdict {
+            Verdict::Chosen | Verdict::Repeated => Ok(()),
+            Verdict::Conflict => Err(CommandError::Conflict(Conflict::Once)),
+            Verdict::Full => Err(CommandError::TableFull),
+            Verdict::Unknown => Err(CommandError::Unknown(Unanswered::MasterChanged)),
+        };
+        self.order_queue.close(ctx, id, answer);
+    }
+
+    fn take_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        asker: Asker,
+        signed: SignedOrder,
+    ) {
+        let again = matches!(asker, Asker::Board(..))
+            && self.order_queue.open.values().any(|open| open.asked_by == asker);
+        if again {
+            // This order is open already and will be answered.
+            return;
+        }
+        if self.order_queue.open.len() >= ORDERS_OPEN_MAX {
+            return tell(ctx, asker, Err(CommandError::Busy));
+        }
+        let judged = match snapshot.reign {
+            Some(_) => ctx.timely(&signed),
+            None => ctx.authorised(&signed),
+        };
+        let order = match judged {
+            Ok(order) => order,
+            Err(error) => return tell(ctx, asker, Err(CommandError::Refused(error.to_string()))),
+        };
+        if let Err(refusal) = all_can_read(ctx, &order) {
+            return tell(ctx, asker, Err(refusal));
+        }
+        if snapshot.reign.is_some() {
+            return self.keep_order(ctx, snapshot, asker, order, &signed);
+        }
+        self.order_queue.open(ctx, asker, Stage::Waiting(Box::new(signed)));
+        self.pass_on(ctx, snapshot);
+    }
+
+    /// Sends waiting orders to the master, if there is a link to it.
+    pub(super) fn pass_on(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        if ctx.now >= self.order_queue.retry_at {
+            self.order_queue.retry_at = ctx.now + ORDER_RETRY;
+            self.pass_again(ctx, snapshot);
+            let again = |(id, open): (&u64, &Open)| {
+                matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
+            };
+            let again: Vec<u64> = self.order_queue.open.iter().filter_map(again).collect();
+            for id in again {
+                self.decide_now(ctx, snapshot, id);
+            }
+        }
+        if snapshot.reign.is_some() {
+            return self.take_what_waits(ctx, snapshot);
+        }
+        let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) else { return };
+        for (seq, open) in &mut self.order_queue.open {
+            let Stage::Waiting(signed) = &open.stage else { continue };
+            if ctx.now < open.not_before {
+                continue;
+            }
+            ctx.links.want_until(master, open.until, ctx.now);
+            if ctx.send(master, Submit { seq: *seq, order: (**signed).clone() }) {
+                open.stage = Stage::WithMaster(master, signed.clone());
+            }
+        }
+    }
+
+    /// This board has become master: decides about the waiting orders.
+    fn take_what_waits(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        let waits = |(id, open): (&u64, &Open)| match &open.stage {
+            Stage::Waiting(signed) => Some((*id, open.asked_by, (**signed).clone())),
+            _ => None,
+        };
+        let waiting: Vec<_> = self.order_queue.open.iter().filter_map(waits).collect();
+        for (id, asked_by, signed) in waiting {
+            self.order_queue.open.remove(&id);
+            self.take_order(ctx, snapshot, asked_by, signed);
+        }
+    }
+
+    /// Handles a newer table, which may show that another board has carried out an order.
+    pub(super) fn order_queue_follows_table(&mut self, ctx: &mut CallContext<'_>) {
+        for (id, passed) in self.order_queue.passed() {
+            match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
+                Some(row) if row.epoch == passed.epoch => {}
+                Some(row) if passed.is_done(row) => self.order_queue.close(ctx, id, Ok(())),
+                _ => {
+                    let error = CommandError::Conflict(Conflict::Moved);
+                    self.order_queue.close(ctx, id, Err(error));
+                }
+            }
+        }
+    }
+
+    /// Handles an order that the master passes to this board. This board checks the operator again, so an
+    /// attacker who controls the master cannot move anything. The order must come from a voter, and counts for
+    /// one epoch (rule `passed-once`).
+    pub(crate) fn on_pass(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        pass: &Pass,
+    ) {
+        // A new master sends the order again. By then this board knows it.
+        if snapshot.master != Some(from) && !snapshot.electorate.contains(&from) {
+            return;
+        }
+        let refusal = match ctx.passed_in_time(&pass.order) {
+            Ok(order) => self.carry_out(ctx, snapshot, &order, pass.epoch).err(),
+            Err(error) => Some(CommandError::Refused(error.to_string())),
+        };
+        if let Some(refusal) = refusal {
+            tell(ctx, Asker::Board(from, pass.seq), Err(refusal));
+        }
+    }
+
+    /// Carries out an order on this board. If that is not possible yet, nothing happens: the row stays
+    /// unchanged, and the master sends the order again.
+    fn carry_out(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        order: &Order,
+        epoch: Epoch,
+    ) -> Answer {
+        let action = &order.action;
+        let instance = |service: &Name| Instance { service: service.clone(), ordinal: 0 };
+        let now = service_of(action).and_then(|service| self.row(ctx, &instance(service)));
+        if now.is_none_or(|row| row.epoch != epoch) {
+            return Ok(());
+        }
+        let newest = ctx.directory.newest();
+        let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&noted(order)));
+        if is_done || !self.carried_out.takes(order, epoch, ctx.time.for_orders(ctx.now)) {
+            return Ok(());
+        }
+        let me = ctx.name_of(&ctx.me.id());
+        let lacks =
+            |service: &Name, state| Err(CommandError::NoState(me, state, service.to_string()));
+        match action {
+            Action::Move(service) => {
+                let _ = self.begin_handover(ctx, &instance(service));
+            }
+            Action::Run(spec) if spec.later.update_by_move => {
+                let _ = self.begin_handover(ctx, &instance(&spec.name));
+            }
+            Action::Checkpoint(service) => {
+                self.notices.push(Notice::Checkpoint(instance(service)));
+            }
+            Action::Restore { service, at } => {
+                let instance = instance(service);
+                if !ctx.holdings.own(&instance).any(|id| id == *at) {
+                    return lacks(service, Some(*at));
+                }
+                if let Some(assignment) = self.assignments.get_mut(&instance) {
+                    let until = ctx.now + PASSED_PATIENCE;
+                    assignment.restoring = Some((*at, until));
+                    assignment.claim_at = ctx.now;
+                    self.tell_copies(&instance);
+                }
+            }
+            Action::Recover { service, from } if *from == ctx.me.id() => {
+                let instance = instance(service);
+                let Some(row) = self.row(ctx, &instance) else { return Ok(()) };
+                let Some(spec) = ctx.specs.get(&row.spec) else {
+                    want_spec(ctx, &row);
+                    return Ok(());
+                };
+                let stateless = spec.state.is_none();
+                let newest = ctx.holdings.own(&instance).next_back();
+                match newest.or(stateless.then(CheckpointId::default)) {
+                    Some(base) => self.claim(ctx, snapshot, &row, Claimed::Recover(base)),
+                    None => return lacks(service, None),
+                }
+            }
+            Action::Recover { .. }
+            | Action::Run(_)
+            | Action::Stop(_)
+            | Action::Remove { .. }
+            | Action::RecoverMesh { .. }
+            | Action::Drain { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// As master, lets another board or this one carry out an order.
+    fn pass(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        asker: Asker,
+        order: &Order,
+        signed: &SignedOrder,
+    ) {
+        let passed = match who_carries_out(ctx, &order.action) {
+            Ok(passed) => passed,
+            Err(refusal) => return tell(ctx, asker, Err(refusal)),
+        };
+        let (by, epoch) = (passed.by, passed.epoch);
+        let mut seq = u64::default();
+        if matches!(order.action, Action::Checkpoint(_)) {
+            tell(ctx, asker, Ok(()));
+        } else {
+            let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
+            let stage = Stage::WithBoard(OnItsWay { passed, order, signed });
+            seq = self.order_queue.open(ctx, asker, stage);
+        }
+        if by == ctx.me.id() {
+            if let Err(refusal) = self.carry_out(ctx, snapshot, order, epoch) {
+                self.order_queue.close(ctx, seq, Err(refusal));
+            }
+        } else {
+            ctx.links.want_until(by, ctx.now + ORDER_PATIENCE, ctx.now);
+            give_spec(ctx, by, &order.action);
+            ctx.send(by, Pass { seq, order: signed.clone(), epoch });
+        }
+    }
+
+    /// Sends the orders that other boards carry out once more.
+    fn pass_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        let me = ctx.me.id();
+        let mut mine = Vec::new();
+        for (seq, open) in &self.order_queue.open {
+            let Stage::WithBoard(way) = &open.stage else { continue };
+            if way.passed.by == me {
+                mine.push((*seq, way.order.clone(), way.passed.epoch));
+            } else {
+                let (order, epoch) = ((*way.signed).clone(), way.passed.epoch);
+                give_spec(ctx, way.passed.by, &way.order.action);
+                ctx.send(way.passed.by, Pass { seq: *seq, order, epoch });
+            }
+        }
+        for (seq, order, epoch) in mine {
+            if let Err(refusal) = self.carry_out(ctx, snapshot, &order, epoch) {
+                self.order_queue.close(ctx, seq, Err(refusal));
+            }
+        }
+    }
+
+    /// As master, makes an order durable if a row will name it by its hash. Then decides about it.
+    fn keep_order(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        asker: Asker,
+        order: Order,
+        signed: &SignedOrder,
+    ) {
+        if is_passed(&order.action) {
+            let newest = ctx.directory.newest();
+            if newest.is_some_and(|newest| newest.table.orders.contains(&noted(&order))) {
+                return tell(ctx, asker, Ok(()));
+            }
+            return self.pass(ctx, snapshot, asker, &order, signed);
+        }
+        let hash = signed.hash();
+        let keeps = matches!(order.action, Action::Run(_)) && ctx.specs.get(&hash).is_none();
+        if keeps {
+            self.order_queue.open(ctx, asker, Stage::Storing(Box::new(order), hash));
+            let record = Record::Spec(Box::new(signed.clone()));
+            ctx.persist(record, Purpose::Spec(Box::new(signed.clone())));
+        } else {
+            let stage = Stage::Deciding(Box::new(order.clone()), hash);
+            let id = self.order_queue.open(ctx, asker, stage);
+            self.decide(ctx, snapshot, id, &order, hash);
+        }
+    }
+
+    /// Turns an order into a change of the newest chosen table.
+    fn decide(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        id: u64,
+        order: &Order,
+        hash: SpecHash,
+    ) {
+        let decided = match &order.action {
+            Action::Run(spec) => {
+                // Failures with the old specification say nothing about the new one.
+                let instance = Instance { service: spec.name.clone(), ordinal: 0 };
+                self.passed_over.remove(&instance);
+                self.fills.remove(&instance);
+                let Some(open) = self.order_queue.open.get_mut(&id) else { return };
+                match decide_run(ctx, snapshot, spec, hash, &mut open.search) {
+                    Ok(Some(what)) if needs_move(ctx, order, &what) => {
+                        let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
+                        let Some(signed) = signed else { return };
+                        self.order_queue.open.remove(&id);
+                        return self.pass(ctx, snapshot, asker, order, &signed);
+                    }
+                    Ok(Some(what)) => Ok(what),
+                    Ok(None) => {
+                        open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
+                        return;
+                    }
+                    Err(refusal) => Err(refusal),
+                }
+            }
+            Action::Stop(name) => decide_row(ctx, name, |row| Some(Row { retiring: true, ..row })),
+            Action::Remove { service, force } => decide_row(ctx, service, |row| {
+                (!force).then_some(Row { retiring: true, removing: true, ..row })
+            }),
+            Action::Drain { node, drained } => decide_drain(ctx, *node, *drained),
+            Action::RecoverMesh { .. } => Err(CommandError::NotHere),
+            // The board that carries out such an order gets it from `pass`.
+            Action::Move(name)
+            | Action::Checkpoint(name)
+            | Action::Restore { service: name, .. }
+            | Action::Recover { service: name, .. } => decide_row(ctx, name, Some),
+        };
+        match decided {
+            Err(error) => self.order_queue.close(ctx, id, Err(error)),
+            Ok(what) => {
+                let order = Some(noted(order));
+                self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

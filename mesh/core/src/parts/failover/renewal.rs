@@ -1,0 +1,195 @@
+//! Renewal: the active asks its standby for a lease, and the master if the standby does not answer.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::active::Run;
+use super::{AuthoritySnapshot, Failover};
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::Time;
+use crate::interface::io::Effect;
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::wire::failover::{Grant, Renew};
+
+/// How long one request keeps the link to a grantor wanted.
+const LINK_ERRAND: Duration = Duration::from_secs(30);
+
+/// A grant is remembered for so many leases: the next request to that grantor must confirm it.
+const GRANTS_KEPT: u32 = 8;
+
+/// The lease: what each grantor has granted under this epoch.
+#[derive(Debug)]
+pub struct Lease {
+    grants: BTreeMap<NodeId, Granted>,
+    pub(super) renew_at: Time,
+    /// When the link to the standby last came up.
+    linked: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Granted {
+    /// When the newest request that was granted was sent.
+    sent: Time,
+    until: Time,
+}
+
+impl Lease {
+    pub(super) fn new(now: Time) -> Self {
+        Self { grants: BTreeMap::new(), renew_at: now, linked: None }
+    }
+
+    /// Until when the instance may run, by this board's clock.
+    pub fn until(&self) -> Time {
+        self.grants.values().map(|granted| granted.until).max().unwrap_or_default()
+    }
+
+    /// Until when the instance may run by the grants of all boards but `node`.
+    pub(super) fn until_without(&self, node: &NodeId) -> Time {
+        let others = self.grants.iter().filter(|(grantor, _)| *grantor != node);
+        others.map(|(_, granted)| granted.until).max().unwrap_or_default()
+    }
+
+    /// When the newest request that this grantor has granted was sent.
+    pub(super) fn sent(&self, grantor: &NodeId) -> Option<Time> {
+        self.grants.get(grantor).map(|granted| granted.sent)
+    }
+
+    /// Whether this standby has a new link and has granted nothing since. Perhaps it was restarted, and does
+    /// not know its role yet. The promise that it may renew ends soon.
+    fn is_urgent(&self, standby: &NodeId, now: Time, heartbeat: Duration) -> bool {
+        let granted = |linked| self.sent(standby).is_some_and(|sent| sent >= linked);
+        self.linked.is_some_and(|linked| now < linked + heartbeat * 2 && !granted(linked))
+    }
+
+    /// How long the instance may still run by the grants of this board alone.
+    fn left(&self, grantor: &NodeId, now: Time) -> Duration {
+        self.grants.get(grantor).map_or(Duration::ZERO, |granted| granted.until.since(now))
+    }
+
+    /// Ignores the grants of a former standby from now on (rule `former-standby-ignored`). Grants of the new
+    /// standby and of masters count. Returns until when the removed grant was valid.
+    pub(super) fn forget(&mut self, grantor: &NodeId) -> Time {
+        self.grants.remove(grantor).map_or(Time::default(), |granted| granted.until)
+    }
+}
+
+impl Failover {
+    /// Asks for another lease, if that is due.
+    pub(super) fn renew(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+    ) {
+        let heartbeat = self.preset.heartbeat;
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if !assignment.needs_lease(ctx.now) || ctx.now < assignment.lease.renew_at {
+            return;
+        }
+        let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
+        let is_urgent =
+            standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
+        assignment.lease.renew_at = ctx.now + if is_urgent { heartbeat / 4 } else { heartbeat };
+        // An instance that is being given up needs no lease, and no board is to promise one.
+        if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
+            return;
+        }
+        let row = &assignment.row;
+        let fresh = |node: &NodeId, within: Duration| {
+            assignment.lease.sent(node).is_some_and(|sent| ctx.now.since(sent) <= within)
+        };
+        let mut grantors: Vec<NodeId> = standby.into_iter().collect();
+        // Normally the pair needs no master. It needs one if the standby has been silent for two heartbeats
+        // or is about to be replaced, or if there is no lease yet.
+        let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
+        if !pair_holds || row.fill.is_some() {
+            let masters = snapshot.masters();
+            // The known master, or all boards that might be master if it does not grant.
+            let one = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
+            grantors.extend(one.map_or(masters, |master| vec![master]));
+        }
+        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        let (epoch, members) = (row.epoch, &*ctx.members);
+        let renews: Vec<(NodeId, Renew)> = grantors
+            .into_iter()
+            .map(|grantor| {
+                let acked = assignment.lease.sent(&grantor).map_or(0, |sent| sent.0);
+                let left = assignment.lease.left(&grantor, ctx.now).as_millis();
+                let left_ms = u32::try_from(left).unwrap_or(u32::MAX);
+                let life = members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation());
+                let (instance, sent) = (instance.clone(), ctx.now.0);
+                (grantor, Renew { instance, epoch, sent, acked, left_ms, life, lease_ms })
+            })
+            .collect();
+        for (at, (grantor, renew)) in renews.iter().enumerate() {
+            if renews[..at].iter().any(|(asked, _)| asked == grantor) {
+                continue;
+            }
+            if *grantor == ctx.me.id() {
+                self.on_renew(ctx, snapshot, *grantor, renew.clone());
+            } else {
+                ctx.links.want_until(*grantor, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.send(*grantor, renew.clone());
+            }
+        }
+    }
+
+    /// A link to `peer` is up. A restarted standby may renew a forgotten promise only while that promise
+    /// lasts, so it is asked at once and often.
+    pub(crate) fn on_linked(&mut self, peer: NodeId, now: Time) {
+        let heartbeat = self.preset.heartbeat;
+        for assignment in self.assignments.values_mut() {
+            // A peer that connects again and again is not asked each time.
+            let rests = assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
+            if assignment.row.standby == Some(peer) && !rests {
+                (assignment.lease.renew_at, assignment.lease.linked) = (now, Some(now));
+            }
+        }
+    }
+
+    /// Handles the grant of a lease.
+    pub(crate) fn on_grant(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        grant: &Grant,
+    ) {
+        let kill_bound = self.preset.kill_bound;
+        let Some(assignment) = self.assignments.get_mut(&grant.instance) else { return };
+        // A grant of a former standby must not prolong the lease: the new standby counts the silence (rule
+        // `former-standby-ignored`).
+        let standby = assignment.row.standby == Some(from) && !assignment.is_switching();
+        let counts = standby || (grant.as_master && snapshot.masters().contains(&from));
+        if assignment.row.epoch != grant.epoch || !assignment.needs_lease(ctx.now) || !counts {
+            return;
+        }
+        let sent = Time(grant.sent);
+        if sent > ctx.now {
+            return ctx.misbehaved(from, "a grant of a request that was never made");
+        }
+        let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
+        let before = assignment.lease.until();
+        let granted =
+            assignment.lease.grants.entry(from).or_insert(Granted { sent, until: Time::default() });
+        granted.sent = granted.sent.max(sent);
+        granted.until = granted.until.max(sent + lease);
+        let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
+        assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
+        let until = assignment.lease.until();
+        if until <= before || until <= ctx.now + kill_bound {
+            return;
+        }
+        match assignment.run {
+            Run::Stopping if !assignment.is_saving(ctx.now) => {}
+            Run::Starting | Run::Running | Run::Stopping => {
+                let (instance, epoch) = (grant.instance.clone(), grant.epoch);
+                ctx.out.push(Effect::Extend { instance, epoch, until });
+            }
+            Run::Idle => self.start_if_allowed(ctx, &grant.instance),
+            Run::Waiting(_) => {}
+        }
+        self.hand_over(ctx, &grant.instance);
+    }
+}

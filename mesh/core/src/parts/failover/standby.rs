@@ -1,0 +1,179 @@
+//! The standby: counts the silence of the active, and takes over.
+//!
+//! Silence only *starts* a takeover. The standby asks the master when it has heard nothing for L + t and its
+//! own promise is over. The master agrees when its promise is over too. Only the row that the master then
+//! commits allows the start (rule `votes-decide`).
+
+use core::time::Duration;
+
+use super::{AuthoritySnapshot, Failover, want_spec};
+use crate::base::id::Epoch;
+use crate::base::machine::Time;
+use crate::interface::io::Event;
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::state::table::{CheckpointId, Row};
+use crate::wire::failover::Claimed;
+
+/// The name in release 0.1.0.
+#[doc(hidden)]
+pub type Vigil = StandbyWatch;
+
+/// A standby that cannot start the service waits so much longer before it takes over to pass the service on:
+/// the former active may only be restarting.
+const UNABLE_PATIENCE: Duration = Duration::from_secs(30);
+/// A claim to take over reaches a master within this time: a dead connection is closed earlier.
+const TAKE_LASTS: Duration = Duration::from_secs(20);
+/// How long one look keeps the link to the master wanted.
+const LINK_ERRAND: Duration = Duration::from_secs(30);
+
+/// An instance that this board stands by for.
+#[derive(Clone, Copy, Debug)]
+pub struct StandbyWatch {
+    epoch: Epoch,
+    /// When this board learnt that it is the standby in this epoch. Earlier silence says nothing: the active
+    /// may have lived on leases of another standby (rule `former-standby-ignored`).
+    learnt: Time,
+    pub(super) look_at: Time,
+    /// When this board last asked to take over.
+    asked: Option<Time>,
+}
+
+impl Failover {
+    /// Takes up rows that name this board as standby, and drops those that do not any more. Returns whether
+    /// anything changed.
+    pub(super) fn follow_standby_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let me = ctx.me.id();
+        let Some(newest) = ctx.directory.newest() else { return false };
+        // A service is only removed when its standby says that it promises nothing any more.
+        let stands = |row: &Row| row.standby == Some(me) && (!row.retiring || row.removing);
+        let before = self.standby_watches.len();
+        self.standby_watches.retain(|instance, _| newest.table.row(instance).is_some_and(stands));
+        let mut changed = self.standby_watches.len() != before;
+        let mut lacking: Vec<Row> = Vec::new();
+        for row in newest.table.rows.iter().filter(|row| stands(row)) {
+            let known =
+                self.standby_watches.get_mut(&row.instance()).filter(|v| v.epoch == row.epoch);
+            match known {
+                // The row has changed: perhaps this board may take over now.
+                Some(watch) => watch.look_at = ctx.now,
+                None => {
+                    if ctx.specs.get(&row.spec).is_none() {
+                        lacking.push(row.clone());
+                    }
+                    let watch = StandbyWatch {
+                        epoch: row.epoch,
+                        learnt: ctx.now,
+                        look_at: ctx.now,
+                        asked: None,
+                    };
+                    self.standby_watches.insert(row.instance(), watch);
+                    changed = true;
+                }
+            }
+        }
+        let filled = |row: &Row| row.fill == Some(me);
+        changed |= newest.table.rows.iter().any(filled);
+        for row in lacking {
+            want_spec(ctx, &row);
+        }
+        changed
+    }
+
+    /// Takes over instances whose active has been silent for too long.
+    pub(super) fn watch_actives(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let due: Vec<Instance> = self
+            .standby_watches
+            .iter()
+            .filter(|(_, watch)| watch.look_at <= ctx.now)
+            .map(|(instance, _)| instance.clone())
+            .collect();
+        for instance in due {
+            let Some(row) = self.row(ctx, &instance) else { continue };
+            if let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) {
+                // The link must be ready when the active dies: finding the way to the master takes time.
+                ctx.links.want_until(master, ctx.now + LINK_ERRAND, ctx.now);
+            }
+            if row.removing {
+                self.claim_stopped(ctx, snapshot, &row);
+                continue;
+            }
+            let free_at = self.may_take_at(&row);
+            let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+            let own = ctx.holdings.take_from(&row);
+            let from = if stateless { Some(CheckpointId::default()) } else { own };
+            let heartbeat = self.preset.heartbeat;
+            let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
+            if ctx.now < free_at {
+                watch.look_at = free_at;
+                continue;
+            }
+            watch.look_at = ctx.now + heartbeat;
+            if ctx.specs.get(&row.spec).is_none() {
+                want_spec(ctx, &row);
+            }
+            let returns = !row.lost && ctx.now < free_at + UNABLE_PATIENCE;
+            let waits = returns && self.unable(&instance).is_some();
+            let Some(from) = from.filter(|_| row.ready && !waits) else { continue };
+            let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
+            if watch.asked.replace(ctx.now).is_none() {
+                let epoch = row.epoch.0;
+                ctx.event(Event::Takes { instance: instance.to_string(), epoch });
+            }
+            self.claim(ctx, snapshot, &row, Claimed::Take { from });
+        }
+    }
+
+    /// Whether this board has asked to take an instance over, and may still get it.
+    pub(crate) fn may_be_given(&self, instance: &Instance, now: Time) -> bool {
+        let asked = self.standby_watches.get(instance).and_then(|watch| watch.asked);
+        asked.is_some_and(|asked| now.since(asked) < TAKE_LASTS)
+    }
+
+    /// Tells the master that this board promises the active of a removed instance nothing any more.
+    fn claim_stopped(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+    ) {
+        let instance = row.instance();
+        let promise = self.granted.get(&instance).map_or(Time::default(), |g| g.promise.until());
+        let free_at = promise.max(self.silent_until);
+        if let Some(watch) = self.standby_watches.get_mut(&instance) {
+            watch.look_at = free_at.max(ctx.now + self.preset.heartbeat);
+        }
+        if ctx.now >= free_at {
+            self.claim(ctx, snapshot, row, Claimed::Stopped);
+        }
+    }
+
+    /// Whether this board, as standby, heard the active within the last two heartbeats. Then the active does
+    /// not count as gone before other boards miss it too.
+    pub(crate) fn hears_active(&self, row: &Row, now: Time) -> bool {
+        now.since(self.heard_active(row)) <= self.preset.heartbeat * 2
+    }
+
+    /// When this board last heard the active, or became its standby. `NEVER` if it is not the standby.
+    fn heard_active(&self, row: &Row) -> Time {
+        let instance = row.instance();
+        let learnt = self.standby_watches.get(&instance).map_or(Time::NEVER, |watch| watch.learnt);
+        let granted = self.granted.get(&instance);
+        let mine = granted.filter(|g| g.to == row.active && g.epoch == row.epoch);
+        mine.map_or(learnt, |granted| granted.heard.max(learnt))
+    }
+
+    /// When this board may ask for the instance. The active must have been silent for L + t, counted from
+    /// when it was last heard or from when this board became its standby. No promise of this board,
+    /// remembered or forgotten, may bind it.
+    fn may_take_at(&self, row: &Row) -> Time {
+        let granted = self.granted.get(&row.instance());
+        let silence = self.heard_active(row) + self.preset.lease + self.preset.grace;
+        let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
+        silence.max(promise).max(self.silent_until)
+    }
+}

@@ -1,0 +1,142 @@
+//! Which orders count: those of operators that may give orders, and only in time.
+
+use super::*;
+use crate::base::id::Keypair;
+use crate::service::order::samples::{order_of, ticket, ticket_until};
+use crate::trust::judge::CLOCKS_APART_MAX;
+use crate::trust::ticket::{Revocation, Revoked, Role};
+
+const DAY: u64 = 86_400;
+
+impl Bench {
+    fn revokes(&mut self, target: Revoked) {
+        let mesh = self.around.me.belonging.mesh;
+        let revocation = Revocation { mesh, target, at: 0 };
+        let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
+        assert!(self.around.members.revoke(target, signed));
+    }
+
+    /// What this board, which is master, says to an order to stop a service that does not exist.
+    fn judges(&mut self, signed: SignedOrder) -> String {
+        self.reigns(60_000);
+        let effects = self.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed));
+        Self::told(&effects).unwrap()
+    }
+
+    fn clock(&mut self, unix: u64) {
+        self.around.time.read_clock(unix, at(0));
+    }
+}
+
+fn stops(issued: u64) -> SignedOrder {
+    order_of(&ticket(Role::Operator), issued, 7, Action::Stop(name()))
+}
+
+#[test]
+fn an_order_of_a_revoked_operator_is_refused_everywhere() {
+    let by_ticket = Revoked::Ticket(ticket(Role::Operator).id());
+    let by_key = Revoked::Node(Keypair::from_seed(&[2; 32]).public());
+    for target in [by_ticket, by_key] {
+        let mut bench = Bench::new();
+        bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
+        let before = stops(BUILD_UNIX);
+        assert_eq!(bench.says(Action::Stop(name())), None, "it waits for a master");
+        bench.revokes(target);
+        assert_eq!(bench.says(Action::Stop(name())).as_deref(), Some("refused"), "passed on");
+        assert_eq!(bench.judges(before), "refused", "as master");
+        let (two, order) = (bench.two, order(8, Action::Checkpoint(name())));
+        bench.snapshot = AuthoritySnapshot { master: Some(two), ..Default::default() };
+        let pass = Pass { seq: 5, order, epoch: Epoch(3) };
+        bench.failover.take_notices();
+        bench.act(100, |f, ctx, snapshot| f.on_pass(ctx, snapshot, two, &pass));
+        assert_eq!(bench.failover.take_notices(), [], "as the board that carries it out");
+    }
+}
+
+#[test]
+fn an_order_that_is_being_stored_when_its_operator_is_revoked_is_refused() {
+    let mut bench = Bench::new();
+    bench.reigns(60_000);
+    bench.follows(0, vec![]);
+    let signed = order(7, run_order(|_| ()));
+    let hash = signed.hash();
+    assert_eq!(bench.says(run_order(|_| ())), None);
+    bench.revokes(Revoked::Ticket(ticket(Role::Operator).id()));
+    bench.around.specs.put(signed).unwrap();
+    let effects = bench.act(110, |f, ctx, snapshot| f.on_spec_kept(ctx, snapshot, &hash));
+    assert_eq!(Bench::told(&effects).as_deref(), Some("refused"));
+    assert!(bench.change().is_none());
+}
+
+#[test]
+fn a_service_of_a_revoked_operator_runs_on_until_another_one_runs_its_file() {
+    let mut bench = Bench::new();
+    bench.reigns(60_000);
+    let old = bench.runs(false);
+    let row = Row { spec: old, ..row("kv", bench.one, Some(bench.two)) };
+    bench.follows(0, vec![row]);
+    let again = |bench: &mut Bench| {
+        let ticket = ticket_until(Role::Operator, BUILD_UNIX + DAY);
+        let signed = order_of(&ticket, BUILD_UNIX, 9, run_order(|_| ()));
+        let hash = bench.around.specs.put(signed.clone()).unwrap();
+        bench.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed));
+        (bench.changed_row().unwrap().spec, hash)
+    };
+    assert_eq!(again(&mut bench).0, old, "the same file again changes nothing");
+    bench.revokes(Revoked::Ticket(ticket(Role::Operator).id()));
+    let (now, new) = again(&mut bench);
+    assert_eq!(now, new);
+}
+
+#[test]
+fn an_operator_gives_orders_until_its_ticket_expires() {
+    let says = |expires, unix| {
+        let mut bench = Bench::new();
+        bench.follows(0, vec![]);
+        bench.clock(unix);
+        let ticket = ticket_until(Role::Operator, expires);
+        bench.judges(order_of(&ticket, unix, 7, Action::Stop(name())))
+    };
+    let end = BUILD_UNIX + DAY;
+    assert_eq!(says(end, end - 1), "not-found");
+    assert_eq!(says(end, end), "refused");
+    assert_eq!(says(0, end + 1_000 * DAY), "not-found");
+}
+
+#[test]
+fn the_clock_of_the_master_decides_whether_an_order_is_in_time() {
+    let now = BUILD_UNIX + 1_000 * DAY;
+    let says = |clock, issued| {
+        let mut bench = Bench::new();
+        bench.follows(0, vec![]);
+        bench.clock(clock);
+        bench.judges(stops(issued))
+    };
+    assert_eq!(says(now, now), "not-found");
+    assert_eq!(says(now, now - 60), "refused");
+    assert_eq!(says(now, now + CLOCKS_APART_MAX), "not-found", "a wrong time zone");
+    assert_eq!(says(now, now + CLOCKS_APART_MAX + 1), "refused");
+    assert_eq!(says(7, now), "not-found", "the master has no clock");
+}
+
+#[test]
+fn boards_that_do_not_decide_may_have_another_time() {
+    let now = BUILD_UNIX + 1_000 * DAY;
+    let mut bench = Bench::new();
+    let two = bench.two;
+    bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
+    bench.snapshot.master = Some(two);
+    let mut passes = |clock, number| {
+        bench.clock(clock);
+        let order = order_of(&ticket(Role::Operator), now, number, Action::Checkpoint(name()));
+        let pass = Pass { seq: 5, order, epoch: Epoch(3) };
+        bench.failover.take_notices();
+        bench.act(100, |f, ctx, snapshot| f.on_pass(ctx, snapshot, two, &pass));
+        bench.failover.take_notices().len()
+    };
+    assert_eq!(passes(now - 100 * DAY, 1), 1);
+    assert_eq!(passes(now + CLOCKS_APART_MAX, 2), 1);
+    assert_eq!(passes(now + CLOCKS_APART_MAX + 60, 3), 0, "anybody could repeat it for ever");
+    let effects = bench.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, stops(now)));
+    assert_eq!(Bench::told(&effects), None, "it goes to the master");
+}

@@ -1,0 +1,177 @@
+//! The outbox collects the news for each link for a moment, so that one message carries many facts.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::base::bounded::List;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::wire::gossip::{FACTS_MAX, Fact, Facts};
+
+/// Facts that wait for one link. If there are more, the oldest ones are dropped, and the digest repairs that.
+pub const QUEUE_MAX: usize = 2048;
+/// The shortest time between two messages to one link, for urgent news too. Otherwise each fact would cost a
+/// message.
+const URGENT_PAUSE: Duration = Duration::from_millis(10);
+/// The most large facts in one message. A `Joined` takes up to 12 KiB, and the message must fit a frame.
+const LARGE_MAX: usize = 8;
+
+/// The news that waits to be sent.
+#[derive(Default, Debug)]
+pub struct Outbox {
+    links: BTreeMap<NodeId, Queue>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    facts: VecDeque<Fact>,
+    flush_at: Time,
+    /// No message leaves before this time, however urgent it is.
+    free_at: Time,
+}
+
+/// Whether others wait for this fact: which board runs a service, and where it can be reached. In a planned
+/// move both follow directly after other news.
+fn is_urgent(fact: &Fact) -> bool {
+    matches!(fact, Fact::Table(_) | Fact::Serving(_))
+}
+
+impl Outbox {
+    /// Adds a fact for one link. It leaves at once if the link was quiet or the fact is urgent. Otherwise it
+    /// leaves with others, `coalesce` after the last message.
+    pub fn push(&mut self, to: NodeId, fact: Fact, now: Time) {
+        let new = || Queue { facts: VecDeque::new(), flush_at: now, free_at: now };
+        let queue = self.links.entry(to).or_insert_with(new);
+        queue.flush_at = if is_urgent(&fact) { queue.free_at } else { queue.flush_at }.max(now);
+        if queue.facts.len() == QUEUE_MAX {
+            queue.facts.pop_front();
+        }
+        queue.facts.push_back(fact);
+    }
+
+    /// Forgets a link and the facts that wait for it.
+    pub fn drop_link(&mut self, link: &NodeId) {
+        self.links.remove(link);
+    }
+
+    /// The messages that are due.
+    pub fn flush(&mut self, now: Time, coalesce: Duration) -> Vec<(NodeId, Facts)> {
+        let mut messages = Vec::new();
+        for (link, queue) in &mut self.links {
+            if queue.facts.is_empty() || now < queue.flush_at {
+                continue;
+            }
+            let mut large = 0;
+            let mut facts = List::<Fact, FACTS_MAX>::new();
+            while let Some(fact) = queue.facts.pop_front() {
+                // One table takes up to 128 KiB, so no large fact follows it in the same message.
+                large += match &fact {
+                    Fact::Table(_) | Fact::Chosen(_) | Fact::Recovered(_) => LARGE_MAX,
+                    Fact::Joined(_) => 1,
+                    _ => 0,
+                };
+                let fits = large <= LARGE_MAX;
+                match if fits { facts.push(fact) } else { Err(fact) } {
+                    Ok(()) => {}
+                    Err(fact) => {
+                        queue.facts.push_front(fact);
+                        break;
+                    }
+                }
+            }
+            queue.free_at = now + URGENT_PAUSE;
+            let urgent = queue.facts.iter().any(is_urgent);
+            queue.flush_at = if urgent { queue.free_at } else { now + coalesce };
+            messages.push((*link, Facts { facts }));
+        }
+        self.links.retain(|_, queue| !queue.facts.is_empty() || now < queue.flush_at);
+        messages
+    }
+
+    /// The time when [`Outbox::flush`] next has something to send.
+    pub fn due(&self) -> Option<Time> {
+        self.links.values().filter(|queue| !queue.facts.is_empty()).map(|q| q.flush_at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{Incarnation, PublicKey};
+    use crate::parts::call_context::samples::at;
+    use crate::state::directory::Announcement;
+
+    const COALESCE: Duration = Duration::from_millis(100);
+    const LINK: NodeId = PublicKey([1; 32]);
+
+    #[test]
+    fn urgent_news_waits_only_for_a_short_pause() {
+        let rumour = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
+        let chosen = || {
+            let table = Default::default();
+            Fact::Table(Box::new(Announcement { master: LINK, table }.into()))
+        };
+        for (fact, due) in [(rumour(), 100), (chosen(), 10)] {
+            let mut outbox = Outbox::default();
+            outbox.push(LINK, rumour(), at(0));
+            assert_eq!(outbox.flush(at(0), COALESCE).len(), 1, "the link was quiet");
+            outbox.push(LINK, fact, at(1));
+            assert_eq!(outbox.due(), Some(at(due)));
+            assert_eq!(outbox.flush(at(due - 1), COALESCE).len(), 0);
+            assert_eq!(outbox.flush(at(due), COALESCE).len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_lost_link_drops_its_facts_and_a_full_queue_drops_the_oldest() {
+        let rumour = |n| Fact::Down { subject: LINK, incarnation: Incarnation(n) };
+        let mut outbox = Outbox::default();
+        outbox.push(LINK, rumour(0), at(0));
+        outbox.drop_link(&LINK);
+        assert_eq!((outbox.flush(at(0), COALESCE).len(), outbox.due()), (0, None));
+        for n in 0..=QUEUE_MAX as u64 {
+            outbox.push(LINK, rumour(n), at(0));
+        }
+        let messages = outbox.flush(at(0), COALESCE);
+        assert_eq!(messages[0].1.facts[0], rumour(1));
+        assert_eq!(messages[0].1.facts.len(), FACTS_MAX);
+        assert_eq!(outbox.due(), Some(at(100)), "the rest follows");
+    }
+
+    #[test]
+    fn a_message_holds_eight_large_facts_or_one_table() {
+        let mut around = crate::parts::call_context::samples::Surroundings::new();
+        let node = around.peer(1);
+        let joined = around.members.get(&node).expect("a member").joined();
+        let joined = || Fact::Joined(Box::new(joined.clone()));
+        let chosen = || {
+            let table = Default::default();
+            Fact::Table(Box::new(Announcement { master: LINK, table }.into()))
+        };
+        let sizes = |facts: Vec<Fact>| {
+            let mut outbox = Outbox::default();
+            facts.into_iter().for_each(|fact| outbox.push(LINK, fact, at(0)));
+            let mut sizes = Vec::new();
+            for ms in (0..1_000).step_by(100) {
+                let messages = outbox.flush(at(ms), COALESCE);
+                sizes.extend(messages.iter().map(|(_, facts)| facts.facts.len()));
+            }
+            sizes
+        };
+        assert_eq!(sizes((0..20).map(|_| joined()).collect()), [8, 8, 4]);
+        let rumour = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
+        assert_eq!(sizes(vec![rumour(), chosen(), joined(), rumour()]), [2, 2]);
+        assert_eq!(sizes(vec![chosen(), chosen()]), [1, 1]);
+    }
+
+    #[test]
+    fn a_quiet_link_is_forgotten() {
+        let mut outbox = Outbox::default();
+        outbox.push(LINK, Fact::Down { subject: LINK, incarnation: Incarnation(1) }, at(0));
+        outbox.flush(at(0), COALESCE);
+        outbox.flush(at(99), COALESCE);
+        assert_eq!(outbox.links.len(), 1, "the next fact would wait");
+        outbox.flush(at(100), COALESCE);
+        assert_eq!(outbox.links.len(), 0);
+    }
+}

@@ -1,0 +1,4 @@
+//! Choices as pure functions: which board runs a service, and which board relays.
+
+pub mod paths;
+pub mod placement;

@@ -1,0 +1,9 @@
+//! What an operator orders: the specification of a service, and the signed order that carries it.
+
+pub mod address;
+pub mod containers;
+pub mod drill;
+pub mod exit;
+pub mod health;
+pub mod order;
+pub mod spec;

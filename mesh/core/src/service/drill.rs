@@ -1,0 +1,90 @@
+//! The restore drill: a standby starts its newest copy without a network, checks it, and throws it away. So a copy that does
+//! not start is found before it is needed.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::containers::{Container, Source};
+use super::spec::ServiceSpec;
+use crate::base::bounded::Text;
+use crate::base::id::NodeId;
+
+/// The longest reason for a failed drill, bytes.
+pub const FAULT_BYTES_MAX: usize = 400;
+/// Each drill writes the whole state once, and SD cards wear out.
+const EVERY: Duration = Duration::from_secs(24 * 3600);
+/// Folders of a board with settings such as the time zone, and without sockets.
+const HARMLESS: [&str; 2] = ["/etc/", "/usr/"];
+
+/// The result of a drill.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Drill {
+    /// The standby.
+    pub node: NodeId,
+    /// When it ended by the clock of the standby, unix seconds.
+    pub at: u64,
+    /// The time until the copy worked or failed, milliseconds.
+    pub took_ms: u32,
+    /// Why the copy did not work, for people. Empty: it worked.
+    pub fault: Text<FAULT_BYTES_MAX>,
+}
+
+impl ServiceSpec {
+    /// The time between two drills. None: there are no drills.
+    ///
+    /// A drill is a second copy of the service. So only an operator can allow it for a service that could act on the board or
+    /// its devices.
+    pub fn drill_every(&self) -> Option<Duration> {
+        match self.later.drill_ms {
+            Some(0) => None,
+            Some(ms) => Some(Duration::from_millis(ms.into())),
+            None => self.containers()?.containers.iter().all(is_enclosed).then_some(EVERY),
+        }
+    }
+}
+
+fn is_enclosed(container: &Container) -> bool {
+    let harmless = container.mounts.iter().all(|mount| match &mount.source {
+        Source::Board(path) => mount.read_only && HARMLESS.iter().any(|it| path.starts_with(it)),
+        Source::Volume(_) | Source::Tmpfs(_) => true,
+    });
+    // Such capabilities set the clock of the board, load modules or mount disks.
+    let mut added = container.cap_add.iter().map(|name| name.to_uppercase());
+    let rules_board = added.any(|name| name == "ALL" || name.contains("SYS_"));
+    harmless && container.devices.is_empty() && !container.privileged && !rules_board
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::containers::{Containers, Device, Mount};
+    use crate::service::order::samples::spec;
+
+    fn every(change: impl FnOnce(&mut Container)) -> Option<Duration> {
+        let mut container = Container { name: "web".to_owned(), ..Container::default() };
+        change(&mut container);
+        let all = Containers { containers: vec![container], ..Containers::default() };
+        let mut spec = spec();
+        spec.later.containers = Text::capped(&all.to_json().unwrap());
+        spec.drill_every()
+    }
+
+    #[test]
+    fn no_second_copy_starts_by_itself_if_it_could_act_on_the_board() {
+        let mount = |path: &str, read_only| {
+            let mount =
+                Mount { target: "/x".into(), source: Source::Board(path.into()), read_only };
+            every(|it| it.mounts.push(mount))
+        };
+        assert_eq!(mount("/etc/localtime", true), Some(EVERY));
+        assert_eq!(mount("/etc/localtime", false), None);
+        assert_eq!(mount("/run/dbus", true), None);
+        let device =
+            Device { board: "/dev/a".into(), container: "/dev/a".into(), rights: "r".into() };
+        assert_eq!(every(|it| it.devices.push(device)), None);
+        assert_eq!(every(|it| it.privileged = true), None);
+        assert_eq!(every(|it| it.cap_add = ["SYS_TIME".to_owned()].into()), None);
+        assert_eq!(spec().drill_every(), None, "a process");
+    }
+}

@@ -1,0 +1,453 @@
+//! Orders: changes that an operator wants and has signed.
+//!
+//! The master checks the signature before it changes the table, and the board that runs a service checks it
+//! again. So an attacker who controls a member cannot start a program on other boards.
+
+use serde::{Deserialize, Serialize};
+
+use super::address::{FLOATING_MAX, FloatingAddress};
+use super::drill::Drill;
+use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
+use crate::base::bounded::{List, Text};
+use crate::base::codec::{self, CodecError};
+use crate::base::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
+use crate::base::signed::{Signable, Signed};
+use crate::state::specs::SpecHash;
+use crate::state::table::CheckpointId;
+use crate::trust::record::Name;
+use crate::trust::ticket::{ChainError, Credential};
+
+/// The largest order in bytes, with the specification.
+pub const ORDER_BYTES_MAX: usize = 40 * 1024;
+/// The longest time between issue and expiry in seconds. Nonces are kept for this time.
+pub const ORDER_SECONDS_MAX: u64 = 300;
+
+/// The longest explanation of why an instance does not run, bytes.
+pub const SERVING_WHY_BYTES_MAX: usize = 256;
+
+/// The longest explanation of why addresses do not lead to a service, bytes.
+pub const ADDRESS_FAULT_BYTES_MAX: usize = 1024;
+
+/// How many boards one order may name as gone for good.
+pub const DEAD_MAX: usize = 16;
+
+/// A change that an operator wants.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Order {
+    /// The mesh that it is for.
+    pub mesh: MeshId,
+    /// The cell that it is for.
+    pub cell: CellId,
+    /// The key of the operator, which also signs the order.
+    pub operator: PublicKey,
+    /// A random number: an order with the same number is not carried out again.
+    pub nonce: [u8; 16],
+    /// The time of the order by the operator's clock, unix seconds.
+    pub issued: u64,
+    /// The time at which the order becomes invalid, unix seconds.
+    pub expires: u64,
+    /// The change.
+    pub action: Action,
+}
+
+/// The change that an order asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Action {
+    /// Run this service, or change it to this specification.
+    Run(Box<ServiceSpec>),
+    /// Stop the service. Keep its row and its state.
+    Stop(Name),
+    /// Stop the service and delete its row.
+    Remove {
+        /// The service.
+        service: Name,
+        /// Do not wait for the report that the service has stopped, because its boards are gone for good.
+        force: bool,
+    },
+    /// Move the service to its standby.
+    Move(Name),
+    /// Make a checkpoint of the service now.
+    Checkpoint(Name),
+    /// Start the service again on its board, from an older state that the board keeps.
+    Restore {
+        /// The service.
+        service: Name,
+        /// The state.
+        at: CheckpointId,
+    },
+    /// Start the service on a board from the newest state there. The boards that may hold a newer state are
+    /// gone for good (rule `forced-recovery`).
+    Recover {
+        /// The service.
+        service: Name,
+        /// The board that has the state and shall run the service.
+        from: NodeId,
+    },
+    /// The board that gets this order decides alone from now on, until other boards become voters. The named
+    /// voters are gone for good (rule `forced-recovery`). This order is never passed on.
+    RecoverMesh {
+        /// The boards that are gone.
+        dead: List<NodeId, DEAD_MAX>,
+        /// The number of the generation that begins, so that the order cannot be repeated later. 0: a program
+        /// of release 0.1.0 made the order.
+        begins: u32,
+        /// The board that decides alone.
+        alone: Option<NodeId>,
+    },
+    /// Drain a board, so that it hosts and decides nothing. Or end that.
+    Drain {
+        /// The board.
+        node: NodeId,
+        /// True to drain, false to end it.
+        drained: bool,
+    },
+}
+
+impl Signable for Order {
+    const DOMAIN: Domain = Domain::Command;
+}
+
+/// An order, its signature, and the proof that its signer is an operator.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SignedOrder {
+    /// The order.
+    pub order: Signed<Order, ORDER_BYTES_MAX>,
+    /// The chain root → ticket with the operator role → operator key.
+    pub credential: Credential,
+}
+
+/// Why an order is rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OrderError {
+    /// The signer is no operator of this mesh.
+    #[error("the order is not signed by an operator of this mesh: {0}")]
+    Chain(#[from] ChainError),
+    /// The signature or the encoding is wrong.
+    #[error("the order is damaged or forged")]
+    Forged,
+    /// The order is for another mesh or cell.
+    #[error("the order is for another mesh or cell")]
+    Elsewhere,
+    /// The order has expired, or is valid for too long.
+    #[error(
+        "the order has expired by the clock of the master: set that clock, or the clock of the board that the order was given on"
+    )]
+    Expired,
+    /// The order comes from the future.
+    #[error(
+        "the order is dated more than a day ahead of the clock of the master: set that clock, or the clock of the board that the order was given on"
+    )]
+    Ahead,
+    /// The root key revoked the operator's key or its ticket.
+    #[error(
+        "the operator was revoked: remove operator.key and operator.credential from the data folder. If root.key is there, the next order makes new ones. If not, stop the board and run `hedgerow join` with a new ticket of the role operator"
+    )]
+    Revoked,
+    /// The operator's ticket has expired, or the certificate of the delegate that signed it.
+    #[error(
+        "the operator's ticket has expired: remove operator.key and operator.credential from the data folder. If root.key is there, the next order makes new ones. If not, stop the board and run `hedgerow join` with a new ticket of the role operator"
+    )]
+    TicketExpired,
+    /// The specification cannot be run.
+    #[error(transparent)]
+    Spec(#[from] SpecError),
+}
+
+impl Order {
+    /// Checks that the order has not expired at the time `unix`, and does not last for too long.
+    ///
+    /// # Errors
+    /// `Expired`.
+    pub fn check_time(&self, unix: u64) -> Result<(), OrderError> {
+        let lasts = self.expires.saturating_sub(self.issued);
+        match unix >= self.expires || lasts > ORDER_SECONDS_MAX {
+            true => Err(OrderError::Expired),
+            false => Ok(()),
+        }
+    }
+}
+
+impl SignedOrder {
+    /// Signs an order.
+    ///
+    /// # Errors
+    /// It is larger than [`ORDER_BYTES_MAX`].
+    pub fn seal(order: &Order, key: &Keypair, credential: Credential) -> Result<Self, CodecError> {
+        Ok(Self { order: Signed::seal(order, key)?, credential })
+    }
+
+    /// The order, if an operator of this mesh signed it. An order that has expired is accepted too, because
+    /// running services stay.
+    ///
+    /// # Errors
+    /// The order is not genuine, or nobody could carry it out.
+    pub fn verify(&self, root: &PublicKey, cell: CellId) -> Result<Order, OrderError> {
+        let claimed = self.order.peek().map_err(|_| OrderError::Forged)?;
+        self.credential.verify_operator(root, &claimed.operator)?;
+        let order = self.order.open(&claimed.operator).map_err(|_| OrderError::Forged)?;
+        if order.mesh != MeshId::of_root(root) || order.cell != cell {
+            return Err(OrderError::Elsewhere);
+        }
+        if let Action::Run(spec) = &order.action {
+            spec.check()?;
+        }
+        Ok(order)
+    }
+
+    /// As [`SignedOrder::verify`], for a new order: an expired one is rejected.
+    ///
+    /// # Errors
+    /// Those of [`SignedOrder::verify`], and the order has expired.
+    pub fn verify_fresh(
+        &self,
+        root: &PublicKey,
+        cell: CellId,
+        unix: u64,
+    ) -> Result<Order, OrderError> {
+        let order = self.verify(root, cell)?;
+        order.check_time(unix)?;
+        Ok(order)
+    }
+
+    /// The hash by which a row of the table names its specification.
+    pub fn hash(&self) -> [u8; 32] {
+        let bytes = codec::encode(self).expect("an order and a credential fit a frame");
+        *blake3::hash(&bytes).as_bytes()
+    }
+}
+
+/// An instance of a service. Rows, leases and checkpoints belong to an instance.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct Instance {
+    /// The service.
+    #[serde(deserialize_with = "service_name")]
+    pub service: Name,
+    /// The number of the instance, from 0.
+    pub ordinal: u16,
+}
+
+impl core::fmt::Display for Instance {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{}", self.service)?;
+        if self.ordinal > 0 {
+            write!(f, ".{}", self.ordinal)?;
+        }
+        Ok(())
+    }
+}
+
+/// A named port of a running service and where it can be reached.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// The port's name in the service file.
+    pub name: Name,
+    /// `host:port`.
+    pub address: Text<80>,
+}
+
+/// The report of an active about its service and its endpoints. The board of the active signs it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Serving {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch that it runs under.
+    pub epoch: Epoch,
+    /// The incarnation of the board when its agent started.
+    pub life: Incarnation,
+    /// The lease clock of the board, nanoseconds. It rises with every report of one incarnation.
+    pub stamp: u64,
+    /// The board of the active, whose key signs the report.
+    pub node: NodeId,
+    /// Whether the instance runs.
+    pub runs: bool,
+    /// The hash of the order with the specification that the instance runs, or ran last.
+    pub spec: SpecHash,
+    /// If the instance does not run: how it ended, or why it could not be started. If it runs: why its state
+    /// cannot be copied. For people.
+    pub why: Text<SERVING_WHY_BYTES_MAX>,
+    /// The endpoint of each port.
+    pub endpoints: List<Endpoint, PORTS_MAX>,
+    /// Fields that came later. A board of wire version 1 can read the report only if none is given, because they are then not
+    /// written.
+    #[serde(default, skip_serializing_if = "ServingLater::is_empty")]
+    pub later: ServingLater,
+}
+
+/// The fields of [`Serving`] that wire version 3 added. They are written all or not at all.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ServingLater {
+    /// How clients reach the service wherever it runs.
+    pub reach: Reach,
+    /// The last drill of the standby.
+    pub drill: Option<Drill>,
+    /// The state of an update by a planned move. None: there is none, or it is done.
+    pub update: Option<Update>,
+}
+
+/// An update by a planned move that has not succeeded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Update {
+    /// The new version has not passed its health check yet.
+    OnTrial,
+    /// The old version runs again. The text says how the new one ended, for people.
+    Reverted(Text<SERVING_WHY_BYTES_MAX>),
+}
+
+impl ServingLater {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How clients reach a service that do not know which board runs it.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Reach {
+    /// The ports that every board answers on.
+    pub published: List<Publish, PORTS_MAX>,
+    /// The addresses that move with the service.
+    pub addresses: List<FloatingAddress, FLOATING_MAX>,
+    /// Why an address does not lead to the service. Empty: each one does. For people.
+    pub fault: Text<ADDRESS_FAULT_BYTES_MAX>,
+}
+
+impl Reach {
+    /// The ways that a specification names.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        Self {
+            published: spec.later.publish.clone(),
+            addresses: spec.later.addresses.clone(),
+            fault: Text::default(),
+        }
+    }
+}
+
+impl Serving {
+    /// Orders the reports about one instance: the highest is the newest.
+    pub fn age(&self) -> (Epoch, Incarnation, u64) {
+        (self.epoch, self.life, self.stamp)
+    }
+}
+
+impl Signable for Serving {
+    const DOMAIN: Domain = Domain::Serving;
+}
+
+/// For tests.
+#[cfg(test)]
+pub(crate) mod samples {
+    use super::*;
+    use crate::base::id::Keypair;
+    use crate::service::spec::{Commit, Limits, OnIsolation, Replicate, Restart};
+    use crate::trust::effective_time::BUILD_UNIX;
+    use crate::trust::ticket::{Bootstrap, Role, Ticket, TicketRequest};
+
+    /// A ticket of the mesh whose root key has the seed 1.
+    pub(crate) fn ticket(role: Role) -> Ticket {
+        ticket_until(role, 0)
+    }
+
+    /// The same, with an expiry in unix seconds.
+    pub(crate) fn ticket_until(role: Role, expires: u64) -> Ticket {
+        ticket_with(role, expires, &[])
+    }
+
+    /// The same, with these boards as first contacts.
+    pub(crate) fn ticket_with(role: Role, expires: u64, contacts: &[NodeId]) -> Ticket {
+        let contact = |node: &NodeId| Bootstrap { node: *node, addresses: List::new() };
+        let request = TicketRequest {
+            mesh_name: Text::capped("m"),
+            role,
+            issued: 0,
+            expires,
+            bootstrap: List::capped(contacts.iter().map(contact)),
+        };
+        let root = Keypair::from_seed(&[1; 32]);
+        Ticket::issue(&root, request, zeroize::Zeroizing::new([3; 32])).unwrap()
+    }
+
+    /// A valid order of that mesh. Each `n` gives another order.
+    pub(crate) fn order(n: u64, action: Action) -> SignedOrder {
+        order_of(&ticket(Role::Operator), BUILD_UNIX, n, action)
+    }
+
+    /// An order that is given at `issued` with this ticket.
+    pub(crate) fn order_of(ticket: &Ticket, issued: u64, n: u64, action: Action) -> SignedOrder {
+        let operator = Keypair::from_seed(&[2; 32]);
+        let mut nonce = [0; 16];
+        nonce[..8].copy_from_slice(&n.to_le_bytes());
+        let order = Order {
+            mesh: MeshId::of_root(&ticket.root),
+            cell: CellId::default(),
+            operator: operator.public(),
+            nonce,
+            issued,
+            expires: issued + 60,
+            action,
+        };
+        SignedOrder::seal(&order, &operator, ticket.bind_operator(&operator.public())).unwrap()
+    }
+
+    /// An order to run `kv`.
+    pub(crate) fn run(n: u64) -> SignedOrder {
+        order(n, Action::Run(Box::new(spec())))
+    }
+
+    /// The specification of `kv`, without a state.
+    pub(crate) fn spec() -> ServiceSpec {
+        ServiceSpec {
+            name: Text::capped("kv"),
+            command: List::capped([Text::capped("./kv")]),
+            state: None,
+            on_isolation: OnIsolation::default(),
+            ports: List::new(),
+            replicate: Replicate { every_ms: 1000, commit: Commit::Async, commit_timeout_ms: 0 },
+            classes: List::new(),
+            labels: List::new(),
+            restart: Restart { max: 3, within_ms: 60_000 },
+            limits: Limits::default(),
+            env: List::new(),
+            later: Default::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn boards_of_wire_version_1_can_read_where_a_service_runs_that_publishes_nothing() {
+        let key = Keypair::from_seed(&[3; 32]);
+        let instance = Instance { service: Text::capped("kv"), ordinal: 0 };
+        let serving = Serving {
+            instance: instance.clone(),
+            epoch: Epoch(1),
+            life: Incarnation(2),
+            stamp: 3,
+            node: key.public(),
+            runs: true,
+            spec: [4; 32],
+            why: Text::default(),
+            endpoints: List::new(),
+            later: ServingLater::default(),
+        };
+        let fields = (instance, 1_u64, 2_u64, 3_u64, key.public(), true, [4_u8; 32], "", [(); 0]);
+        let fields = codec::encode(&fields).unwrap();
+        // An empty list is one more byte, its length, and the way that is not there is none.
+        assert_eq!(codec::encode(&serving).unwrap(), [&fields[..], &[0]].concat());
+    }
+
+    #[test]
+    fn the_name_of_an_instance_cannot_lead_out_of_the_data_folder() {
+        let read = |service: &str| {
+            let sent = codec::encode(&(Text::<63>::capped(service), 0_u16)).unwrap();
+            codec::decode::<Instance>(&sent)
+        };
+        assert_eq!(read("kv-2.old_1").unwrap().to_string(), "kv-2.old_1");
+        for service in ["", ".", "..", "../kv", "/etc", "a/b", "-kv", "KV", "a\0", "a\n"] {
+            assert!(read(service).is_err(), "{service:?}");
+        }
+    }
+}

@@ -1,0 +1,430 @@
+//! The specification of a service, as an operator writes it in a service file.
+
+use core::net::IpAddr;
+use core::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
+use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
+use super::exit::Exit;
+use super::health::{Health, HealthError};
+use crate::base::bounded::{List, Text};
+use crate::base::codec;
+use crate::base::id::Digest16;
+use crate::trust::record::{Class, LABELS_MAX, Name};
+use crate::trust::secrets::Secrets;
+
+/// The most words of a command line.
+pub const COMMAND_WORDS_MAX: usize = 64;
+/// The most named ports of one service.
+pub const PORTS_MAX: usize = 8;
+/// The most environment variables of one service.
+pub const ENV_MAX: usize = 32;
+
+/// The longest description of a service, bytes.
+pub const ABOUT_BYTES_MAX: usize = 200;
+/// The most older states that a service can keep: hours and days together.
+pub const HISTORY_MAX: usize = 100;
+/// The longest name of a user or group, bytes.
+pub const USER_BYTES_MAX: usize = 32;
+
+/// One word of a command line.
+pub type Word = Text<512>;
+
+/// A service. Times are in milliseconds, sizes in bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ServiceSpec {
+    /// The name of the service, unique in the mesh.
+    pub name: Name,
+    /// The program and its arguments. `${PORT_NAME}` stands for the port of that name.
+    pub command: List<Word, COMMAND_WORDS_MAX>,
+    /// The folder that is copied to the standby, relative to the service's own folder. `None`: the service
+    /// has no state.
+    pub state: Option<Text<255>>,
+    /// The fate of the service if nobody can renew its lease.
+    pub on_isolation: OnIsolation,
+    /// The ports of the service.
+    pub ports: List<Port, PORTS_MAX>,
+    /// How the state is copied.
+    pub replicate: Replicate,
+    /// Only boards of these classes may run it. Empty: any class.
+    pub classes: List<Class, 3>,
+    /// Only boards with all of these labels may run it.
+    pub labels: List<(Name, Name), LABELS_MAX>,
+    /// How often it is started again on the same board.
+    pub restart: Restart,
+    /// The memory and the processes that it may use.
+    pub limits: Limits,
+    /// Environment variables that are added.
+    pub env: List<(Name, Word), ENV_MAX>,
+    /// Fields that came later. A board of wire version 1 can read an order only if none is given, because they
+    /// are then not written.
+    #[serde(default, skip_serializing_if = "Later::is_empty")]
+    pub later: Later,
+}
+
+/// The fields that wire version 2 and later versions added, in the order in which they came. They are written
+/// all or not at all: the codec knows a field by its place only. A new one goes to the end, its zero value
+/// means "not given", and [`ServiceSpec::wire_version`] says which boards can read it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Later {
+    /// The purpose of the service, in the operator's words.
+    pub about: Text<ABOUT_BYTES_MAX>,
+    /// The user that the service runs as, by name or number. Empty: the user of the board's agent.
+    pub user: Text<USER_BYTES_MAX>,
+    /// The group that the service runs as, by name or number. Empty: the main group of the user.
+    pub group: Text<USER_BYTES_MAX>,
+    /// The older states that each board with a copy keeps.
+    pub keep_states: KeepStates,
+    /// How a board holds the state.
+    pub engine: Engine,
+    /// The ports that every board answers on.
+    pub publish: List<Publish, PORTS_MAX>,
+    /// The addresses that move with the service.
+    pub addresses: List<FloatingAddress, FLOATING_MAX>,
+    /// The containers of the service ([`Containers`] as JSON). Empty: it has none, and `command` is its program.
+    pub containers: Text<CONTAINERS_BYTES_MAX>,
+    /// How the board of the service finds out whether it works.
+    pub health: Health,
+    /// The part that only the boards of the service can read.
+    pub secrets: Option<Secrets>,
+    /// The time between two [drills](super::drill), milliseconds. 0: no drills. None: see [`ServiceSpec::drill_every`].
+    pub drill_ms: Option<u32>,
+    /// Whether the standby tries this specification, so that the one before can go on if this one fails.
+    pub update_by_move: bool,
+}
+
+impl Later {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The older states that are kept: one for each of the last hours and days. 0 means none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct KeepStates {
+    /// The number of hours.
+    pub hourly: u16,
+    /// The number of days.
+    pub daily: u16,
+}
+
+/// How a board holds and reads the state of a service. Boards that do it in different ways work together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Engine {
+    /// Snapshots for a large state, if the board can make them; else a folder.
+    #[default]
+    Auto,
+    /// An ordinary folder.
+    Folder,
+    /// Snapshots, if the board can make them.
+    Snapshots,
+}
+
+/// A port that every board answers on. It forwards to the board that runs the service.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Publish {
+    /// The name of the service's own port.
+    pub name: Name,
+    /// The port that clients use.
+    pub port: u16,
+}
+
+/// The fate of a running service if neither standby nor master renews its lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum OnIsolation {
+    /// It is killed before its lease ends, so it never runs twice.
+    #[default]
+    Fence,
+    /// It goes on. This is for services without state.
+    KeepRunning,
+}
+
+/// A named port.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Port {
+    /// The name in the environment (`PORT_NAME`) and in `resolve`.
+    pub name: Name,
+    /// The port. 0 means any free port.
+    pub port: u16,
+}
+
+/// How the state is copied to the standby.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Replicate {
+    /// The time between two captures.
+    pub every_ms: u32,
+    /// When a commit is answered.
+    pub commit: Commit,
+    /// How long a commit waits for a standby. 0 means for ever.
+    pub commit_timeout_ms: u32,
+}
+
+/// When `commit()` is answered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Commit {
+    /// At once. A crash may lose what happened since the last confirmed state.
+    #[default]
+    Async,
+    /// When the standby holds the state.
+    Standby,
+}
+
+/// How often a service that ended is started again on the same board. After that, another board is tried.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restart {
+    /// The number of starts.
+    pub max: u16,
+    /// The time in which they are counted.
+    pub within_ms: u32,
+}
+
+/// Limits for the processes of a service. 0 means no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Limits {
+    /// Memory, bytes.
+    pub memory_bytes: u64,
+    /// Processes and threads.
+    pub pids: u32,
+}
+
+/// Why a specification cannot be run.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SpecError {
+    /// The name cannot be used as a folder or in a URL.
+    #[error(
+        "`{0}` cannot be a service's name: use up to 63 lower-case letters, digits, `-`, `_` and `.`, beginning with a letter or digit"
+    )]
+    Name(String),
+    /// There is no program to run.
+    #[error("the service has no command")]
+    NoCommand,
+    /// The state folder would be outside of the service's folder.
+    #[error(
+        "`{0}` cannot be the state folder: give a path relative to the service's folder, without `..`"
+    )]
+    State(String),
+    /// Two settings exclude each other.
+    #[error(
+        "on_isolation = \"keep-running\" and commit = \"standby\" exclude each other: an isolated service cannot reach its standby"
+    )]
+    KeepRunningCommit,
+    /// More older states than a board keeps.
+    #[error("`keep_states` asks for {0} states: hourly and daily ones are {HISTORY_MAX} at most")]
+    History(usize),
+    /// Older states of a service without state.
+    #[error("`keep_states` needs `state`: name the folder whose older states are kept")]
+    HistoryOfNothing,
+    /// A way to hold the state of a service without state.
+    #[error("`engine` needs `state`: name the folder that is copied")]
+    EngineOfNothing,
+    /// Two ports have the same name.
+    #[error("two ports are called `{0}`: give each one a name of its own")]
+    PortTwice(String),
+    /// A port is published that the service does not have.
+    #[error("`{0}` is published, but the service has no port of that name")]
+    PublishNothing(String),
+    /// The service itself uses the published port, so no board can forward it.
+    #[error(
+        "port {0} is published, so the service cannot listen on it: leave its own number out, and let the program take `PORT_NAME`"
+    )]
+    PublishOwn(u16),
+    /// Two ports are published under one number, or under 0.
+    #[error("{0} cannot be published: give each port a number of its own, from 1 on")]
+    PublishTwice(u16),
+    /// The containers of the service cannot be run.
+    #[error(transparent)]
+    Containers(#[from] ContainersError),
+    /// The volumes are not in the state folder.
+    #[error("the state folder of a service with containers is `{VOLUMES}`")]
+    Volumes,
+    /// The service cannot have this floating address.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// A floating address is there twice.
+    #[error("the address {0} is there twice: name it once")]
+    AddressTwice(IpAddr),
+    /// The health check cannot be carried out.
+    #[error(transparent)]
+    Health(#[from] HealthError),
+    /// The name of a port cannot be part of an environment variable.
+    #[error("`{0}` cannot be a port's name: use letters, digits and `_`")]
+    Port(String),
+}
+
+/// Whether a service can have this name. Folders and URLs use it as it is.
+pub fn is_service_name(name: &str) -> bool {
+    let word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    name.starts_with(word) && name.chars().all(|c| word(c) || matches!(c, '-' | '_' | '.'))
+}
+
+/// Reads the name of a service from a message or a journal, for `#[serde(deserialize_with)]`. The name becomes a
+/// part of paths, so a message with any other name cannot be decoded.
+pub(crate) fn service_name<'de, D: Deserializer<'de>>(from: D) -> Result<Name, D::Error> {
+    let name = Name::deserialize(from)?;
+    match is_service_name(&name) {
+        true => Ok(name),
+        false => Err(de::Error::custom(SpecError::Name(name.to_string()))),
+    }
+}
+
+impl ServiceSpec {
+    /// The hash of the specification. Equal specifications have equal hashes.
+    pub fn digest(&self) -> Digest16 {
+        let mut bytes = codec::encode(self).expect("a specification fits a frame");
+        // A version with more fields writes more zeros for the same specification.
+        while !self.later.is_empty() && bytes.last() == Some(&0) {
+            bytes.pop();
+        }
+        let mut digest = [0; 16];
+        digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..16]);
+        Digest16(digest)
+    }
+
+    /// The wire version that a board must speak to read this. A later field raises it only if the field is
+    /// given.
+    pub fn wire_version(&self) -> u16 {
+        let only_about = Later { about: self.later.about.clone(), ..Later::default() };
+        match &self.later {
+            later if later.is_empty() => 1,
+            later if *later == only_about => 2,
+            _ => 3,
+        }
+    }
+
+    /// The containers of the service, if it has some.
+    pub fn containers(&self) -> Option<Containers> {
+        Containers::parse(Some(&self.later.containers).filter(|json| !json.is_empty())?).ok()
+    }
+
+    /// The time that the service gets to end by itself, beyond the time that every service gets.
+    pub(crate) fn stop_grace(&self) -> Duration {
+        self.containers().map_or(Duration::ZERO, |all| stop_grace(&all.containers))
+    }
+
+    /// How often the service may end as it did now.
+    pub(crate) fn restart_after(&self, exit: &Exit) -> Restart {
+        let Restart { max, within_ms } = self.restart;
+        // Each time, the board needs a while to notice that the service does not work. Without this, a slow check
+        // would keep a service for ever on a board where it cannot work.
+        let is_unhealthy = matches!(exit, Exit::Unhealthy { .. });
+        let noticed_ms = if is_unhealthy { self.later.health.noticed_after_ms() } else { 0 };
+        let noticed_ms = noticed_ms.max(self.containers().map_or(0, |it| it.noticed_after_ms()));
+        let longer_ms = noticed_ms.saturating_mul(u32::from(max).saturating_add(1));
+        Restart { max, within_ms: within_ms.saturating_add(longer_ms) }
+    }
+
+    /// Checks whether this can be run at all. Every board checks it again, whoever signed it.
+    ///
+    /// # Errors
+    /// The specification cannot be run. The error says why.
+    pub fn check(&self) -> Result<(), SpecError> {
+        if !is_service_name(&self.name) {
+            return Err(SpecError::Name(self.name.to_string()));
+        }
+        if self.command.first().is_none_or(|program| program.is_empty()) {
+            return Err(SpecError::NoCommand);
+        }
+        if let Some(state) = &self.state {
+            let inside = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
+            if !state.split('/').all(inside) {
+                return Err(SpecError::State(state.to_string()));
+            }
+        }
+        let keeps = self.on_isolation == OnIsolation::KeepRunning;
+        if keeps && self.replicate.commit == Commit::Standby {
+            return Err(SpecError::KeepRunningCommit);
+        }
+        let KeepStates { hourly, daily } = self.later.keep_states;
+        match usize::from(hourly) + usize::from(daily) {
+            0 => {}
+            count if count > HISTORY_MAX => return Err(SpecError::History(count)),
+            _ if self.state.is_none() => return Err(SpecError::HistoryOfNothing),
+            _ => {}
+        }
+        if self.later.engine != Engine::Auto && self.state.is_none() {
+            return Err(SpecError::EngineOfNothing);
+        }
+        self.check_published()?;
+        // A container is asked in its own network, where no board answers.
+        let published = if self.later.containers.is_empty() { &*self.later.publish } else { &[] };
+        self.later.health.check(&self.ports, published)?;
+        if !self.later.containers.is_empty() {
+            Containers::parse(&self.later.containers)?;
+            if self.state.as_ref().is_none_or(|state| **state != *VOLUMES) {
+                return Err(SpecError::Volumes);
+            }
+        }
+        let addresses = &self.later.addresses;
+        for (number, address) in addresses.iter().enumerate() {
+            address.check()?;
+            if addresses.iter().take(number).any(|other| other.ip == address.ip) {
+                return Err(SpecError::AddressTwice(address.ip));
+            }
+        }
+        let part = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        match self.ports.iter().find(|port| port.name.is_empty() || !port.name.chars().all(part)) {
+            Some(port) => Err(SpecError::Port(port.name.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    fn check_published(&self) -> Result<(), SpecError> {
+        let published = &self.later.publish;
+        for (number, Publish { name, port }) in published.iter().enumerate() {
+            if !self.ports.iter().any(|own| own.name == *name) {
+                return Err(SpecError::PublishNothing(name.to_string()));
+            }
+            if self.ports.iter().any(|own| own.port == *port && *port != 0) {
+                return Err(SpecError::PublishOwn(*port));
+            }
+            if *port == 0 || published.iter().take(number).any(|other| other.port == *port) {
+                return Err(SpecError::PublishTwice(*port));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::order::samples::spec;
+
+    /// What a later version, with one field more, makes of `Later`.
+    #[derive(Serialize, Deserialize)]
+    struct Longer {
+        later: Later,
+        more: Text<32>,
+    }
+
+    #[test]
+    fn a_specification_keeps_its_digest_when_a_later_version_knows_more_fields() {
+        let old = spec();
+        let bytes = codec::encode(&old).unwrap();
+        assert_eq!(old.digest(), Digest16::of(&bytes), "as wire version 1 computes it");
+        let new = ServiceSpec {
+            later: Later { about: Text::capped("the till"), ..Later::default() },
+            ..old
+        };
+        let longer = Longer { later: new.later.clone(), more: Text::default() };
+        let bytes = [bytes, codec::encode(&longer).unwrap()].concat();
+        assert_eq!(codec::decode::<ServiceSpec>(&bytes).unwrap().digest(), new.digest());
+        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        assert_eq!(Digest16::of(&bytes[..=end]), new.digest(), "as the later version computes it");
+    }
+    #[test]
+    fn the_time_that_a_health_check_needs_does_not_count_against_restarts() {
+        let health =
+            Health { fail_after: 3, every_ms: 5_000, timeout_ms: 3_000, ..Health::default() };
+        let health = Health { grace_ms: 30_000, ..health };
+        let mut spec = spec();
+        spec.restart = Restart { max: 3, within_ms: 60_000 };
+        spec.later.health = health;
+        assert_eq!(spec.restart_after(&Exit::Code { code: 1 }), spec.restart);
+        let unhealthy = spec.restart_after(&Exit::Unhealthy { why: String::new() });
+        assert_eq!(unhealthy, Restart { max: 3, within_ms: 60_000 + 4 * 54_000 });
+    }
+}

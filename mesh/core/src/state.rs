@@ -1,0 +1,12 @@
+//! What a node knows about the mesh. The parts share this data, and each piece has one writer.
+
+pub mod change;
+pub mod directory;
+pub mod holdings;
+pub mod hosting;
+pub mod links;
+pub mod members;
+pub(crate) mod noted;
+pub mod specs;
+pub mod table;
+pub mod voters;

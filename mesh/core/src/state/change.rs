@@ -1,0 +1,60 @@
+//! A change of the table, which other parts ask the authority for, and its result. Data without behaviour.
+
+use super::table::Row;
+use crate::base::id::NodeId;
+use crate::service::order::Instance;
+
+/// A change of the table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// Names the change in its verdict.
+    pub id: u64,
+    /// The change itself.
+    pub what: ChangeOf,
+    /// The operator's order behind it: the first half of its nonce, and its expiry (unix seconds).
+    pub order: Option<(u64, u64)>,
+}
+
+/// The kinds of change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(clippy::large_enum_variant, reason = "short-lived: made, chosen, dropped")]
+pub enum ChangeOf {
+    /// A row is added, changed or removed.
+    Row {
+        /// The instance.
+        instance: Instance,
+        /// The revision that the change was made for. `None`: there must be no such row.
+        made_for: Option<u64>,
+        /// The new row, whose revision is set later. `None`: remove the row.
+        row: Option<Row>,
+    },
+    /// A board is drained, or no longer.
+    Drain {
+        /// The board.
+        node: NodeId,
+        /// True if it should run nothing and be no voter.
+        drained: bool,
+    },
+    /// A board leaves the mesh, or stays after all.
+    Leave {
+        /// The board.
+        node: NodeId,
+        /// False if it stays.
+        leaving: bool,
+    },
+}
+
+/// The result of a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// It is part of a chosen table.
+    Chosen,
+    /// The row has changed since the change was made.
+    Conflict,
+    /// The table has no room for it.
+    Full,
+    /// This node is not master. Whether the change will be chosen is unknown.
+    Unknown,
+    /// This order was already carried out.
+    Repeated,
+}

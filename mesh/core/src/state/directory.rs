@@ -1,0 +1,456 @@
+//! The directory: every board's copy of the table, and where services can be reached. Data without behaviour.
+//!
+//! A master announces each chosen table. Members pass it on and keep the newest one. This copy may be old. It
+//! says which board to ask, and never which board may run a service.
+//!
+//! A table is believed if the voters that this board knows have signed it (rule `signed-tables`, in
+//! [`voters`](super::voters)).
+//! Where a service can be reached is believed only from the active of its row (rule `active-says-where`).
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::table::{ROWS_MAX, Row, Table, Version, Voters};
+use super::voters::{KnownVoters, SignedTable, VoterChange};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::base::signed::Signed;
+use crate::service::order::{Instance, Order, Reach, Serving, SignedOrder};
+use crate::service::spec::Publish;
+use crate::wire::gossip::Fact;
+
+/// Instances whose addresses are kept.
+pub const SERVING_MAX: usize = 2 * ROWS_MAX;
+/// A board is asked for a proof at most once in this time.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+/// A chosen table and the master that announced it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Announcement {
+    /// The master that announced it.
+    pub master: NodeId,
+    /// The table.
+    pub table: Table,
+}
+
+/// The newest announcement, and where services can be reached.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Directory {
+    /// This board ignores tables older than this one: it acted on this version before it restarted.
+    floor: Version,
+    newest: Option<SignedTable>,
+    voters: KnownVoters,
+    /// The voters of this board's own table, if it is a voter.
+    own: Voters,
+    /// A newer table that this board does not believe.
+    doubted: Option<Doubted>,
+    /// When this board last asked for the proof of a table that it does not believe.
+    asked_at: Option<Time>,
+    /// When this board last asked these boards for such a proof.
+    asked: BTreeMap<NodeId, Time>,
+    serving: BTreeMap<Instance, Statements>,
+    /// How clients reach each instance wherever it runs, as the last believed statement says. This stays while another board
+    /// takes over.
+    reach: BTreeMap<Instance, Reach>,
+    /// How often something changed that can lead clients to another address.
+    moves: u64,
+}
+
+/// A table that this board does not believe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Doubted {
+    /// Its version.
+    pub version: Version,
+    /// The board that told it.
+    pub by: NodeId,
+    /// When this board heard of such a table for the first time since it last believed a newer one.
+    pub since: Time,
+    /// Its voters, until this board asks them for the proof.
+    unasked: BTreeSet<NodeId>,
+}
+
+/// What boards say about one instance. At least one of the two is there.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+struct Statements {
+    /// The newest statement of the row's active, under the row's epoch. Only this one is believed.
+    of_active: Option<Statement>,
+    /// A newer statement, or the only one. It counts if a later table says so: the news about that table may be
+    /// slower.
+    other: Option<Statement>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Statement {
+    said: Serving,
+    signed: Signed<Serving>,
+}
+
+impl Statements {
+    fn iter(&self) -> impl Iterator<Item = &Statement> {
+        self.of_active.iter().chain(&self.other)
+    }
+
+    /// Whether this statement says nothing new.
+    fn knows(&self, said: &Serving, row: Option<&Row>) -> bool {
+        let newer = |known: &Statement| known.said.age() >= said.age();
+        match is_of_active(said, row) {
+            true => self.of_active.as_ref().is_some_and(newer),
+            false => self.iter().any(newer),
+        }
+    }
+
+    fn put(&mut self, statement: Statement, row: Option<&Row>) {
+        if is_of_active(&statement.said, row) {
+            self.other.take_if(|other| other.said.age() <= statement.said.age());
+            self.of_active = Some(statement);
+        } else {
+            self.other = Some(statement);
+        }
+    }
+}
+
+/// Whether this is a statement of the row's active, under the row's epoch.
+fn is_of_active(said: &Serving, row: Option<&Row>) -> bool {
+    row.is_some_and(|row| row.active == said.node && row.epoch == said.epoch)
+}
+
+impl Directory {
+    /// The directory of a board that has acted on the table of version `floor`.
+    pub fn new(floor: Version, voters: KnownVoters, own: Voters) -> Self {
+        Self { floor, voters, own, ..Self::default() }
+    }
+
+    /// The newest announcement.
+    pub fn newest(&self) -> Option<&Announcement> {
+        self.newest.as_ref().map(|newest| &newest.announcement)
+    }
+
+    /// The voters that this board knows.
+    pub fn voters(&self) -> &KnownVoters {
+        &self.voters
+    }
+
+    /// Whether this board believes this table: it is signed by the voters that this board knows.
+    pub fn believes(&self, told: &SignedTable) -> bool {
+        self.voters.believes(&told.what(), &told.by)
+    }
+
+    /// Takes the voters of a table that this board believes. Returns whether there is something to store.
+    pub fn follow(&mut self, told: &SignedTable) -> bool {
+        self.voters.follow(&told.what(), &told.by, &self.own)
+    }
+
+    /// Takes the voters of this board's own table, if it is a voter. Returns whether there is something to store.
+    pub fn set_own_voters(&mut self, voters: &Voters) -> bool {
+        self.own = voters.clone();
+        let newest = self.newest.take();
+        let changed = newest.as_ref().is_some_and(|newest| self.follow(newest));
+        self.newest = newest;
+        changed
+    }
+
+    /// Takes a change of the voters, if the ones that this board knows have signed it. Returns whether it did.
+    pub fn change_voters(&mut self, change: &VoterChange) -> bool {
+        self.voters.learn(change, &self.own)
+    }
+
+    /// Takes the board that decides alone after a forced recovery. The caller has checked the order.
+    pub fn recover(&mut self, signed: &SignedOrder, order: &Order) -> bool {
+        self.voters.recover(signed, order)
+    }
+
+    /// Notes a newer table that this board does not believe.
+    pub fn doubt(&mut self, table: &Table, by: NodeId, now: Time) {
+        let known = self.doubted.as_ref();
+        if known.is_none_or(|known| known.version < table.version) {
+            let since = known.map_or(now, |known| known.since);
+            let (version, unasked) = (table.version, table.electorate());
+            self.doubted = Some(Doubted { version, by, since, unasked });
+        }
+    }
+
+    /// The boards to ask now for the proof of the table that this board does not believe. Names them once for each
+    /// table, and not too often.
+    pub fn to_ask(&mut self, now: Time) -> BTreeSet<NodeId> {
+        let rested = self.asked_at.is_none_or(|at| now.since(at) >= ASK_AGAIN);
+        match &mut self.doubted {
+            Some(doubted) if rested && !doubted.unasked.is_empty() => {
+                self.asked_at = Some(now);
+                core::mem::take(&mut doubted.unasked)
+            }
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Whether this board may ask that one for a proof now. Everything that a peer sends can lead to this question.
+    pub fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
+        self.asked.retain(|_, at| now.since(*at) < ASK_AGAIN);
+        let may = !self.asked.contains_key(&node);
+        if may {
+            self.asked.insert(node, now);
+        }
+        may
+    }
+
+    /// A newer table that this board does not believe.
+    pub fn doubted(&self) -> Option<&Doubted> {
+        self.doubted.as_ref()
+    }
+
+    /// Whether a voter could not sign the newest table.
+    pub fn is_open(&self) -> bool {
+        self.newest.as_ref().is_some_and(|newest| newest.open)
+    }
+
+    /// Everything that another board needs to believe the newest table, and that table.
+    pub fn news(&self) -> impl Iterator<Item = Fact> {
+        let recovery = self.voters.recovery().map(|order| Fact::Recovered(Box::new(order.clone())));
+        let changes = self.voters.changes().map(|change| Fact::Voters(Box::new(change.clone())));
+        recovery.into_iter().chain(changes).chain(self.newest_fact())
+    }
+
+    /// The newest table.
+    pub fn newest_fact(&self) -> Option<Fact> {
+        self.newest.as_ref().map(|newest| Fact::Table(Box::new(newest.clone())))
+    }
+
+    /// The version of the newest announcement, or the lowest version if there is none.
+    pub fn version(&self) -> Version {
+        self.newest().map_or_else(Version::default, |newest| newest.table.version)
+    }
+
+    /// Whether a table of this version is news.
+    pub fn is_newer(&self, version: Version) -> bool {
+        version > self.version() && version >= self.floor
+    }
+
+    /// Keeps an announcement if it is newer than the known one. Returns whether it is. The caller has checked
+    /// that this board [believes](Self::believes) it.
+    pub fn put(&mut self, announcement: impl Into<SignedTable>) -> bool {
+        let told = announcement.into();
+        let newer = self.is_newer(told.announcement.table.version);
+        if newer {
+            let version = told.announcement.table.version;
+            self.doubted.take_if(|doubted| doubted.version <= version);
+            self.newest = Some(told);
+            self.moves += 1;
+            self.judge_statements();
+        }
+        newer
+    }
+
+    /// Judges the statements by the newest table.
+    fn judge_statements(&mut self) {
+        let Some(SignedTable { announcement: Announcement { table, .. }, .. }) = &self.newest
+        else {
+            return;
+        };
+        let is_there = |instance: &Instance| table.row(instance).is_some_and(|row| !row.retiring);
+        self.reach.retain(|instance, _| is_there(instance));
+        for (instance, statements) in &mut self.serving {
+            let row = table.row(instance);
+            let before = core::mem::take(statements);
+            for statement in before.of_active.into_iter().chain(before.other) {
+                if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
+                    self.reach.insert(instance.clone(), statement.said.later.reach.clone());
+                }
+                if !statements.knows(&statement.said, row) {
+                    statements.put(statement, row);
+                }
+            }
+        }
+    }
+
+    /// The ports that every board answers on, with their services.
+    pub fn published(&self) -> impl Iterator<Item = (&Instance, &Publish)> {
+        let all = self.reach.iter();
+        all.flat_map(|(instance, reach)| reach.published.iter().map(move |one| (instance, one)))
+    }
+
+    /// How clients reach this instance wherever it runs.
+    pub fn reach(&self, instance: &Instance) -> Reach {
+        self.reach.get(instance).cloned().unwrap_or_default()
+    }
+
+    /// A number that rises whenever a service may be reached somewhere else.
+    pub fn moves(&self) -> u64 {
+        self.moves
+    }
+
+    /// Where an instance can be reached, as its active says.
+    pub fn serving(&self, instance: &Instance) -> Option<&Serving> {
+        let statement = self.serving.get(instance)?.of_active.as_ref()?;
+        Some(&statement.said)
+    }
+
+    /// All statements about where instances can be reached, to pass them on.
+    pub fn all_serving(&self) -> impl Iterator<Item = &Signed<Serving>> {
+        self.serving.values().flat_map(Statements::iter).map(|statement| &statement.signed)
+    }
+
+    /// Whether this node knows an equally new or newer statement. Then the signature of this one need not be
+    /// checked.
+    pub fn knows_serving(&self, serving: &Serving) -> bool {
+        let known = self.serving.get(&serving.instance);
+        known.is_some_and(|known| known.knows(serving, self.row(&serving.instance)))
+    }
+
+    /// Keeps a verified statement about where an instance can be reached, if it is newer than the known one.
+    /// If there is no room, forgets statements about instances that the table does not name. Returns whether
+    /// the statement was new.
+    pub fn put_serving(&mut self, serving: Serving, signed: Signed<Serving>) -> bool {
+        if self.knows_serving(&serving) {
+            return false;
+        }
+        let is_new = !self.serving.contains_key(&serving.instance);
+        if self.serving.len() >= SERVING_MAX && is_new {
+            let table = self.newest.as_ref().map(|newest| &newest.announcement.table);
+            self.serving.retain(|instance, _| table.is_some_and(|t| t.row(instance).is_some()));
+            if self.serving.len() >= SERVING_MAX {
+                return false;
+            }
+        }
+        let newest = self.newest.as_ref().map(|newest| &newest.announcement.table);
+        let row = newest.and_then(|table| table.row(&serving.instance));
+        self.moves += 1;
+        let statements = self.serving.entry(serving.instance.clone()).or_default();
+        if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
+            self.reach.insert(serving.instance.clone(), serving.later.reach.clone());
+        }
+        statements.put(Statement { said: serving, signed }, row);
+        true
+    }
+
+    /// Forgets the statements of one board.
+    pub fn forget_serving(&mut self, node: &NodeId) {
+        self.serving.retain(|_, statements| {
+            statements.of_active.take_if(|statement| statement.said.node == *node);
+            statements.other.take_if(|statement| statement.said.node == *node);
+            statements.iter().next().is_some()
+        });
+    }
+
+    fn row(&self, instance: &Instance) -> Option<&Row> {
+        self.newest().and_then(|newest| newest.table.row(instance))
+    }
+
+    /// Differs if two boards know different tables or different statements.
+    pub fn hash(&self) -> u64 {
+        let version = self.version();
+        let stamps =
+            self.serving.values().flat_map(Statements::iter).map(|Statement { said, .. }| {
+                said.epoch.0 ^ said.life.0.rotate_left(20) ^ said.stamp
+            });
+        let stamps = stamps.fold(0, |hash: u64, stamp| hash.rotate_left(7) ^ stamp);
+        let words = [u64::from(version.generation.0), version.term.0, version.number, stamps];
+        words
+            .iter()
+            .fold(0, |hash, word| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::List;
+    use crate::base::id::{Epoch, Incarnation};
+    use crate::parts::call_context::samples::board;
+    use crate::state::table::samples::row;
+
+    /// Tells the directory that `node` serves `kv` under that epoch. Returns whether that was news.
+    fn says(directory: &mut Directory, node: u8, epoch: u64) -> bool {
+        let board = board(node, |_| ());
+        let serving = Serving {
+            instance: row("kv", board.id(), None).instance(),
+            epoch: Epoch(epoch),
+            life: Incarnation(1),
+            stamp: 1,
+            node: board.id(),
+            runs: true,
+            spec: [5; 32],
+            why: Default::default(),
+            endpoints: List::new(),
+            later: crate::service::order::ServingLater {
+                drill: None,
+                update: None,
+                reach: Reach {
+                    published: List::capped([Publish {
+                        name: "http".try_into().unwrap(),
+                        port: 8080,
+                    }]),
+                    ..Reach::default()
+                },
+            },
+        };
+        let signed = Signed::seal(&serving, board.keypair()).unwrap();
+        directory.put_serving(serving, signed)
+    }
+
+    /// A table in which `node` runs `kv` under that epoch.
+    fn chosen(directory: &mut Directory, node: u8, epoch: u64) {
+        let active = board(node, |_| ()).id();
+        let row = Row { epoch: Epoch(epoch), ..row("kv", active, None) };
+        let mut table = Table { rows: vec![row], ..Table::default() };
+        table.version.number = epoch;
+        assert!(directory.put(Announcement { master: active, table }));
+    }
+
+    fn serves(directory: &Directory) -> Option<u64> {
+        let instance = row("kv", board(1, |_| ()).id(), None).instance();
+        directory.serving(&instance).map(|serving| serving.epoch.0)
+    }
+
+    #[test]
+    fn a_port_is_open_from_the_first_report_until_the_service_is_stopped() {
+        let open = |directory: &Directory| directory.published().count();
+        let mut directory = Directory::default();
+        chosen(&mut directory, 1, 3);
+        says(&mut directory, 9, 3);
+        assert_eq!(open(&directory), 0, "another board cannot open it");
+        says(&mut directory, 1, 3);
+        assert_eq!(open(&directory), 1);
+        chosen(&mut directory, 2, 4);
+        assert_eq!(open(&directory), 1, "clients wait for the takeover");
+        says(&mut directory, 2, 4);
+        let active = board(2, |_| ()).id();
+        let stopped = Row { epoch: Epoch(4), retiring: true, ..row("kv", active, None) };
+        let mut table = Table { rows: vec![stopped], ..Table::default() };
+        table.version.number = 5;
+        assert!(directory.put(Announcement { master: active, table }));
+        assert_eq!(open(&directory), 0);
+    }
+
+    #[test]
+    fn only_the_active_of_the_row_says_where_a_service_is() {
+        let mut directory = Directory::default();
+        chosen(&mut directory, 1, 3);
+        says(&mut directory, 9, u64::MAX);
+        says(&mut directory, 9, 3);
+        assert_eq!(serves(&directory), None);
+        assert!(says(&mut directory, 1, 3), "the false statements do not hide the true one");
+        assert_eq!(serves(&directory), Some(3));
+        says(&mut directory, 9, u64::MAX);
+        assert_eq!(serves(&directory), Some(3));
+        chosen(&mut directory, 2, 4);
+        assert_eq!(serves(&directory), None, "the former active no longer counts");
+        assert!(says(&mut directory, 2, 4));
+        assert_eq!(serves(&directory), Some(4));
+    }
+
+    #[test]
+    fn a_statement_that_is_faster_than_the_table_counts_as_soon_as_the_table_is_there() {
+        let mut directory = Directory::default();
+        chosen(&mut directory, 1, 3);
+        assert!(says(&mut directory, 1, 3) && says(&mut directory, 2, 4));
+        assert!(!says(&mut directory, 2, 4), "it is known");
+        assert_eq!(serves(&directory), Some(3));
+        chosen(&mut directory, 2, 4);
+        assert_eq!(serves(&directory), Some(4));
+        let mut other = Directory::default();
+        chosen(&mut other, 2, 4);
+        says(&mut other, 2, 4);
+        assert_eq!(directory.hash(), other.hash(), "nothing else is left of the former epoch");
+    }
+}

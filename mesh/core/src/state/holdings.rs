@@ -1,0 +1,220 @@
+//! Which board holds which states of each instance. Data without behaviour.
+//!
+//! `copies` writes it. `failover` reads it to know from which state this board could start, and whether the
+//! standby holds enough.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::table::{CheckpointId, Generation, Row};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::service::order::Instance;
+
+/// The most instances that one board runs, stands by for, or grants leases to.
+pub const INSTANCES_MAX: usize = 1024;
+
+/// The most pinned states of one instance on one board.
+pub const PINNED_MAX: usize = 4;
+
+/// The states of one instance, as far as this board knows.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Holding {
+    /// Complete, verified, durable states in this board's own store, and when each came there: unix seconds by
+    /// the board's clock, 0 if that is not known.
+    own: BTreeMap<CheckpointId, u64>,
+    /// Pinned states: an operator made them by `checkpoint`, or `restore` went back behind them.
+    pinned: BTreeSet<CheckpointId>,
+    /// The newest state that each of the other boards has confirmed.
+    confirmed: BTreeMap<NodeId, CheckpointId>,
+    /// The generation of the newest table that had a row for this instance, since the last restart.
+    seen: Option<Generation>,
+    /// Boards whose disk takes no state, and since when.
+    unable: BTreeMap<NodeId, Time>,
+}
+
+/// The states of all instances, as far as this board knows.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Holdings {
+    instances: BTreeMap<Instance, Holding>,
+}
+
+/// The states that a driver finds in its store at the start.
+pub type Held = BTreeMap<Instance, BTreeSet<CheckpointId>>;
+
+impl Holdings {
+    /// `held` is the content of this board's store, and `pinned` the pinned part of it.
+    pub fn new(held: Held, pinned: &Held) -> Self {
+        let instances = held.into_iter().map(|(instance, own)| {
+            let pins = pinned.get(&instance).into_iter().flatten();
+            let pinned = pins.filter(|id| own.contains(id)).copied().collect();
+            let own = own.into_iter().map(|id| (id, 0)).collect();
+            (instance, Holding { own, pinned, ..Holding::default() })
+        });
+        Self { instances: instances.collect() }
+    }
+
+    /// A table of this generation has a row for the instance.
+    pub(crate) fn note_seen(&mut self, instance: &Instance, generation: Generation) {
+        if let Some(holding) = self.instances.get_mut(instance) {
+            holding.seen = Some(generation);
+        }
+    }
+
+    /// The generation of the newest table that had a row for the instance, since the last restart.
+    pub fn seen(&self, instance: &Instance) -> Option<Generation> {
+        self.instances.get(instance)?.seen
+    }
+
+    /// The pinned states.
+    pub fn pinned(&self, instance: &Instance) -> impl Iterator<Item = CheckpointId> + '_ {
+        self.instances.get(instance).into_iter().flat_map(|holding| holding.pinned.iter().copied())
+    }
+
+    /// Pins a state of this board's store. If too many are pinned, the oldest one is released. Returns
+    /// whether the state is newly pinned.
+    pub(crate) fn pin(&mut self, instance: &Instance, id: CheckpointId) -> bool {
+        let Some(holding) = self.instances.get_mut(instance) else { return false };
+        let news = holding.own.contains_key(&id) && holding.pinned.insert(id);
+        while holding.pinned.len() > PINNED_MAX {
+            holding.pinned.pop_first();
+        }
+        news
+    }
+
+    /// The states in this board's own store.
+    pub fn own(&self, instance: &Instance) -> impl DoubleEndedIterator<Item = CheckpointId> + '_ {
+        self.instances.get(instance).into_iter().flat_map(|holding| holding.own.keys().copied())
+    }
+
+    /// The states in this board's own store, and when each came there: unix seconds by the board's clock, 0 if
+    /// that is not known.
+    pub fn dated(
+        &self,
+        instance: &Instance,
+    ) -> impl DoubleEndedIterator<Item = (CheckpointId, u64)> + '_ {
+        let own = self.instances.get(instance).into_iter().flat_map(|holding| &holding.own);
+        own.map(|(id, at)| (*id, *at))
+    }
+
+    /// A state of this board's store came there at this time, unix seconds.
+    pub(crate) fn date(&mut self, instance: &Instance, id: CheckpointId, unix: u64) {
+        let holding = self.instances.get_mut(instance);
+        if let Some(at) = holding.and_then(|holding| holding.own.get_mut(&id)) {
+            *at = unix;
+        }
+    }
+
+    /// Instances of which this board has a state.
+    pub fn instances(&self) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(|(_, h)| !h.own.is_empty()).map(|(instance, _)| instance)
+    }
+
+    /// The newest state in this board's store from which `row` may start (rule `newest-state-at-start`): a
+    /// state of the row's epoch or of the epoch before it, or the base that the row names. A state older than
+    /// the base does not count.
+    pub fn start_of(&self, row: &Row) -> Option<CheckpointId> {
+        let may = |id: &CheckpointId| {
+            let follows = id.epoch == row.epoch || id.epoch == row.previous;
+            *id >= row.base && (follows || *id == row.base)
+        };
+        self.own(&row.instance()).rev().find(may)
+    }
+
+    /// The newest state in this board's store with which it could take `row` over: a state of the row's
+    /// epoch, or the base. If the active has lost its state, a state of the epoch before counts too, since
+    /// nothing newer exists (rule `lost-state-is-told`).
+    pub fn take_from(&self, row: &Row) -> Option<CheckpointId> {
+        let may = |id: &CheckpointId| {
+            let follows = id.epoch == row.epoch || (row.lost && id.epoch == row.previous);
+            *id >= row.base && (follows || *id == row.base)
+        };
+        // The default value names no state.
+        self.own(&row.instance()).rev().find(may).filter(|id| *id != CheckpointId::default())
+    }
+
+    /// The newest state that another board has confirmed.
+    pub fn confirmed(&self, instance: &Instance, by: &NodeId) -> Option<CheckpointId> {
+        self.instances.get(instance)?.confirmed.get(by).copied()
+    }
+
+    /// Since when the disk of another board takes no state. `None` if it does.
+    pub fn unable_since(&self, instance: &Instance, node: &NodeId) -> Option<Time> {
+        self.instances.get(instance)?.unable.get(node).copied()
+    }
+
+    /// The disk of another board takes no state. Returns whether this is new.
+    pub(crate) fn note_unable(&mut self, instance: &Instance, node: NodeId, now: Time) -> bool {
+        let Some(holding) = self.entry(instance) else { return false };
+        let news = !holding.unable.contains_key(&node);
+        holding.unable.entry(node).or_insert(now);
+        news
+    }
+
+    /// Forgets that the disks of some boards took no state: they may have room now.
+    pub(crate) fn forget_unable(&mut self, instance: &Instance, of: impl Fn(&NodeId) -> bool) {
+        if let Some(holding) = self.instances.get_mut(instance) {
+            holding.unable.retain(|node, _| !of(node));
+        }
+    }
+
+    /// A state is complete in this board's store.
+    pub(crate) fn put(&mut self, instance: &Instance, id: CheckpointId) {
+        if let Some(holding) = self.entry(instance) {
+            holding.own.entry(id).or_default();
+        }
+    }
+
+    /// These states are not in this board's store, or cannot be read. Returns those that counted as held,
+    /// oldest first, and whether one of them was pinned.
+    pub(crate) fn take(
+        &mut self,
+        instance: &Instance,
+        states: &[CheckpointId],
+    ) -> (BTreeSet<CheckpointId>, bool) {
+        let Some(holding) = self.instances.get_mut(instance) else { return Default::default() };
+        let pinned = holding.pinned.len();
+        holding.pinned.retain(|id| !states.contains(id));
+        let taken = holding.own.keys().copied().filter(|id| states.contains(id)).collect();
+        holding.own.retain(|id, _| !states.contains(id));
+        (taken, holding.pinned.len() < pinned)
+    }
+
+    /// Another board has confirmed a state. Returns whether it is newer than the one it confirmed earlier.
+    pub(crate) fn confirm(&mut self, instance: &Instance, by: NodeId, id: CheckpointId) -> bool {
+        let Some(holding) = self.entry(instance) else { return false };
+        let newer = holding.confirmed.get(&by).is_none_or(|known| *known < id);
+        if newer {
+            holding.unable.remove(&by);
+            holding.confirmed.insert(by, id);
+        }
+        newer
+    }
+
+    /// Forgets all states of an instance except these.
+    pub(crate) fn keep(&mut self, instance: &Instance, states: &[CheckpointId]) {
+        if let Some(holding) = self.instances.get_mut(instance) {
+            holding.own.retain(|id, _| states.contains(id));
+            holding.pinned.retain(|id| states.contains(id));
+        }
+    }
+
+    /// Forgets what other boards confirmed, because a new epoch has begun.
+    pub(crate) fn forget_confirmed(&mut self, instance: &Instance) {
+        if let Some(holding) = self.instances.get_mut(instance) {
+            holding.confirmed.clear();
+            holding.unable.clear();
+        }
+    }
+
+    /// Forgets instances that no longer exist and of which this board has no state.
+    pub(crate) fn retain(&mut self, exists: impl Fn(&Instance) -> bool) {
+        self.instances.retain(|instance, holding| !holding.own.is_empty() || exists(instance));
+    }
+
+    fn entry(&mut self, instance: &Instance) -> Option<&mut Holding> {
+        if self.instances.len() >= INSTANCES_MAX && !self.instances.contains_key(instance) {
+            return None;
+        }
+        Some(self.instances.entry(instance.clone()).or_default())
+    }
+}

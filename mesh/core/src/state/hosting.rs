@@ -1,0 +1,35 @@
+//! Facts about an instance on this board that `failover` gives to `copies`. Data without behaviour.
+
+use super::specs::SpecHash;
+use super::table::CheckpointId;
+use crate::base::id::{Epoch, NodeId};
+
+/// An instance on this board, as `copies` needs to know it. `failover` sends a new value whenever one field
+/// changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Hosting {
+    /// The epoch under which it runs.
+    pub epoch: Epoch,
+    /// The base that the row names, if nothing has started under this epoch yet. Other boards may already get
+    /// this state.
+    pub base: Option<CheckpointId>,
+    /// The hash of its specification. After a restart the row may be known before any table is.
+    pub spec: SpecHash,
+    /// The boards that get its states: the standby, and the board that is being filled.
+    pub targets: Vec<NodeId>,
+    /// The board that will replace a ready standby as soon as it holds as much.
+    pub successor: Option<NodeId>,
+    /// The boards that must hold a state before a commit in it is answered. If there is none, no commit is
+    /// answered.
+    pub required: Vec<NodeId>,
+    /// The state that an operator wants to restore. It must be kept although it may be older than all others,
+    /// and the row names it only after the change is chosen.
+    pub restoring: Option<CheckpointId>,
+    /// Whether the service runs, so that there is something to capture.
+    pub runs: bool,
+    /// Whether it is durable that the service began (rule `began-before-capture`). A board that forgets it in
+    /// a power cut would start anew, and give another state the name of one that other boards hold.
+    pub began_is_durable: bool,
+    /// Whether this board ran the instance under this epoch before it restarted.
+    pub resumed: bool,
+}

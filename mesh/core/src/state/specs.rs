@@ -1,0 +1,94 @@
+//! The orders that rows of the table name by hash. Data without behaviour.
+//!
+//! A row names its specification by hash, and a board fetches the order from another one. A voter confirms a
+//! table only when it has every order that the table names (rule `orders-with-table`), so a new master can
+//! always use the table that it finds.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::table::Table;
+use crate::service::order::{Action, SignedOrder};
+use crate::service::spec::ServiceSpec;
+
+/// The most orders that are kept: one for each row, and some whose rows have changed.
+pub const SPECS_MAX: usize = 2048;
+
+/// The newest orders are kept even if no row names them: the table that names one may still be on its way.
+const NEWEST_MAX: usize = 512;
+
+/// The most orders that one board handles at the same time.
+pub const ORDERS_OPEN_MAX: usize = 256;
+/// The BLAKE3 hash of a signed order.
+pub type SpecHash = [u8; 32];
+
+/// The orders that this board knows.
+#[derive(Clone, Default, Debug)]
+pub struct Specs {
+    known: BTreeMap<SpecHash, (SignedOrder, ServiceSpec)>,
+    /// The hashes of the newest orders, oldest first.
+    newest: VecDeque<SpecHash>,
+}
+
+impl Specs {
+    /// Keeps a verified order, if it runs a service and there is room.
+    pub fn put(&mut self, signed: SignedOrder) -> Option<SpecHash> {
+        let hash = signed.hash();
+        let Ok(Action::Run(spec)) = signed.order.peek().map(|order| order.action) else {
+            return None;
+        };
+        if self.known.len() >= SPECS_MAX && !self.known.contains_key(&hash) {
+            return None;
+        }
+        if self.known.insert(hash, (signed, *spec)).is_none() {
+            self.newest.push_back(hash);
+            if self.newest.len() > NEWEST_MAX {
+                self.newest.pop_front();
+            }
+        }
+        Some(hash)
+    }
+
+    /// Forgets orders that nobody names any more, as soon as half of the room is used.
+    pub fn retain(&mut self, named: impl Fn(&SpecHash) -> bool) {
+        if self.known.len() > SPECS_MAX / 2 {
+            let newest = &self.newest;
+            self.known.retain(|hash, _| named(hash) || newest.contains(hash));
+        }
+    }
+
+    /// The specification in the order with that hash.
+    pub fn get(&self, hash: &SpecHash) -> Option<&ServiceSpec> {
+        self.known.get(hash).map(|(_, spec)| spec)
+    }
+
+    /// The order with that hash, to pass it on.
+    pub fn order(&self, hash: &SpecHash) -> Option<&SignedOrder> {
+        self.known.get(hash).map(|(signed, _)| signed)
+    }
+
+    /// The hashes that the table names and whose orders this board lacks.
+    pub fn missing<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = SpecHash> + 'a {
+        table.rows.iter().map(|row| row.spec).filter(|hash| !self.known.contains_key(hash))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::order::samples::run;
+
+    #[test]
+    fn the_newest_orders_are_kept_although_no_row_names_them_yet() {
+        let mut specs = Specs::default();
+        let hashes: Vec<_> =
+            (0..SPECS_MAX as u64).map(|n| specs.put(run(n)).expect("there is room")).collect();
+        assert_eq!(specs.put(run(u64::MAX)), None, "there is no room");
+
+        specs.retain(|hash| *hash == hashes[0]);
+        let kept: Vec<bool> = hashes.iter().map(|hash| specs.get(hash).is_some()).collect();
+        let newest = SPECS_MAX - NEWEST_MAX;
+        assert!(kept[0], "a row names it");
+        assert!(kept[1..newest].iter().all(|kept| !kept), "no row names them");
+        assert!(kept[newest..].iter().all(|kept| *kept), "a table may name them soon");
+    }
+}

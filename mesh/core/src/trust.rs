@@ -1,0 +1,10 @@
+//! Who belongs to the mesh and who may give orders: tickets, node records, admission and secrets.
+
+pub mod admission;
+pub mod effective_time;
+pub(crate) mod judge;
+pub mod myself;
+pub mod record;
+pub mod remote;
+pub mod secrets;
+pub mod ticket;

@@ -1,0 +1,56 @@
+//! Judges orders: an order counts if an operator of this mesh signed it, may still give orders, and gave it
+//! just now.
+//!
+//! Each board that an order passes checks the operator. The master alone decides whether the order is in
+//! time, so the clocks of other boards do not matter (rule `master-dates-orders`).
+
+use super::ticket::Revoked;
+use crate::parts::call_context::CallContext;
+use crate::service::order::{Order, OrderError, SignedOrder};
+use crate::state::members::Members;
+
+/// How far the clocks of two boards may be apart when one judges an order of the other, seconds. A day, because
+/// a clock in the wrong time zone is up to 14 hours ahead.
+pub(crate) const CLOCKS_APART_MAX: u64 = 86_400;
+
+/// Whether the operator of an order was revoked: the key itself, or the ticket behind it (rule
+/// `operators-end`).
+pub(crate) fn is_revoked(members: &Members, signed: &SignedOrder) -> bool {
+    let key = signed.order.peek().ok().map(|order| Revoked::Node(order.operator));
+    signed.credential.ended_by().chain(key).any(|ended| members.is_revoked(&ended))
+}
+
+impl CallContext<'_> {
+    /// The order, if its operator may give orders. For a board that passes it on.
+    pub(crate) fn authorised(&self, signed: &SignedOrder) -> Result<Order, OrderError> {
+        let order = signed.verify(&self.me.belonging.root, self.me.config().cell)?;
+        match is_revoked(self.members, signed) {
+            true => Err(OrderError::Revoked),
+            false => Ok(order),
+        }
+    }
+
+    /// The order, if it also is in time. For the board that decides.
+    pub(crate) fn timely(&self, signed: &SignedOrder) -> Result<Order, OrderError> {
+        let order = self.authorised(signed)?;
+        let unix = self.time.for_orders(self.now);
+        order.check_time(unix)?;
+        // Without a clock, this board cannot know what is ahead.
+        if self.time.has_clock() && order.issued > unix + CLOCKS_APART_MAX {
+            return Err(OrderError::Ahead);
+        }
+        let expires = signed.credential.expires();
+        if expires != 0 && self.time.for_tickets(self.now) >= expires {
+            return Err(OrderError::TicketExpired);
+        }
+        Ok(order)
+    }
+
+    /// The order, if it is not clearly too old. For the board that carries it out: the master has judged it,
+    /// and the two clocks may differ.
+    pub(crate) fn passed_in_time(&self, signed: &SignedOrder) -> Result<Order, OrderError> {
+        let order = self.authorised(signed)?;
+        order.check_time(self.time.for_orders(self.now).saturating_sub(CLOCKS_APART_MAX))?;
+        Ok(order)
+    }
+}

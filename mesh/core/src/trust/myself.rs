@@ -1,0 +1,193 @@
+//! This node's own identity: its record, its incarnations, and the proof that it was let in.
+//!
+//! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
+//! blocks, so a refutation does not wait for a slow disk.
+
+use super::record::{Admission, Board, Leave, Name, NodeRecord, Reachability};
+use super::ticket::{ADDRESSES_MAX, Address};
+use crate::base::bounded::List;
+use crate::base::id::{Incarnation, Keypair, NodeId};
+use crate::base::signed::Signed;
+use crate::interface::config::{Belonging, Config};
+use crate::wire::gossip::Joined;
+use crate::wire::hello::Hello;
+
+/// The number of incarnations that one fsync reserves.
+pub const INCARNATIONS_RESERVED: u64 = 64;
+/// A peer that claims an incarnation further ahead than this is wrong, since only this node makes them.
+pub const INCARNATION_LEAP_MAX: u64 = 1 << 32;
+
+/// This node's identity.
+#[derive(Debug)]
+pub struct Myself {
+    config: Config,
+    /// The mesh, and the chain of signatures that let this node in.
+    pub belonging: Belonging,
+    /// The signed statement of a member that it let this node in.
+    pub admission: Option<Signed<Admission>>,
+    record: NodeRecord,
+    signed: Signed<NodeRecord>,
+    /// The highest incarnation that may have been used before the last restart.
+    used: Incarnation,
+    /// The highest incarnation that is durably reserved.
+    reserved: Incarnation,
+}
+
+impl Myself {
+    /// The identity of a node that may have used incarnations up to `used` before it restarted.
+    pub fn new(
+        config: Config,
+        belonging: Belonging,
+        admission: Option<Signed<Admission>>,
+        used: Incarnation,
+    ) -> Self {
+        let record = NodeRecord {
+            node: config.keypair.public(),
+            incarnation: Incarnation(used.0 + 1),
+            cell: config.cell,
+            name: config.name.clone(),
+            board: config.board.clone(),
+            addresses: List::new(),
+            reachability: Reachability::Unknown,
+            link_cost: 1,
+            labels: config.labels.clone(),
+            extensions: List::new(),
+        };
+        let signed = seal(&config, &record);
+        Self { config, belonging, admission, record, signed, used, reserved: used }
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> NodeId {
+        self.record.node
+    }
+
+    /// This node's key.
+    pub fn keypair(&self) -> &Keypair {
+        &self.config.keypair
+    }
+
+    /// The configuration of this node.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// This node's record.
+    pub fn record(&self) -> &NodeRecord {
+        &self.record
+    }
+
+    /// The same record with its signature.
+    pub fn signed(&self) -> &Signed<NodeRecord> {
+        &self.signed
+    }
+
+    /// Whether this process has used this incarnation.
+    pub fn is_of_this_life(&self, incarnation: Incarnation) -> bool {
+        self.used < incarnation && incarnation <= self.record.incarnation
+    }
+
+    /// If few reserved incarnations are left: the incarnation up to which to reserve now.
+    pub fn wants_reserve(&self) -> Option<Incarnation> {
+        let left = self.reserved.0.saturating_sub(self.record.incarnation.0);
+        (left < INCARNATIONS_RESERVED / 2)
+            .then_some(Incarnation(self.record.incarnation.0 + INCARNATIONS_RESERVED))
+    }
+
+    /// Incarnations up to `upto` are durably reserved.
+    pub fn on_reserved(&mut self, upto: Incarnation) {
+        self.reserved = self.reserved.max(upto);
+    }
+
+    /// Signs the record with an incarnation above `above`, if one is reserved.
+    ///
+    /// # Errors
+    /// No reserved incarnation is left. Reserve up to the returned one, then call again.
+    pub fn rise_above(&mut self, above: Incarnation) -> Result<(), Incarnation> {
+        let next = Incarnation(self.record.incarnation.max(above).0.saturating_add(1));
+        if next > self.reserved {
+            return Err(Incarnation(next.0.saturating_add(INCARNATIONS_RESERVED)));
+        }
+        self.record.incarnation = next;
+        self.signed = seal(&self.config, &self.record);
+        Ok(())
+    }
+
+    /// Sets the addresses of this node. Returns whether they have changed; then announce the record with a
+    /// new incarnation.
+    pub fn set_addresses(&mut self, addresses: List<Address, ADDRESSES_MAX>) -> bool {
+        if self.record.addresses == addresses {
+            return false;
+        }
+        self.record.addresses = addresses;
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
+    /// Sets how others reach this node. Returns whether that has changed, as [`Myself::set_addresses`] does.
+    pub fn set_reach(&mut self, reachability: Reachability, link_cost: u16) -> bool {
+        if (self.record.reachability, self.record.link_cost) == (reachability, link_cost) {
+            return false;
+        }
+        (self.record.reachability, self.record.link_cost) = (reachability, link_cost);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
+    /// The first message on a connection. `answer`: the peer has connected again and said hello again.
+    pub fn hello(&self, answer: bool) -> Hello {
+        Hello {
+            wire: self.record.board.wire,
+            mesh: self.belonging.mesh,
+            cell: self.config.cell,
+            record: self.signed.clone(),
+            credential: self.belonging.credential.clone(),
+            admission: self.admission.clone(),
+            answer,
+        }
+    }
+
+    /// The first message to a peer that may be a stranger: only the proof that this node is a member. The record in
+    /// it has the incarnation 0, which no process uses.
+    pub fn bare_hello(&self) -> Hello {
+        let record = NodeRecord {
+            node: self.id(),
+            incarnation: Incarnation(0),
+            cell: self.config.cell,
+            name: Name::capped(&self.id().short()),
+            board: Board { wire: self.record.board.wire, ..Board::default() },
+            addresses: List::new(),
+            reachability: Reachability::Unknown,
+            link_cost: 1,
+            labels: List::new(),
+            extensions: List::new(),
+        };
+        Hello { record: seal(&self.config, &record), ..self.hello(false) }
+    }
+
+    /// This node's record and proofs, for the other members.
+    pub fn joined(&self) -> Joined {
+        Joined {
+            record: self.signed.clone(),
+            credential: self.belonging.credential.clone(),
+            admission: self.admission.clone(),
+        }
+    }
+
+    /// The signed statement that this node let `admission.node` in.
+    pub fn admit(&self, admission: &Admission) -> Signed<Admission> {
+        Signed::seal(admission, &self.config.keypair).expect("an admission is far below the limit")
+    }
+
+    /// The signed statement that this node leaves the mesh.
+    pub fn leave(&self) -> Signed<Leave> {
+        let leave = Leave { node: self.id(), incarnation: self.record.incarnation };
+        Signed::seal(&leave, &self.config.keypair).expect("a leave is far below the limit")
+    }
+}
+
+fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
+    // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. Extensions, which
+    // could add as much, are empty in this version.
+    Signed::seal(record, &config.keypair).expect("a record without extensions is below the limit")
+}

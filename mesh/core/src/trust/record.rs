@@ -1,0 +1,192 @@
+//! The node record: a board's description of itself, signed by the board.
+//!
+//! No other board can forge its addresses, labels or class. The record does not say which services the board
+//! runs: the table does. It carries the board's incarnation, and a board refutes a suspicion by signing its
+//! record with a higher one.
+
+use serde::{Deserialize, Serialize};
+
+use super::ticket::{ADDRESSES_MAX, Address};
+use crate::base::bounded::{Blob, List, Text};
+use crate::base::id::{CellId, Domain, Incarnation, NodeId};
+use crate::base::signed::Signable;
+
+/// The longest name of a board, bytes.
+pub const NAME_BYTES_MAX: usize = 63;
+/// The most labels of one board.
+pub const LABELS_MAX: usize = 8;
+/// The most signed extensions (fields of later versions) of one record.
+pub const EXTENSIONS_MAX: usize = 8;
+/// The largest extension, bytes.
+pub const EXTENSION_BYTES_MAX: usize = 256;
+
+/// A short name.
+pub type Name = Text<NAME_BYTES_MAX>;
+
+/// A board's description of itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeRecord {
+    /// The board. Its key signs the record.
+    pub node: NodeId,
+    /// A record with a higher incarnation replaces one with a lower incarnation.
+    pub incarnation: Incarnation,
+    /// The cell that the board belongs to.
+    pub cell: CellId,
+    /// The name that operators use.
+    pub name: Name,
+    /// Hardware and software of the board.
+    pub board: Board,
+    /// The addresses of the board, the best one first.
+    pub addresses: List<Address, ADDRESSES_MAX>,
+    /// Whether others can open connections to the board.
+    pub reachability: Reachability,
+    /// The cost of a byte to or from the board, relative to a LAN (1). It matters when a board chooses from
+    /// where to fetch.
+    pub link_cost: u16,
+    /// Pairs of `key=value`. An operator can place services by them.
+    pub labels: List<(Name, Name), LABELS_MAX>,
+    /// Fields of later versions. This version passes them on without reading them.
+    pub extensions: List<(u16, Blob<EXTENSION_BYTES_MAX>), EXTENSIONS_MAX>,
+}
+
+/// Hardware and software of a board, measured once per boot.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Board {
+    /// The operating system's host name.
+    pub host: Name,
+    /// Hardware addresses of its network cards, for Wake-on-LAN.
+    pub macs: List<[u8; 6], 4>,
+    /// `x86_64`, `aarch64`, `arm`, ….
+    pub arch: Text<16>,
+    /// The size of a memory page, bytes.
+    pub page_bytes: u32,
+    /// The kernel's id of this boot.
+    pub boot_id: [u8; 16],
+    /// The version of Hedgerow on the board.
+    pub version: Text<32>,
+    /// The lowest and the highest wire version that the board speaks.
+    pub wire: (u16, u16),
+    /// Usable memory (`MemTotal`), bytes.
+    pub memory_bytes: u64,
+    /// Processor cores.
+    pub cores: u16,
+    /// How much the board may run.
+    pub class: Class,
+    /// Whether written files survive a power cut (false on tmpfs).
+    pub durable: bool,
+    /// The runtimes of the board, and how much of a service's state each can move to another board.
+    pub runtimes: List<(Name, Fidelity), 4>,
+}
+
+/// How much of a service's state a runtime moves to another board.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Fidelity {
+    /// The memory of the processes: they continue where they were.
+    Memory,
+    /// The data that the service itself saved.
+    AppState,
+    /// Only files.
+    DiskOnly,
+}
+
+/// Whether others can open connections to a board.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Reachability {
+    /// Not known yet.
+    #[default]
+    Unknown,
+    /// Others can connect.
+    Public,
+    /// Only boards in its own network can connect, or others through a relay.
+    Private,
+}
+
+/// How much a board may run: the frugality index of the Findex paper, section 3.2. The thresholds by
+/// `MemTotal` are our own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Class {
+    /// Index 1: under 1.5 GiB, or one core.
+    #[default]
+    Low,
+    /// Index 2: under 6 GiB, or fewer than four cores.
+    Med,
+    /// Index 4.
+    Hi,
+}
+
+const GIB: u64 = 1 << 30;
+
+impl Class {
+    /// The class by memory or by cores, whichever is lower.
+    pub fn of(memory_bytes: u64, cores: u16) -> Self {
+        let by_memory = match memory_bytes {
+            m if m < GIB * 3 / 2 => Self::Low,
+            m if m < GIB * 6 => Self::Med,
+            _ => Self::Hi,
+        };
+        let by_cores = match cores {
+            0 | 1 => Self::Low,
+            2 | 3 => Self::Med,
+            _ => Self::Hi,
+        };
+        by_memory.min(by_cores)
+    }
+
+    /// How many instances such a board runs: 1, 2 or 4.
+    pub fn index(self) -> u16 {
+        match self {
+            Self::Low => 1,
+            Self::Med => 2,
+            Self::Hi => 4,
+        }
+    }
+}
+
+impl Signable for NodeRecord {
+    const DOMAIN: Domain = Domain::Record;
+}
+
+/// The signed statement of a member that it let `node` in while its ticket was valid. Later hellos need it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Admission {
+    /// The board that was let in.
+    pub node: NodeId,
+    /// Its ticket.
+    pub ticket: crate::base::id::Digest16,
+    /// The member that let it in. Its key signs this statement.
+    pub by: NodeId,
+    /// When that happened, in unix seconds of the member's effective time.
+    pub at: u64,
+}
+
+impl Signable for Admission {
+    const DOMAIN: Domain = Domain::Admission;
+}
+
+/// The signed statement of a node that it left on purpose. Nobody suspects it or waits for it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Leave {
+    /// The node that left. Its key signs this statement.
+    pub node: NodeId,
+    /// The incarnation that left. If the board comes back with a higher one, this statement no longer counts.
+    pub incarnation: Incarnation,
+}
+
+impl Signable for Leave {
+    const DOMAIN: Domain = Domain::Leave;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn boards_of_the_paper_have_the_class_that_the_paper_gives_them() {
+        let of = |mib: u64, cores| Class::of(mib << 20, cores);
+        assert_eq!(of(906, 4), Class::Low, "Raspberry Pi 3B, 1 GB");
+        assert_eq!(of(1990, 8), Class::Med, "Odroid XU4, 2 GB");
+        assert_eq!(of(3790, 6), Class::Med, "RockPro64, 4 GB");
+        assert_eq!(of(7900, 4), Class::Hi, "Raspberry Pi 5, 8 GB");
+        assert_eq!(of(7900, 2), Class::Med, "never above the number of cores");
+    }
+}

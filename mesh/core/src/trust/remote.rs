@@ -1,0 +1,102 @@
+//! Remote commands: tasks that an operator has signed for one board.
+//!
+//! The signature covers the target and a random challenge of the target. So a command counts on one board, once,
+//! whatever the clocks show, and also after a restart (rule `commands-count-once`). It needs no master.
+
+use serde::{Deserialize, Serialize};
+
+use super::record::Name;
+use super::ticket::Credential;
+use crate::base::bounded::{List, Text};
+use crate::base::id::{Domain, NodeId, PublicKey};
+use crate::base::signed::{Signable, Signed};
+use crate::service::spec::service_name;
+
+/// The largest encoded request, bytes.
+pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// The most words of a command line.
+pub const WORDS_MAX: usize = 256;
+
+/// A random number that the target has drawn for one request.
+pub type Challenge = [u8; 32];
+
+/// What the target shall do.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Task {
+    /// Send its status as JSON.
+    Status,
+    /// Send the output of this service.
+    Logs(#[serde(deserialize_with = "service_name")] Name),
+    /// Run this program with these arguments.
+    Exec(List<Text<REQUEST_BYTES_MAX>, WORDS_MAX>),
+}
+
+/// What the operator signs.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The only board that accepts the request.
+    pub target: NodeId,
+    /// The challenge of that board.
+    pub challenge: Challenge,
+    /// The task.
+    pub task: Task,
+}
+
+impl Signable for Request {
+    const DOMAIN: Domain = Domain::Remote;
+}
+
+/// A request, and the proof that its signer is an operator.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SignedRequest {
+    /// The key that has signed.
+    pub operator: PublicKey,
+    /// The chain from the root key to that key.
+    pub credential: Credential,
+    /// The request.
+    pub request: Signed<Request, REQUEST_BYTES_MAX>,
+}
+
+/// The tasks that a board accepts from operators.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// None.
+    Off,
+    /// Status and logs.
+    Read,
+    /// Also programs.
+    All,
+}
+
+impl Access {
+    /// Whether the board accepts this task.
+    pub fn allows(self, task: &Task) -> bool {
+        match task {
+            Task::Status | Task::Logs(_) => self != Self::Off,
+            Task::Exec(_) => self == Self::All,
+        }
+    }
+}
+
+/// Why a board refuses a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// The credential or the signature is wrong.
+    #[error("the command is not signed by an operator of this mesh")]
+    Forged,
+    /// The task is of a later version, or it names no valid service.
+    #[error("the board does not understand the command: check the name, or update the board")]
+    Unknown,
+    /// The target or the challenge is wrong.
+    #[error("the command was signed for another board or another occasion")]
+    Replayed,
+    /// The root key has revoked the operator's key, ticket or delegate.
+    #[error("the operator was revoked: join with a new ticket of the role operator")]
+    Revoked,
+    /// The operator's ticket or delegate has expired.
+    #[error("the operator's ticket has expired by the board's clock: join with a new one")]
+    Expired,
+}

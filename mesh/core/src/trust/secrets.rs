@@ -1,0 +1,164 @@
+//! The encrypted part of a specification. Every voter keeps all orders, and only the boards of a service get its key.
+//!
+//! ```text
+//! id  = keyed BLAKE3(private key of the ordering board; service, plain text)
+//! key = keyed BLAKE3(private key of the ordering board; service, id)
+//! ```
+//!
+//! So the ordering board stores nothing, and an unchanged file gives an unchanged specification. Nobody can test a guessed
+//! password against the id. Each key encrypts one text only, so the nonce is fixed. The module `failover::keys` passes keys on.
+
+use core::fmt;
+
+use chacha20poly1305::aead::Aead;
+use chacha20poly1305::{ChaCha20Poly1305, KeyInit, Nonce};
+use serde::{Deserialize, Serialize};
+
+use super::record::Name;
+use crate::base::bounded::{Blob, List, Text};
+use crate::base::codec;
+use crate::base::id::{Digest16, Keypair, NodeId};
+use crate::service::containers::CONTAINERS_BYTES_MAX;
+use crate::service::spec::{ENV_MAX, ServiceSpec, Word};
+
+/// The largest encrypted part, bytes.
+pub const SECRETS_BYTES_MAX: usize = 32 * 1024;
+
+/// The encrypted part of a specification.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Secrets {
+    /// The board on which the order was given. It can always make the key again.
+    pub origin: NodeId,
+    /// Names the key.
+    pub id: Digest16,
+    encrypted: Blob<SECRETS_BYTES_MAX>,
+}
+
+/// The key for the secrets of one specification. It is never printed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretsKey {
+    /// See [`Secrets::id`].
+    pub id: Digest16,
+    bytes: [u8; 32],
+}
+
+/// The keys of one service on one board, newest first. An update that is taken back needs the second one.
+pub type KeptKeys = List<SecretsKey, 2>;
+
+/// The secrets do not fit into an order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the environment and the files of a service have {SECRETS_BYTES_MAX} bytes at most")]
+pub struct TooLong;
+
+#[derive(Serialize, Deserialize)]
+struct Plain {
+    env: List<(Name, Word), ENV_MAX>,
+    containers: Text<CONTAINERS_BYTES_MAX>,
+}
+
+impl ServiceSpec {
+    /// Encrypts the environment and the containers, apart from their [outline](crate::service::containers::Containers::outline).
+    /// `origin` is the key of the board on which the order is given.
+    ///
+    /// # Errors
+    /// They are too long.
+    pub fn encrypt(mut self, origin: &Keypair) -> Result<Self, TooLong> {
+        let outline = self.containers().map(|all| all.outline().to_json()).transpose();
+        let outline = Text::capped(&outline.map_err(|_| TooLong)?.unwrap_or_default());
+        if self.env.is_empty() && outline == self.later.containers {
+            return Ok(self);
+        }
+        let containers = core::mem::replace(&mut self.later.containers, outline);
+        let plain = Plain { env: core::mem::take(&mut self.env), containers };
+        let plain = codec::encode(&plain).map_err(|_| TooLong)?;
+        let id = Digest16::of(&keyed("hedgerow/secrets-id/1", origin, &self.name, &plain));
+        let cipher = SecretsKey::derive(origin, &self.name, id).cipher();
+        let encrypted = cipher.encrypt(&Nonce::default(), &*plain).map_err(|_| TooLong)?;
+        let encrypted = encrypted.try_into().map_err(|_| TooLong)?;
+        self.later.secrets = Some(Secrets { origin: origin.public(), id, encrypted });
+        Ok(self)
+    }
+
+    /// The specification as it was written. None: it has no secrets, or this is not their key.
+    pub fn decrypt(&self, key: &SecretsKey) -> Option<Self> {
+        let mut spec = self.clone();
+        let secrets = spec.later.secrets.take().filter(|secrets| secrets.id == key.id)?;
+        let plain = key.cipher().decrypt(&Nonce::default(), &*secrets.encrypted).ok()?;
+        Plain { env: spec.env, containers: spec.later.containers } = codec::decode(&plain).ok()?;
+        Some(spec)
+    }
+}
+
+impl SecretsKey {
+    /// The key with this id, as the ordering board makes it. The name of the service is a part of it: a board of one service
+    /// gets nothing useful if it asks with the id of another one.
+    pub fn derive(origin: &Keypair, service: &str, id: Digest16) -> Self {
+        Self { id, bytes: keyed("hedgerow/secrets-key/1", origin, service, &id.0) }
+    }
+
+    fn cipher(&self) -> ChaCha20Poly1305 {
+        ChaCha20Poly1305::new(&self.bytes.into())
+    }
+}
+
+impl fmt::Debug for SecretsKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "key {}", self.id)
+    }
+}
+
+fn keyed(purpose: &str, origin: &Keypair, service: &str, text: &[u8]) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_keyed(&blake3::derive_key(purpose, &*origin.seed()));
+    // No name of a service has a zero byte.
+    hasher.update(service.as_bytes()).update(&[0]).update(text).finalize().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::containers::{Container, ContainerHealth, Containers};
+    use crate::service::order::samples::spec;
+
+    fn with(password: &str) -> ServiceSpec {
+        let words = vec![password.to_owned()];
+        let pair = |name: &str| [(name.to_owned(), password.to_owned())].into();
+        let health = ContainerHealth {
+            command: words.clone(),
+            every_ms: 1,
+            timeout_ms: 1,
+            retries: 1,
+            start_ms: 0,
+        };
+        let container = Container {
+            name: "db".to_owned(),
+            env: pair("PASSWORD"),
+            command: Some(words.clone()),
+            entrypoint: Some(words),
+            health: Some(health),
+            ..Container::default()
+        };
+        let all =
+            Containers { containers: vec![container], files: pair("a/b"), ..Containers::default() };
+        let mut spec = spec();
+        spec.env = List::capped([(Text::capped("PASSWORD"), Text::capped(password))]);
+        spec.later.containers = Text::capped(&all.to_json().unwrap());
+        spec
+    }
+
+    #[test]
+    fn only_the_key_of_its_own_service_opens_a_specification() {
+        let [origin, other] = [1, 2].map(|seed| Keypair::from_seed(&[seed; 32]));
+        let spec = with("tulip").encrypt(&origin).unwrap();
+        assert!(!codec::encode(&spec).unwrap().windows(5).any(|part| part == b"tulip"));
+        assert_eq!(with("tulip").encrypt(&origin).unwrap(), spec, "no restart for the same file");
+
+        let id = spec.later.secrets.as_ref().unwrap().id;
+        let key = SecretsKey::derive(&origin, &spec.name, id);
+        assert_eq!(spec.decrypt(&key), Some(with("tulip")));
+        assert_eq!(spec.decrypt(&SecretsKey::derive(&origin, "other", id)), None);
+        assert_eq!(spec.decrypt(&SecretsKey::derive(&other, &spec.name, id)), None);
+        let changed = with("aster").encrypt(&origin).unwrap();
+        let old = SecretsKey { id: changed.later.secrets.as_ref().unwrap().id, ..key };
+        assert_eq!(changed.decrypt(&old), None, "a new password has a new key");
+    }
+}

@@ -1,0 +1,213 @@
+//! The wire: all messages between nodes, and how they become frames.
+//!
+//! A frame is a length (u32, little endian, of what follows), a kind (u16, little endian), and a body in the
+//! [`codec`]. The driver handles the length; [`encode`] and [`decode`] handle `kind + body`. A message of an
+//! unknown kind is skipped and counted, and a body may grow at its end ([`codec`]), so boards can be updated
+//! one by one. A mesh speaks the version of its oldest member:
+//! [`Members::below`](crate::state::members::Members::below).
+//!
+//! Peers cannot make a node allocate or loop without limit: every list and text in a message has a limit
+//! ([`List`](crate::base::bounded::List), [`Text`](crate::base::bounded::Text)), and so has a frame
+//! ([`FRAME_BYTES_MAX`]).
+
+pub mod authority;
+pub mod copies;
+pub mod failover;
+pub mod gossip;
+pub mod hello;
+
+use self::authority::{App, AppOk, Depart, Departure, PreVote, PreVoteOk, Signs, Vote, VoteOk};
+use self::copies::{AskStates, Offer, States, Stored, Unstorable};
+use self::failover::{
+    Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
+};
+use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
+use self::hello::{Hello, Refused, Welcome};
+pub use crate::base::codec;
+use crate::base::codec::CodecError;
+
+/// The largest frame without its length field, bytes.
+pub const FRAME_BYTES_MAX: usize = codec::DECODE_BYTES_MAX;
+/// The wire version of this build. It also speaks every version from [`WIRE_VERSION_MIN`] on.
+pub const WIRE_VERSION: u16 = 3;
+/// The first wire version that has [`News`], and in which values may grow at their end.
+pub const WIRE_GROWS: u16 = 2;
+/// The oldest wire version that this build speaks.
+pub const WIRE_VERSION_MIN: u16 = 1;
+
+macro_rules! messages {
+    ($($(#[$doc:meta])* $kind:literal $name:ident,)*) => {
+        /// Every message that one node can send to another.
+        #[derive(Clone, PartialEq, Eq, Debug)]
+        #[allow(clippy::large_enum_variant, reason = "short-lived: built, encoded, dropped")]
+        pub enum Message {
+            $($(#[$doc])* $name($name),)*
+        }
+
+        /// The names of all kinds of messages.
+        pub const MESSAGE_NAMES: &[&str] = &[$(stringify!($name)),*];
+
+        impl Message {
+            /// The number of this kind of message on the wire.
+            pub fn kind(&self) -> u16 {
+                match self { $(Self::$name(_) => $kind,)* }
+            }
+
+            /// The name of this kind of message, for timelines and counters.
+            pub fn name(&self) -> &'static str {
+                match self { $(Self::$name(_) => stringify!($name),)* }
+            }
+        }
+
+        $(impl From<$name> for Message {
+            fn from(message: $name) -> Self {
+                Self::$name(message)
+            }
+        })*
+
+        /// Turns a message into `kind + body`.
+        ///
+        /// # Errors
+        /// `TooLarge` if it exceeds [`FRAME_BYTES_MAX`]: then a limit in this program is wrong.
+        pub fn encode(message: &Message) -> Result<Vec<u8>, CodecError> {
+            let body = match message { $(Message::$name(body) => codec::encode(body)?,)* };
+            let len = body.len() + 2;
+            if len > FRAME_BYTES_MAX {
+                return Err(CodecError::TooLarge { len, max: FRAME_BYTES_MAX });
+            }
+            let mut frame = Vec::with_capacity(len);
+            frame.extend_from_slice(&message.kind().to_le_bytes());
+            frame.extend_from_slice(&body);
+            Ok(frame)
+        }
+
+        /// The [name](Message::name) of a frame's kind, if this version knows the kind.
+        pub fn name_of(frame: &[u8]) -> Option<&'static str> {
+            match u16::from_le_bytes(*frame.first_chunk()?) {
+                $($kind => Some(stringify!($name)),)*
+                _ => None,
+            }
+        }
+
+        /// Turns `kind + body` into a message.
+        ///
+        /// # Errors
+        /// `Unknown`: skip the frame. `Malformed`: the peer is broken.
+        pub fn decode(frame: &[u8]) -> Result<Message, FrameError> {
+            let Some((kind, body)) = frame.split_first_chunk::<2>() else {
+                return Err(FrameError::Malformed("shorter than a kind".to_owned()));
+            };
+            match u16::from_le_bytes(*kind) {
+                $($kind => codec::decode(body).map(Message::$name).map_err(|error| {
+                    FrameError::Malformed(format!(concat!(stringify!($name), ": {}"), error))
+                }),)*
+                kind => Err(FrameError::Unknown(kind)),
+            }
+        }
+    };
+}
+
+messages! {
+    /// The sender's record and the proof that it was let in. The first message on every connection.
+    1 Hello,
+    /// The sender refuses the peer, and says why. The last message on a connection.
+    2 Refused,
+    /// The sender lets the peer in. It adds a proof that still counts when the peer's ticket has expired.
+    3 Welcome,
+    /// Asks whether the peer is there. Carries a hash of what the sender knows.
+    16 Probe,
+    /// The answer to a probe.
+    17 ProbeAck,
+    /// Asks another observer whether it heard a silent member itself.
+    18 Ask,
+    /// The other observer heard the member, and says how long ago.
+    19 Answer,
+    /// News about members, for a peer of wire version 1.
+    20 Facts,
+    /// The sender's knowledge as 64 hashes. The receiver answers for those that differ.
+    21 Summary,
+    /// The member list of the sender, for some of the 64 hashes.
+    22 Entries,
+    /// News about members.
+    23 News,
+    /// A message on a topic.
+    32 Publication,
+    /// Asks whether the receiver would vote for the sender.
+    48 PreVote,
+    /// Whether it would.
+    49 PreVoteOk,
+    /// Asks for the receiver's vote.
+    50 Vote,
+    /// Whether the sender got it.
+    51 VoteOk,
+    /// The master's heartbeat.
+    52 App,
+    /// The answer to the master's heartbeat.
+    53 AppOk,
+    /// The sender wants to leave the mesh.
+    54 Depart,
+    /// The master's answer: whether that board may leave.
+    55 Departure,
+    /// A voter signs a table, for the master.
+    56 Signs,
+    /// An order for the master.
+    64 Submit,
+    /// The master's answer to an order.
+    65 Submitted,
+    /// Asks for the order with that hash.
+    66 WantSpec,
+    /// The order with that hash.
+    67 Spec,
+    /// The master asks a board to carry out an operator's order.
+    68 Pass,
+    /// Asks for the key for the secrets of an instance.
+    69 WantKey,
+    /// That key.
+    70 Key,
+    /// The active asks for a new lease of an instance.
+    80 Renew,
+    /// The new lease.
+    81 Grant,
+    /// A board tells the master something about a row, so that the master changes the table.
+    82 Claim,
+    /// The standby has tried to start its copy.
+    83 Drilled,
+    /// The active has a complete state, for the receiver to fetch.
+    96 Offer,
+    /// The sender holds that state, verified and durable.
+    97 Stored,
+    /// The sender's disk does not take that state.
+    98 Unstorable,
+    /// Asks which states of an instance the receiver has.
+    99 AskStates,
+    /// The states that the sender has.
+    100 States,
+}
+
+/// Why a frame holds no message.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FrameError {
+    /// A kind of message of a later version. Skip it.
+    #[error("unknown message kind {0}")]
+    Unknown(u16),
+    /// No message at all: the peer is broken or hostile.
+    #[error("{0}")]
+    Malformed(String),
+}
+
+/// For `#[serde(with)]`: writes a message inside another value as its frame.
+pub(crate) mod as_frame {
+    use serde::de::{Deserialize, Deserializer, Error as _};
+    use serde::ser::{Error as _, Serialize, Serializer};
+
+    use super::Message;
+
+    pub(crate) fn serialize<S: Serializer>(message: &Message, to: S) -> Result<S::Ok, S::Error> {
+        super::encode(message).map_err(S::Error::custom)?.serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Message, D::Error> {
+        super::decode(&Vec::<u8>::deserialize(from)?).map_err(D::Error::custom)
+    }
+}

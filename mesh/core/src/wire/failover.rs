@@ -1,0 +1,184 @@
+//! Messages about orders, leases and rows.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::bounded::Text;
+use crate::base::id::{Digest16, Epoch, Incarnation, NodeId};
+use crate::service::drill::Drill;
+use crate::service::order::{Instance, SignedOrder};
+use crate::state::specs::SpecHash;
+use crate::state::table::CheckpointId;
+use crate::trust::secrets::SecretsKey;
+
+/// An operator's order, for the master.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Submit {
+    /// Sent back in the answer.
+    pub seq: u64,
+    /// The order.
+    pub order: SignedOrder,
+}
+
+/// The master's answer to an order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Submitted {
+    /// `seq` of the order.
+    pub seq: u64,
+    /// Whether the order was carried out.
+    pub done: bool,
+    /// If not, a code for programs.
+    pub code: Text<32>,
+    /// If not, a sentence for people.
+    pub text: Text<512>,
+}
+
+/// Asks for an order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WantSpec {
+    /// The hash of the order.
+    pub hash: SpecHash,
+}
+
+/// The answer to [`WantSpec`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Spec {
+    /// The order. The receiver computes its hash itself.
+    pub order: SignedOrder,
+}
+
+/// Asks for the key for the secrets of an instance. Only the boards of its row get an answer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WantKey {
+    /// The instance.
+    pub instance: Instance,
+    /// The board on which the order was given.
+    pub origin: NodeId,
+    /// The id of the key.
+    pub id: Digest16,
+}
+
+/// The answer to [`WantKey`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Key {
+    /// The instance.
+    pub instance: Instance,
+    /// The key. The receiver tries it before it keeps it.
+    pub key: SecretsKey,
+}
+
+/// The master sends an operator's order to the board that must carry it out.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pass {
+    /// Sent back in a [`Submitted`] if the board refuses. A success shows in the table instead.
+    pub seq: u64,
+    /// The order.
+    pub order: SignedOrder,
+    /// The epoch that the order is about. Carrying it out ends this epoch, so it cannot happen twice.
+    pub epoch: Epoch,
+}
+
+/// The active asks a grantor (its standby or the master) for a new lease.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Renew {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch under which it runs.
+    pub epoch: Epoch,
+    /// When it was sent, in nanoseconds on the active's clock. The grantor only sends it back.
+    pub sent: u64,
+    /// `sent` of the newest request that this grantor has granted, 0 if there is none in this epoch. It
+    /// proves that the active hears the grantor (rule `round-trip-proof`).
+    pub acked: u64,
+    /// How long the lease of this grantor still runs on the active's clock, milliseconds; 0 if it is over.
+    /// From this a grantor that restarted knows what it has promised.
+    pub left_ms: u32,
+    /// The newest incarnation of the grantor that the active knows. If it is an earlier one, `left_ms` says
+    /// nothing about a promise of the grantor's present process.
+    pub life: Incarnation,
+    /// The length of the lease that the active asks for, milliseconds.
+    pub lease_ms: u32,
+}
+
+/// A grantor renews the lease.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Grant {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch for which the lease counts.
+    pub epoch: Epoch,
+    /// `sent` of the request.
+    pub sent: u64,
+    /// The length of the lease, counted from `sent` on the active's clock, milliseconds.
+    pub lease_ms: u32,
+    /// True if the grantor grants as the master, false if it grants as the standby. The active ignores a
+    /// grant of a former standby, even if that board is a voter (rule `former-standby-ignored`).
+    pub as_master: bool,
+}
+
+/// The standby tells the active the result of its last drill.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Drilled {
+    /// The instance.
+    pub instance: Instance,
+    /// The result.
+    pub drill: Drill,
+}
+
+/// A board tells the master something about a row, so that the master changes the table. The board repeats it
+/// until it sees a higher revision of the row. If the claim is out of date, the master answers with the
+/// table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Claim {
+    /// The row.
+    pub instance: Instance,
+    /// The epoch of the row that the sender knows.
+    pub epoch: Epoch,
+    /// The revision of the row that the sender knows.
+    pub revision: u64,
+    /// The statement about the row.
+    pub claim: Claimed,
+}
+
+/// A statement of a board about a row, for the master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Claimed {
+    /// The standby votes for a takeover: the active is silent, and the standby's promise to it is over.
+    Take {
+        /// The newest state that the standby could start from, or the default value. The row then names it as
+        /// its base.
+        from: CheckpointId,
+    },
+    /// The active needs another standby: its own does not answer.
+    NeedStandby,
+    /// The active says that the board that is being filled does not answer.
+    AbortFill,
+    /// The active says that the filled board holds at least what the standby holds. The active no longer
+    /// counts on the standby.
+    Filled,
+    /// The active says that the standby holds a complete state of this epoch.
+    Ready,
+    /// The active gave up its epoch: the instance does not run there, and never will under this epoch.
+    Release {
+        /// The board that continues.
+        to: NodeId,
+        /// The last state, or the default value if there is none.
+        last: CheckpointId,
+    },
+    /// Nothing of a service that is being removed runs on the active. Or: the standby's promise to the active
+    /// is over, and the standby makes no new one.
+    Stopped,
+    /// The active lost its state.
+    Lost,
+    /// An operator wants the instance to start again from this state, which the active has.
+    Restore(CheckpointId),
+    /// The newest state of a board that an operator named for a recovery.
+    Recover(CheckpointId),
+    /// Whether the standby has the program, so that it could start the instance.
+    Able(bool),
+    /// Nothing has started under this epoch yet, and the active would start from this state.
+    Begins(CheckpointId),
+    /// The active cannot start the instance, and the board that it came from, now its standby, cannot either.
+    NeedAnother,
+    /// The new specification has failed its trial. This order is to go on from the base.
+    Revert(SpecHash),
+}

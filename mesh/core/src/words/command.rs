@@ -1,0 +1,228 @@
+//! Why a command was not carried out, and what to do instead.
+
+use core::fmt;
+
+use crate::interface::reason::{
+    CommandError, Conflict, Moved, NotRecovered, StayReason, Unanswered,
+};
+use crate::state::members::REVOCATIONS_MAX;
+
+impl fmt::Display for CommandError {
+    #[expect(clippy::too_many_lines, reason = "one sentence for each")]
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotRunning => f.write_str(
+                "this board does not take part in the mesh now; `hedgerow status` says why",
+            ),
+            Self::NotRoot => f.write_str(
+                "the revocation is not signed with the root key of the mesh; run `hedgerow ticket \
+                 revoke` on the board that has the root key",
+            ),
+            Self::RevocationsFull => write!(
+                f,
+                "this board stores at most {REVOCATIONS_MAX} revocations and has no room for \
+                 another one: found a new mesh"
+            ),
+            Self::Halted(why) | Self::Refused(why) => f.write_str(why),
+            Self::NotHere => f.write_str(
+                "an order of this kind is carried out only by the board on which it is given",
+            ),
+            Self::NotRecovered(why) => why.fmt(f),
+            Self::NoObject(name) => write!(
+                f,
+                "no service and no member has the name `{name}`, and no member has an id that \
+                 begins with it; `hedgerow ps` and `hedgerow nodes` list the names"
+            ),
+            Self::Ambiguous(name, count) => {
+                write!(f, "{count} members match `{name}`; give more of the id")
+            }
+            Self::NoBoard(node) => {
+                write!(f, "no board has the id {node}; `hedgerow nodes` lists the boards")
+            }
+            Self::Leaving(name) => write!(
+                f,
+                "{name} is leaving the mesh, as ordered on that board; this cannot be cancelled \
+                 from here"
+            ),
+            Self::TooManyDrained => f.write_str(
+                "too many boards are drained; run `hedgerow undrain` for some of them first",
+            ),
+            Self::LeavingAlready => f.write_str("this board is already leaving the mesh"),
+            Self::Forced => f.write_str("a later order makes this board leave by force"),
+            Self::Stays(why, moved) => {
+                why.fmt(f)?;
+                match moved {
+                    Moved::Nothing => Ok(()),
+                    Moved::Some => f.write_str(
+                        ". Services that have moved meanwhile stay on their new boards: \
+                         `hedgerow ps`",
+                    ),
+                }
+            }
+            Self::NotMaster => f.write_str("the board that was asked is not the master; try again"),
+            Self::NoMaster => f.write_str(
+                "this board cannot reach a master, so nothing can be changed now; `hedgerow \
+                 status` says why",
+            ),
+            Self::NotCarriedOut => f.write_str(
+                "the board that must carry out the order did not do so in time: it cannot be \
+                 reached, or it cannot do this now; `hedgerow ps` shows whether it did so later",
+            ),
+            Self::Conflict(Conflict::Once) => {
+                f.write_str("another change was made at the same time; try again")
+            }
+            Self::Conflict(Conflict::Again) => f.write_str(
+                "other changes were made at the same time, again and again; look at `hedgerow ps` \
+                 and try again",
+            ),
+            Self::Conflict(Conflict::Moved) => f.write_str(
+                "another change was faster; `hedgerow ps` shows where the service runs now",
+            ),
+            Self::Unknown(Unanswered::Late) => f.write_str(
+                "no master has answered in time, so the order may or may not be carried out; \
+                 `hedgerow ps` shows the result",
+            ),
+            Self::Unknown(Unanswered::MasterChanged) => f.write_str(
+                "the master has changed meanwhile, so the order may or may not be carried out; \
+                 `hedgerow ps` shows the result",
+            ),
+            Self::TableFull => f.write_str(
+                "the table of the mesh is full: remove services, run `hedgerow undrain` for \
+                 drained boards, or wait a minute if many orders were given",
+            ),
+            Self::Busy => f.write_str("too many orders are waiting; try again in a moment"),
+            Self::PortTaken(port, other) => write!(
+                f,
+                "`{other}` uses port {port}, and a published port is open on every board: choose another \
+                 number"
+            ),
+            Self::AddressTaken(address, other) => write!(
+                f,
+                "`{other}` has the address {address}, and the two services may run on different boards: choose \
+                 another address"
+            ),
+            Self::NoRoom(reasons) => write!(
+                f,
+                "no board has room for the service: {reasons}. Add a board, stop another service, \
+                 or ask for less in the service file"
+            ),
+            Self::Told(_, text) => f.write_str(text),
+            Self::NoService(name) => {
+                write!(f, "no service has the name `{name}`; `hedgerow ps` lists the services")
+            }
+            Self::NoPorts(name) => write!(f, "`{name}` runs, but its service file names no port"),
+            Self::NotServing(name) => {
+                write!(f, "`{name}` cannot be reached at the moment; `hedgerow ps` says why")
+            }
+            Self::NotRunningNow(name) => {
+                write!(f, "`{name}` does not run at the moment; `hedgerow ps` says why")
+            }
+            Self::UpdateFirst(name, boards) => write!(
+                f,
+                "the file of `{name}` has a key that older boards cannot read (`about`): update \
+                 Hedgerow on {} first. If a board is gone for good, revoke it: `hedgerow ticket \
+                 revoke`",
+                boards.join(", ")
+            ),
+            Self::NoState(board, state, name) => {
+                let state = state.map_or_else(
+                    || "state".to_owned(),
+                    |id| format!("state {}.{}", id.epoch.0, id.seq),
+                );
+                write!(
+                    f,
+                    "{board} has no {state} of `{name}`; `hedgerow states {name}` lists the states that \
+                     boards have"
+                )
+            }
+            Self::BeingRemoved(name) => write!(
+                f,
+                "an earlier service `{name}` is still being removed; try again when `hedgerow ps` \
+                 does not list it any more"
+            ),
+            Self::StateChanged(name, has_state) => write!(
+                f,
+                "`{name}` exists {} state, and the new file changes that: remove the service first \
+                 (`hedgerow rm {name}`)",
+                if *has_state { "without" } else { "with" }
+            ),
+            Self::Stopped(name) => {
+                write!(f, "`{name}` is stopped; run its service file again first")
+            }
+            Self::NotNeeded(name, active) => write!(
+                f,
+                "`{name}` runs on {active}, so there is nothing to recover. `hedgerow restore` \
+                 starts it from an older state, and `hedgerow failover` moves it to another board"
+            ),
+            Self::NotReady(name) => write!(
+                f,
+                "no standby of `{name}` is ready to take over; wait until `hedgerow ps` shows one"
+            ),
+            Self::StandbyUnable(standby, name) => write!(
+                f,
+                "{standby} is the standby of `{name}` but could not start it, so the service stays \
+                 where it is; `hedgerow why {name}` on {standby} says what is missing there"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for StayReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoMaster => f.write_str(
+                "this board cannot reach a master, so nobody can say whether the others can decide \
+                 without it; `hedgerow status` says why. `hedgerow leave --force` leaves without \
+                 asking: if this board is a voter, the others may then be unable to change anything",
+            ),
+            Self::Needed => f.write_str(
+                "this board is needed to decide: without it, nothing in the mesh could be changed. \
+                 It may leave when there are three voters, and the other two are up and neither \
+                 drained nor leaving. Let more boards join, run `hedgerow undrain` for one, or wait \
+                 until a dead voter is replaced (`hedgerow status`). To end a whole mesh, let the other \
+                 boards leave first. `hedgerow leave --force` leaves without asking",
+            ),
+            Self::Service(name) => write!(
+                f,
+                "`{name}` needs this board: it runs here, or its newest state is here, and no \
+                 other board is ready to take over; `hedgerow why {name}` says why. Let a board \
+                 join that may run the service, start the service if it is stopped, or remove it. \
+                 `hedgerow leave --force` leaves without asking, and the mesh loses the state that \
+                 only this board has"
+            ),
+            Self::Slow => f.write_str(
+                "this board stays in the mesh, because the others did not manage to replace it in \
+                 time. Try again (`hedgerow status` shows the voters), or run `hedgerow leave \
+                 --force`",
+            ),
+        }
+    }
+}
+
+impl fmt::Display for NotRecovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Volatile => {
+                "this board forgets its data when it loses power, so it cannot decide for a mesh: \
+                 recover on a board with a durable disk"
+            }
+            Self::MasterKnown => {
+                "this board knows a master whose lease has not run out, so there is nothing to \
+                 recover. If that master is gone, try again in a few seconds"
+            }
+            Self::NoTable => {
+                "this board has never heard from a master, so it does not know what to recover: \
+                 recover on another board"
+            }
+            Self::EnoughLive => {
+                "the voters that you did not name as dead are enough: they elect a master by \
+                 themselves when they can reach each other. Name every voter that is gone for good \
+                 with --dead (`hedgerow status` lists the voters)"
+            }
+            Self::OtherState => {
+                "the order was made for another board, by an older program, or another recovery came \
+                 first: give it again on this board, with the same program that runs here"
+            }
+        })
+    }
+}

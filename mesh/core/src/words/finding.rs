@@ -1,0 +1,96 @@
+//! The facts that `why` lists about a service or a member, one sentence each.
+
+use core::fmt;
+
+use crate::interface::reason::{Finding, Reason, StandbyFinding};
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service(state, active, why) if active.is_empty() => write!(f, "{state}: {why}"),
+            Self::Service(state, active, why) => match **why {
+                Reason::Nothing => write!(f, "{state} on {active}"),
+                _ => write!(f, "{state} on {active}: {why}"),
+            },
+            Self::About(about) => write!(f, "its service file says: {about}"),
+            Self::Operator(key, ticket) => {
+                write!(f, "ordered by the operator {key}, who has the ticket {ticket}")
+            }
+            Self::Standby(standby, finding) => write!(f, "{standby} {finding}"),
+            Self::CopyAge(ms) => {
+                write!(f, "the newest state that another board confirmed is {ms} ms old")
+            }
+            Self::Lease(None | Some(0)) => f.write_str("it has no lease now, so it must not run"),
+            Self::Lease(Some(left)) => write!(f, "it has a lease for another {left} ms"),
+            Self::Starts(count, exit) => {
+                let times = if *count == 1 { "once" } else { "again and again" };
+                write!(f, "started {times} under this epoch ({count}); last time {exit}")
+            }
+            Self::GivenUp => f.write_str(
+                "this board has given the service up to its standby and reports this to the master",
+            ),
+            Self::Promised(to, left) => {
+                write!(f, "this board has promised {to} that no other board runs it for {left} ms")
+            }
+            Self::Unable(why) => {
+                write!(f, "this board is its standby but could not start it: {why}")
+            }
+            Self::States(states) => {
+                let shown = states.iter().map(|(id, pinned)| {
+                    let note = if *pinned { " (kept)" } else { "" };
+                    format!("{}.{}{note}", id.epoch.0, id.seq)
+                });
+                write!(f, "states in this board's store: {}", shown.collect::<Vec<_>>().join(", "))
+            }
+            Self::Row(epoch, revision) => {
+                write!(f, "epoch {epoch}, revision {revision} of its row")
+            }
+            Self::Board(state, seconds, why) => match **why {
+                Reason::Nothing => write!(f, "{state} for {seconds} s"),
+                _ => write!(f, "{state}: {why}"),
+            },
+            Self::Answers(view) => {
+                write!(f, "it is the board that answers; its view of the mesh: {view}")
+            }
+            Self::Watched(heard_ms, rtt_us) => {
+                write!(f, "this node watches it: heard {heard_ms} ms ago, round trip {rtt_us} µs")
+            }
+            Self::NeverHeard => f.write_str("this node watches it but has never had an answer"),
+            Self::Unwatched => f.write_str("this node does not watch it; other members do"),
+            Self::Connected(at) if at.contains("/p2p") || at.is_empty() => f.write_str("connected"),
+            Self::Silent(at) if at.contains("/p2p") || at.is_empty() => {
+                f.write_str("the connection is still open, but silent")
+            }
+            Self::Connected(at) => write!(f, "connected at {at}"),
+            Self::Silent(at) => write!(f, "the connection at {at} is still open, but silent"),
+            Self::NotConnected(error) => {
+                write!(f, "not connected; the last attempt failed: {error}")
+            }
+            Self::Identity(incarnation, node) => write!(f, "incarnation {incarnation}, id {node}"),
+            Self::Addresses(addresses) if addresses.is_empty() => {
+                f.write_str("it has announced no address")
+            }
+            Self::Addresses(addresses) => {
+                write!(f, "it says that it can be reached at {}", addresses.join(", "))
+            }
+        }
+    }
+}
+
+impl fmt::Display for StandbyFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unable => f.write_str("holds its state, but cannot start it"),
+            Self::WouldBeUnable(active) => {
+                write!(f, "holds its state, but could not start it if {active} died")
+            }
+            Self::Away => f.write_str("holds its state, but is not up, so it cannot take over"),
+            Self::CarriesOn(active) => write!(f, "holds its state and takes over if {active} dies"),
+            Self::Holds => f.write_str("holds its state"),
+            Self::Replaced(fill) => {
+                write!(f, "holds its state; {fill} is being given the state to replace it")
+            }
+            Self::NotFilled => f.write_str("is the standby, but does not hold a usable state yet"),
+        }
+    }
+}

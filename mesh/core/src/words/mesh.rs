@@ -1,0 +1,255 @@
+//! Sentences about the mesh: its master, its members, and how much of them one board sees.
+
+use core::fmt;
+
+use crate::interface::reason::{BoardReason, Gap, MasterReason, Outdated, ViewReason};
+use crate::interface::views::ViewState;
+use crate::node::RecoverError;
+use crate::policy::placement::NoRoom;
+use crate::wire::hello::Refusal;
+use crate::words::shell::quote;
+
+impl fmt::Display for MasterReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RefusedAsDuplicate => {
+                f.write_str("the others refuse this board, so it knows nothing about them")
+            }
+            Self::TooFewVoters { down, left } => too_few_voters(f, down, left),
+            Self::Down => f.write_str("the master is down; the other voters elect a new one"),
+            Self::OneLossFromStop { up, voters } => write!(
+                f,
+                "{up} of the {voters} voters are up: if one more fails, nothing can be changed. \
+                 Another board replaces a voter that is gone, if there is one that is not drained"
+            ),
+            Self::DecidesAlone => {
+                f.write_str("there is only one voter; with three boards, any of them may die")
+            }
+            Self::NoVoteHere(others) => match &others[..] {
+                [voter] => write!(
+                    f,
+                    "waiting for {voter}, the only voter: until it is up, nothing can be changed or \
+                     started here"
+                ),
+                _ => write!(
+                    f,
+                    "waiting for the voters, since this board is none of them. It reaches none of {}",
+                    others.join(", ")
+                ),
+            },
+        }
+    }
+}
+
+fn too_few_voters(f: &mut fmt::Formatter<'_>, down: &[String], left: &[String]) -> fmt::Result {
+    let (all_down, all_left) = (down.join(", "), left.join(", "));
+    let (until, gone) = match (down, left) {
+        ([], _) => (String::new(), format!("{all_left} left")),
+        ([one], []) => (format!(" until {one} returns"), "If it is gone for good".to_owned()),
+        (_, []) => {
+            (format!(" until one of {all_down} returns"), "If they are gone for good".to_owned())
+        }
+        _ => (
+            format!(" until {all_down} returns"),
+            format!("{all_left} left; if the other is gone for good, too"),
+        ),
+    };
+    let dead: Vec<String> =
+        down.iter().chain(left).map(|name| format!("--dead {}", quote(name))).collect();
+    write!(
+        f,
+        "too few voters are up: nothing can be changed{until}. {gone}: \
+         `hedgerow recover {} --force`",
+        dead.join(" ")
+    )
+}
+
+impl fmt::Display for ViewReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WaitsForDisk => f.write_str("waiting for the disk"),
+            Self::Halted(why) => write!(f, "{why}; restart this node"),
+            Self::Left => f.write_str("this node left; join again with `hedgerow join TICKET`"),
+            Self::RefusedBy(name, refusal) => {
+                write!(f, "{name} refused this node: {}", refusal.advice())
+            }
+            Self::Refuses(name, refusal) => {
+                write!(f, "this node does not let {name} in: {}", refusal.advice())
+            }
+            Self::NobodyAnswers => f.write_str(
+                "no board named in the ticket answers yet; check that one of them is up and that its addresses \
+                 can be reached from here",
+            ),
+            Self::NobodyJoined => f.write_str(
+                "no other board has joined; make a ticket with `hedgerow ticket new` and run `hedgerow join \
+                 TICKET` on another board",
+            ),
+            Self::Isolated { silent, of } => write!(
+                f,
+                "{silent} of the {of} watched members are silent: the fault may be on this side, so \
+                 this node declares nobody down"
+            ),
+            Self::AllGone => f.write_str(
+                "every other member is down or has left; `hedgerow why NODE` says more about each. \
+                 If they should be up and have new addresses, run `hedgerow ticket new` on one of them and \
+                 `hedgerow join TICKET` here",
+            ),
+            Self::Doubts(name) => write!(
+                f,
+                "{name} tells which board runs what, but the voters that this board knows have not signed \
+                 that. If this board was away for long, give it a new ticket: `hedgerow join TICKET`, then \
+                 restart it. If not, {name} may be in wrong hands"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Outdated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gaps: Vec<String> = self.gaps.iter().map(Gap::to_string).collect();
+        let (names, gaps) = (self.boards.join(", "), gaps.join("; "));
+        let run = if self.boards.len() == 1 { "runs" } else { "run" };
+        write!(
+            f,
+            "{names} {run} an older version of Hedgerow. Until all boards are updated: {gaps}"
+        )
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Table => "a false member can deceive boards about which board runs what",
+            Self::Environment => "every member can read the environment of every service",
+            Self::Orders => "revoked operators may give orders, and members can repeat orders",
+            Self::Admission => "a board that came in with a revoked ticket can stay",
+            Self::Serving => "a false member can send clients of these boards to the wrong address",
+        })
+    }
+}
+
+impl fmt::Display for ViewState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Starting => "starting",
+            Self::Joining => "joining",
+            Self::Alone => "alone",
+            Self::Whole => "whole",
+            Self::Isolated => "isolated",
+            Self::Left => "left",
+            Self::Halted => "halted",
+        })
+    }
+}
+
+impl fmt::Display for BoardReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leaving => f.write_str("leaving: its services move to other boards first"),
+            Self::Volatile => f.write_str(
+                "a reboot deletes its data folder (tmpfs), so it decides nothing and keeps no state",
+            ),
+            Self::Stalled { worst_ms, preset, carried_ms } => write!(
+                f,
+                "this board recently stalled for {worst_ms} ms, but the leases of its preset \
+                 `{preset}` allow only {carried_ms} ms, so its services may be stopped without need; \
+                 start it with a preset that has longer leases (`sd`, `wan`)"
+            ),
+            Self::Suspected(by) => write!(f, "no answer to {}", by.join(", ")),
+            Self::Down(ago) => write!(f, "no answer; declared down {ago} s ago"),
+            Self::Left(ago) => write!(f, "left {ago} s ago"),
+            Self::Revoked => f.write_str("revoked by the operator"),
+            Self::Drained => {
+                f.write_str("drained: it hosts and decides nothing until `hedgerow undrain`")
+            }
+            Self::StillDecides => f.write_str(
+                "it hosts nothing any more, and stays a voter until another board replaces it",
+            ),
+            Self::DrainedLikeAll { left } => write!(
+                f,
+                "being drained, but so is every other board that is up: its services ({left}) stay \
+                 until one of the boards is undrained or another one joins"
+            ),
+            Self::Draining { left, stuck } => {
+                match left {
+                    1 => f.write_str("being drained: one service still runs or stands by there")?,
+                    _ => write!(f, "being drained: {left} services still run or stand by there")?,
+                }
+                match stuck {
+                    None => Ok(()),
+                    Some((service, reasons)) => write!(
+                        f,
+                        ", and no other board has room for {service} ({reasons}): add a board, run \
+                         `hedgerow undrain` for one, or stop another service"
+                    ),
+                }
+            }
+        }
+    }
+}
+
+impl Refusal {
+    /// The sentence that the refused side shows: what happened and what to do next.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Garbled => {
+                "the first message could not be read; check that both sides run Hedgerow"
+            }
+            Self::WireVersion => {
+                "the board's version of Hedgerow is too old or too new for the mesh; update the older one"
+            }
+            Self::ForeignMesh => {
+                "the board belongs to another mesh; it must join with a ticket of this one"
+            }
+            Self::ForeignCell => "the board belongs to another cell of the mesh",
+            Self::Forged => {
+                "the ticket is not signed with the root key of this mesh; ask the operator for a new one"
+            }
+            Self::Expired => {
+                "the ticket has expired. Check the clock of the board. Make a new ticket with `hedgerow \
+                 ticket new`, stop `hedgerow up` on the board and run `hedgerow join` with the ticket"
+            }
+            Self::TicketRevoked => {
+                "the ticket was revoked. Make a new one with `hedgerow ticket new`, stop `hedgerow up` \
+                 on the board and run `hedgerow join` with the new ticket"
+            }
+            Self::NodeRevoked => "the operator has revoked the board, so it cannot come back",
+            Self::UnknownAdmitter => {
+                "the member that admitted the board is unknown here; try again when more boards are up, or \
+                 join with a new ticket"
+            }
+            Self::Full => "the mesh has reached its limit of members",
+            Self::DuplicateKey => {
+                "two boards have the same key: one runs with a copy of the other's data folder. On the \
+                 copy, stop `hedgerow up`, move the data folder away and join with a new ticket. The \
+                 other board is let in again within a minute"
+            }
+        }
+    }
+}
+
+impl std::error::Error for NoRoom {}
+
+impl fmt::Display for NoRoom {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "no board has room for the service: {}", self.reasons)
+    }
+}
+
+impl fmt::Display for RecoverError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoMesh => {
+                "this node belongs to no mesh yet: found one with `hedgerow init`, or join one with `hedgerow \
+                 join TICKET`"
+            }
+            Self::OtherMesh => {
+                "the ticket is for another mesh than this node: a node never changes its mesh. Use \
+                 another data folder, or move this one away"
+            }
+            Self::HasLeft => {
+                "this node has left its mesh: join again with `hedgerow join TICKET`"
+            }
+        })
+    }
+}

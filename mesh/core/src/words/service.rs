@@ -1,0 +1,148 @@
+//! Why a service is not both running and protected.
+
+use core::fmt;
+
+use crate::interface::reason::{CommitBlocker, ServiceReason};
+
+impl fmt::Display for ServiceReason {
+    #[expect(clippy::too_many_lines, reason = "one sentence for each")]
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Removing(active) => write!(
+                f,
+                "waiting until {active} reports that the service has stopped. If that board and \
+                 its standby are gone for good: `hedgerow rm --force`"
+            ),
+            Self::Stopping => f.write_str("its board has the order to stop it"),
+            Self::Stopped { only_on } => {
+                f.write_str("stopped by an operator; run its service file again to start it")?;
+                match only_on {
+                    None => Ok(()),
+                    Some(active) => write!(f, "; only {active} holds its state now"),
+                }
+            }
+            Self::DownUndecided(active) => write!(
+                f,
+                "its board {active} is down, and too few voters are up to let another board take \
+                 over: `hedgerow status`"
+            ),
+            Self::DownTakenOver(active) => write!(
+                f,
+                "its board {active} is down; its standby takes over when the promises to {active} \
+                 have run out"
+            ),
+            Self::DownUnable { active, service } => write!(
+                f,
+                "its board {active} is down, and its standby does not have the program: `hedgerow \
+                 why {service}` on the standby says what is missing. The service runs again when \
+                 {active} returns, when the standby has the program, or when a board with the \
+                 program was given the state"
+            ),
+            Self::Down(active) => write!(
+                f,
+                "its board {active} is down, and no other board that is up may take over; the \
+                 service runs again when {active} returns"
+            ),
+            Self::StateLost(active) => {
+                write!(f, "its state on {active} is lost; its standby takes over, if there is one")
+            }
+            Self::StateMissing { active, why } => {
+                write!(f, "{active} does not have its state, so its standby takes over: {why}")
+            }
+            Self::StartsAgain { exit, logs } => {
+                write!(f, "{exit}; its board starts it again, after longer and longer pauses")?;
+                match logs {
+                    None => Ok(()),
+                    Some((service, active)) => {
+                        write!(f, "; `hedgerow logs {service}` on {active} shows its output")
+                    }
+                }
+            }
+            Self::Remembered => f.write_str(
+                "since this board started, no master has told it what runs: this is what it remembers",
+            ),
+            Self::Starting => f.write_str("its board is starting it"),
+            Self::NotCopied { active, why } => write!(
+                f,
+                "{active} cannot copy its state, so what the service writes now would be lost with \
+                 that board: {why}"
+            ),
+            Self::CommitWaits { seconds, blocked } => {
+                write!(f, "a commit has been waiting for another board for {seconds} s: {blocked}")
+            }
+            Self::Isolated => f.write_str(
+                "isolated: neither its standby nor a master answers; it runs on, because its \
+                 service file says keep-running",
+            ),
+            Self::OperatorRevoked => f.write_str(
+                "the operator who ordered it was revoked later, so it runs on: check its service \
+                 file and give it to `hedgerow run` again, which starts the service anew",
+            ),
+            Self::NoRoomForStandby(reasons) => write!(
+                f,
+                "unprotected: no other board has room to be its standby ({reasons}); add a board, \
+                 or stop another service"
+            ),
+            Self::NoStandby => f.write_str("unprotected: it has no standby yet"),
+            Self::StandbyReplaced => f.write_str("its standby is being replaced"),
+            Self::StandbyUnable { standby, service } => write!(
+                f,
+                "its standby {standby} holds its state but could not start it: `hedgerow why \
+                 {service}` there says what is missing"
+            ),
+            Self::CopiedSeldom(seconds) => write!(
+                f,
+                "its state is copied only every {seconds} s, because it stands still while its large files \
+                 are read. `hedgerow failover` to a board with snapshots ends that"
+            ),
+            Self::StandbyAway => f.write_str(
+                "unprotected: its standby is not up; another board replaces it if it stays away",
+            ),
+            Self::StandbyAwayNoRoom(reasons) => write!(
+                f,
+                "unprotected: its standby is not up, and no other board has room to replace it ({reasons}); add a \
+                 board, or stop another service"
+            ),
+            Self::StandbyStuck { standby, reasons } => write!(
+                f,
+                "its standby {standby} is drained or leaving, and no other board has room to \
+                 replace it ({reasons}): add a board, run `hedgerow undrain` for one, or stop \
+                 another service"
+            ),
+            Self::OlderStatesGone => f.write_str(
+                "the disk of this board is nearly full, so it removed older states that `keep_states` \
+                 asks for: free some space",
+            ),
+            Self::Unchecked { before: None } => {
+                f.write_str("clients wait until it passes its health check")
+            }
+            Self::Unchecked { before: Some(before) } => {
+                write!(f, "{before}; it was started again, and clients wait until it passes")
+            }
+            Self::StandbyFilling => f.write_str("its standby does not hold its whole state yet"),
+        }
+    }
+}
+
+impl fmt::Display for CommitBlocker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoStandby => f.write_str("the service has no standby"),
+            Self::StandbyAway(standby) => write!(f, "its standby {standby} is not up"),
+            Self::NotConfirmed(standby) => {
+                write!(f, "its standby {standby} has not confirmed the state")
+            }
+            Self::DiskFull(standby) => write!(
+                f,
+                "the disk of its standby {standby} is full or fails; another board is given the \
+                 state to replace it"
+            ),
+            Self::DiskFullNoRoom { standby, reasons } => write!(
+                f,
+                "the disk of its standby {standby} is full or fails, and no other board has room \
+                 to replace it ({reasons}): make room on {standby}, add a board, or run `hedgerow \
+                 undrain` for one"
+            ),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The bytes of one client in a tunnel: pieces, each with its length (u16, little endian) in front.
+//!
+//! For UDP, a piece is a datagram. For TCP, an empty piece is the end of one direction: a Yamux stream that breaks looks
+//! like one that ends, and a client must not take half an answer for a whole one.
+
+use std::io;
+
+use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+
+/// The bytes that are read from a TCP connection at once. With its length, such a piece fills one Yamux frame.
+const PIECE_BYTES: usize = 16 * 1024 - 2;
+
+pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), piece: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(piece.len()).map_err(io::Error::other)?;
+    to.write_all(&[&length.to_le_bytes(), piece].concat()).await?;
+    to.flush().await
+}
+
+pub(super) async fn read(
+    from: &mut (impl AsyncRead + Unpin),
+    piece: &mut Vec<u8>,
+) -> io::Result<()> {
+    let mut length = [0; 2];
+    from.read_exact(&mut length).await?;
+    piece.resize(u16::from_le_bytes(length).into(), 0);
+    from.read_exact(piece).await
+}
+
+/// Carries a TCP connection until both directions have ended. After an error, the connection closes with a reset.
+pub(in crate::publish) async fn carry(
+    socket: &mut TcpStream,
+    tunnel: &mut yamux::Stream,
+) -> io::Result<()> {
+    let ((mut from_socket, mut to_socket), (mut from_tunnel, mut to_tunnel)) =
+        (socket.split(), tunnel.split());
+    let outwards = async {
+        let mut piece = vec![0; PIECE_BYTES];
+        loop {
+            let length = from_socket.read(&mut piece).await?;
+            write(&mut to_tunnel, &piece[..length]).await?;
+            if length == 0 {
+                return Ok(());
+            }
+        }
+    };
+    let inwards = async {
+        let mut piece = Vec::new();
+        loop {
+            read(&mut from_tunnel, &mut piece).await?;
+            if piece.is_empty() {
+                return to_socket.shutdown().await;
+            }
+            to_socket.write_all(&piece).await?;
+        }
+    };
+    if let Err(error) = tokio::try_join!(outwards, inwards) {
+        socket.set_zero_linger()?;
+        return Err(error);
+    }
+    to_tunnel.close().await
+}
+
+/// Carries the datagrams of a connected socket until the tunnel ends.
+pub(in crate::publish) async fn carry_datagrams(
+    socket: &UdpSocket,
+    tunnel: &mut yamux::Stream,
+) -> io::Result<()> {
+    let (mut from_tunnel, mut to_tunnel) = tunnel.split();
+    // Errors of the socket are about earlier datagrams.
+    let outwards = async {
+        loop {
+            socket.readable().await?;
+            let mut datagram = Vec::with_capacity(u16::MAX.into());
+            if socket.try_recv_buf(&mut datagram).is_ok() {
+                write(&mut to_tunnel, &datagram).await?;
+            }
+        }
+    };
+    let inwards = async {
+        let mut datagram = Vec::new();
+        loop {
+            read(&mut from_tunnel, &mut datagram).await?;
+            let _sent_or_lost = socket.send(&datagram).await;
+        }
+    };
+    tokio::select! {
+        ended = outwards => ended,
+        ended = inwards => ended,
+    }
+}

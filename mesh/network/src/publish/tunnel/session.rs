@@ -1,0 +1,104 @@
+//! The streams of all clients between two boards, inside one stream of their link.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, interval};
+use yamux::{Config, Connection, Mode};
+
+use super::paced::Paced;
+use crate::swarm::{BulkStream, Carrier, Swarm};
+
+/// The most clients at once. Further ones wait.
+const CLIENTS_MAX: usize = 256;
+/// Yamux ends the whole session at its limit, and the other end forgets a stream a moment later. So there is room.
+const STREAMS_MAX: usize = 2 * CLIENTS_MAX;
+/// Each stream has a window of 256 KiB. Fast ones may share so many bytes more.
+const EXTRA_WINDOW_BYTES: usize = 4 << 20;
+/// A session without clients ends after this time.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// The end that opens streams. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Session {
+    requests: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
+    room: Arc<Semaphore>,
+    carrier: Option<Carrier>,
+}
+
+/// The stream of one client.
+pub(in crate::publish) struct Stream {
+    pub(in crate::publish) bytes: yamux::Stream,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Session {
+    pub(super) fn start(swarm: Swarm, node: NodeId) -> Self {
+        let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(CLIENTS_MAX);
+        let (room, carrier) = (Arc::new(Semaphore::new(CLIENTS_MAX)), swarm.carrier(&node));
+        let session = Self { requests, room: room.clone(), carrier };
+        tokio::spawn(async move {
+            let Ok(stream) = swarm.open_tunnel(node).await else { return };
+            let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
+            let (mut look, mut used) = (interval(Duration::from_secs(1)), Instant::now());
+            loop {
+                tokio::select! {
+                    // This drives all streams. The other end opens none.
+                    _ = poll_fn(|cx| muxer.poll_next_inbound(cx)) => return,
+                    Some(request) = inbox.recv() => {
+                        used = Instant::now();
+                        let opened = poll_fn(|cx| muxer.poll_new_outbound(cx));
+                        if let Some(Ok(stream)) = futures::FutureExt::now_or_never(opened) {
+                            let _taken_or_gone = request.send(stream);
+                        }
+                    }
+                    now = look.tick() => {
+                        if room.available_permits() < CLIENTS_MAX {
+                            used = now;
+                        } else if now > used + IDLE_MAX || swarm.carrier(&node) != carrier {
+                            let closed = poll_fn(|cx| muxer.poll_close(cx));
+                            drop(inbox);
+                            let _flushed_or_gone = tokio::time::timeout(IDLE_MAX, closed).await;
+                            return;
+                        }
+                    }
+                }
+            }
+        });
+        session
+    }
+
+    /// False if new clients need a new session. Present clients stay on their connection until they are done.
+    pub(super) fn is_current(&self, swarm: &Swarm, node: &NodeId) -> bool {
+        !self.requests.is_closed() && self.carrier == swarm.carrier(node)
+    }
+
+    pub(super) async fn open(&self) -> io::Result<Stream> {
+        let place = self.room.clone().acquire_owned().await.map_err(io::Error::other)?;
+        let (request, answer) = oneshot::channel();
+        self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _place: place })
+    }
+}
+
+/// The other end: runs `client` for each stream. A client outlives the session until it has passed on what arrived.
+pub(super) async fn serve<F>(stream: BulkStream, client: impl Fn(yamux::Stream) -> F)
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Server);
+    while let Some(Ok(stream)) = poll_fn(|cx| muxer.poll_next_inbound(cx)).await {
+        tokio::spawn(client(stream));
+    }
+}
+
+fn config() -> Config {
+    let mut config = Config::default();
+    let windows = STREAMS_MAX * yamux::DEFAULT_CREDIT as usize + EXTRA_WINDOW_BYTES;
+    config.set_max_num_streams(STREAMS_MAX).set_max_connection_receive_window(Some(windows));
+    config
+}

@@ -1,0 +1,67 @@
+//! Limits on the work and the memory that other computers can cause. `docs/design/security.md` lists them.
+//!
+//! Keys cost nothing, so strangers are counted by their [`Source`]. Members are counted by their key.
+
+mod backoff;
+mod conduct;
+mod guard;
+mod handshakes;
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use libp2p::Multiaddr;
+use libp2p::multiaddr::Protocol;
+
+pub(super) use backoff::Backoff;
+pub(super) use conduct::{BAN, Conduct, Traffic, Verdict};
+pub(super) use guard::guard;
+
+/// An IPv4 address, or an IPv6 network of 64 bits. All relayed connections are one source.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Source(Option<IpAddr>);
+
+impl Source {
+    pub(super) fn of(address: &Multiaddr) -> Self {
+        Self(match address.iter().next() {
+            Some(Protocol::Ip4(ip)) => Some(ip.into()),
+            Some(Protocol::Ip6(ip)) => Some(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()),
+            _ => None,
+        })
+    }
+
+    /// The first item of the source that has the most items.
+    pub(super) fn first_of_busiest<T>(items: &[(Self, T)]) -> Option<usize> {
+        (0..items.len()).rev().max_by_key(|at| items[*at].0.count_in(items))
+    }
+
+    fn count_in<T>(self, items: &[(Self, T)]) -> usize {
+        items.iter().filter(|(source, _)| *source == self).count()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Rate {
+    per_second: u32,
+    burst: u32,
+}
+
+/// A token bucket, kept as the time at which it is full again.
+#[derive(Clone, Copy, Default)]
+struct Bucket(Option<Instant>);
+
+impl Bucket {
+    fn take(&mut self, rate: Rate, tokens: u32, now: Instant) -> bool {
+        let time = |tokens: u32| Duration::from_secs(tokens.into()) / rate.per_second;
+        let full = self.0.map_or(now, |full| full.max(now)) + time(tokens);
+        let has_enough = full <= now + time(rate.burst);
+        if has_enough {
+            self.0 = Some(full);
+        }
+        has_enough
+    }
+
+    fn is_full(self, now: Instant) -> bool {
+        self.0.is_none_or(|full| full <= now)
+    }
+}

@@ -1,0 +1,165 @@
+//! The rates of each member's messages, and bans.
+//!
+//! A ban needs an offence that the member has committed itself (rule `bans-need-own-offence`). Honest members pass on
+//! gossip and topics, so too many of those are only dropped. Topics have a budget apart, so they cannot displace news.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::wire;
+
+use super::{Bucket, Rate};
+
+/// How long a board refuses the connections of a member that has misbehaved.
+pub(in crate::swarm) const BAN: Duration = Duration::from_secs(60);
+
+/// The accounts of members. An account outlives the connections, so a new connection gains nothing.
+#[derive(Default)]
+pub(in crate::swarm) struct Conduct(BTreeMap<NodeId, Account>);
+
+#[derive(Default)]
+struct Account {
+    own: Bucket,
+    gossip: Bucket,
+    topics: Bucket,
+    garbled: Bucket,
+    is_garbling: bool,
+    banned_until: Option<Instant>,
+}
+
+/// What happens to a frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::swarm) enum Verdict {
+    Pass,
+    Drop,
+    Offence(&'static str),
+}
+
+/// The budget that a frame counts against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::swarm) enum Traffic {
+    Own,
+    Gossip,
+    Topic,
+}
+
+impl Traffic {
+    pub(in crate::swarm) fn of(frame: &[u8]) -> Self {
+        match wire::name_of(frame) {
+            Some("Publication") => Self::Topic,
+            Some("Ask" | "Answer" | "Facts" | "News") => Self::Gossip,
+            _ => Self::Own,
+        }
+    }
+}
+
+impl Conduct {
+    /// Judges a control frame before it is decoded.
+    pub(in crate::swarm) fn judge(
+        &mut self,
+        member: NodeId,
+        frame: &[u8],
+        now: Instant,
+    ) -> Verdict {
+        let account = self.account(member, now);
+        if std::mem::take(&mut account.is_garbling) {
+            return Verdict::Offence("too many messages that cannot be read");
+        }
+        let (bucket, rate, otherwise) = match Traffic::of(frame) {
+            Traffic::Own => (&mut account.own, OWN, Verdict::Offence("a flood of messages")),
+            Traffic::Gossip => (&mut account.gossip, GOSSIP, Verdict::Drop),
+            Traffic::Topic => (&mut account.topics, TOPICS, Verdict::Drop),
+        };
+        let tokens = u32::try_from(1 + frame.len() / TOKEN_BYTES).unwrap_or(u32::MAX);
+        if bucket.take(rate, tokens, now) { Verdict::Pass } else { otherwise }
+    }
+
+    /// Counts a frame that could not be decoded. After too many, the next frame is an offence.
+    pub(in crate::swarm) fn note_garbled(&mut self, member: NodeId, now: Instant) {
+        if !self.is_banned(&member, now) {
+            let account = self.account(member, now);
+            account.is_garbling |= !account.garbled.take(GARBLED, 1, now);
+        }
+    }
+
+    pub(in crate::swarm) fn ban(&mut self, member: NodeId, now: Instant) {
+        *self.account(member, now) =
+            Account { banned_until: Some(now + BAN), ..Account::default() };
+    }
+
+    pub(in crate::swarm) fn is_banned(&self, peer: &NodeId, now: Instant) -> bool {
+        self.0.get(peer).is_some_and(|account| account.banned_until > Some(now))
+    }
+
+    fn account(&mut self, member: NodeId, now: Instant) -> &mut Account {
+        if self.0.len() >= ACCOUNTS_MAX && !self.0.contains_key(&member) {
+            self.0.retain(|_, it| {
+                it.banned_until > Some(now)
+                    || ![it.own, it.gossip, it.topics, it.garbled].iter().all(|it| it.is_full(now))
+            });
+            if self.0.len() >= ACCOUNTS_MAX {
+                self.0.pop_first();
+            }
+        }
+        self.0.entry(member).or_default()
+    }
+}
+
+/// A frame costs one token, and one more for each so many bytes.
+const TOKEN_BYTES: usize = 1024;
+const OWN: Rate = Rate { per_second: 4096, burst: 16_384 };
+/// The burst holds the records of the largest mesh.
+const GOSSIP: Rate = Rate { per_second: 512, burst: 8192 };
+const TOPICS: Rate = Rate { per_second: 4096, burst: 8192 };
+const GARBLED: Rate = Rate { per_second: 4, burst: 32 };
+const ACCOUNTS_MAX: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::PublicKey;
+
+    use super::*;
+
+    const MEMBER: NodeId = PublicKey([1; 32]);
+    const PROBE: [u8; 2] = [16, 0];
+
+    /// The number of frames that pass at once, and the verdict on the next frame.
+    fn flood(conduct: &mut Conduct, frame: &[u8], now: Instant) -> (usize, Verdict) {
+        let mut verdicts = (0..100_000).map(|count| (count, conduct.judge(MEMBER, frame, now)));
+        verdicts.find(|(_, verdict)| *verdict != Verdict::Pass).unwrap()
+    }
+
+    #[test]
+    fn a_flood_that_may_be_passed_on_is_dropped_and_only_an_own_flood_is_an_offence() {
+        let (mut conduct, now) = (Conduct::default(), Instant::now());
+        assert_eq!(flood(&mut conduct, &[32, 0], now), (8192, Verdict::Drop));
+        assert_eq!(flood(&mut conduct, &[23, 0], now), (8192, Verdict::Drop));
+        for kind in [18, 19, 20] {
+            assert_eq!(flood(&mut conduct, &[kind, 0], now), (0, Verdict::Drop));
+        }
+        assert!(matches!(flood(&mut conduct, &PROBE, now), (16_384, Verdict::Offence(_))));
+        assert_eq!(conduct.judge(PublicKey([2; 32]), &PROBE, now), Verdict::Pass);
+        let large = PROBE.repeat(128 * 1024 - 1);
+        assert_eq!(flood(&mut conduct, &large, now + BAN).0, 64);
+    }
+
+    #[test]
+    fn a_ban_ends_and_leaves_no_debt() {
+        let (mut conduct, now) = (Conduct::default(), Instant::now());
+        let garble = |conduct: &mut Conduct, count| {
+            (0..count).for_each(|_| conduct.note_garbled(MEMBER, now))
+        };
+        garble(&mut conduct, 32);
+        assert_eq!(conduct.judge(MEMBER, &PROBE, now), Verdict::Pass);
+        garble(&mut conduct, 1);
+        assert!(matches!(conduct.judge(MEMBER, &PROBE, now), Verdict::Offence(_)));
+        conduct.ban(MEMBER, now);
+        // These frames were in the driver's queue.
+        garble(&mut conduct, 64);
+        assert!(
+            conduct.is_banned(&MEMBER, now + BAN / 2) && !conduct.is_banned(&MEMBER, now + BAN)
+        );
+        assert_eq!(conduct.judge(MEMBER, &PROBE, now + BAN), Verdict::Pass);
+    }
+}

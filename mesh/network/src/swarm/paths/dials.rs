@@ -1,0 +1,203 @@
+//! Dials: the addresses of the peer first, and a moment later one relay after the other.
+//!
+//! A NAT drops a dial without an answer, so the relays cannot wait until the direct dial has failed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::policy::paths::{PathNews, ip_in, is_private};
+use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
+use libp2p::swarm::{ConnectionId, DialError};
+use libp2p::{Multiaddr, Swarm};
+use tokio::time::Instant;
+
+use super::{Turn, relays};
+use crate::swarm::gate::{why_not_dialled, without_peer};
+use crate::swarm::task::Behaviour;
+use crate::swarm::{DIAL_ADDRESSES_MAX, SwarmEvent, key};
+
+/// How long the direct dial runs alone. A LAN answers within this time.
+const HEAD_START: Duration = Duration::from_millis(200);
+/// The same if the peer is known to accept connections.
+const HEAD_START_PUBLIC: Duration = Duration::from_secs(2);
+/// The pause after a relay has refused, times the number of tries. The peer may be about to make its reservation.
+const REFUSED_PAUSE: Duration = Duration::from_millis(200);
+/// The next relay is tried if one is silent for so long.
+const SILENT_PAUSE: Duration = Duration::from_secs(3);
+/// How long relays are tried.
+const ATTEMPT_MAX: Duration = Duration::from_secs(8);
+
+/// Why a peer is dialled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Motive {
+    /// The core wants a link.
+    Link,
+    /// The connection is silent. It goes through this relay, or through none.
+    Replace(Option<NodeId>),
+    /// The connection works, but should leave this relay. One other relay is tried, once.
+    Avoid(NodeId),
+    /// The connection is relayed, and a direct dial may succeed by now.
+    Improve,
+    /// The connection to a relay uses TCP, and QUIC may work, too.
+    Quic,
+}
+
+/// All dials that are under way.
+#[derive(Default)]
+pub(super) struct Dials {
+    attempts: BTreeMap<NodeId, Attempt>,
+    /// The gate limits their number. They may outlive their attempt.
+    pending: BTreeMap<ConnectionId, Pending>,
+    /// Peers whose silent connection was replaced since the last tick.
+    replaced: Vec<NodeId>,
+}
+
+struct Attempt {
+    motive: Motive,
+    begun: Instant,
+    until: Instant,
+    circuits: u32,
+    next_circuit: Option<Instant>,
+    direct_failure: String,
+}
+
+struct Pending {
+    peer: NodeId,
+    motive: Motive,
+    /// Empty for a dial through a relay.
+    direct: Vec<Multiaddr>,
+}
+
+impl Dials {
+    /// Begins an attempt, unless an equal one is under way.
+    pub(super) fn start(
+        &mut self,
+        swarm: &mut Swarm<Behaviour>,
+        peer: NodeId,
+        addresses: &[String],
+        motive: Motive,
+    ) {
+        if self.attempts.get(&peer).is_some_and(|attempt| attempt.motive == motive) {
+            return;
+        }
+        let wanted = addresses.iter().filter(|it| match motive {
+            Motive::Quic => it.contains("/quic"),
+            Motive::Avoid(_) => false,
+            _ => true,
+        });
+        let direct = wanted.take(DIAL_ADDRESSES_MAX).filter_map(|it| it.parse().ok());
+        let direct: Vec<Multiaddr> = direct.filter(|it| !relays::is_circuit(it)).collect();
+        let failure = match direct.is_empty() {
+            true => Some(format!("no usable address in {addresses:?}")),
+            false => self.dial(swarm, direct.clone(), Pending { peer, motive, direct }).err(),
+        };
+        if matches!(motive, Motive::Link | Motive::Replace(_) | Motive::Avoid(_)) {
+            let (begun, direct_failure) = (Instant::now(), failure.unwrap_or_default());
+            let (until, next_circuit) = (begun + ATTEMPT_MAX, None);
+            let new = Attempt { motive, begun, until, circuits: 0, next_circuit, direct_failure };
+            self.attempts.insert(peer, new);
+        }
+    }
+
+    pub(super) fn abort(&mut self, peer: &NodeId) {
+        if let Some(attempt) = self.attempts.get_mut(peer) {
+            attempt.until = attempt.begun;
+        }
+    }
+
+    pub(super) fn on_established(&mut self, peer: NodeId, connection: ConnectionId) {
+        self.attempts.remove(&peer);
+        if self.pending.remove(&connection).is_some_and(|dial| dial.motive != Motive::Link) {
+            self.replaced.push(peer);
+        }
+    }
+
+    /// Returns the peer and the reason if a direct dial has failed.
+    pub(super) fn on_failure(
+        &mut self,
+        swarm: &mut Swarm<Behaviour>,
+        connection: ConnectionId,
+        error: &DialError,
+    ) -> Option<(NodeId, String)> {
+        let mut failed = self.pending.remove(&connection)?;
+        let (peer, why) = (failed.peer, why_not_dialled(error));
+        let attempt = self.attempts.get_mut(&peer);
+        if failed.direct.is_empty() {
+            tracing::debug!(peer = %peer.short(), why, "no connection through a relay");
+            let attempt = attempt?;
+            attempt.next_circuit = Some(Instant::now() + REFUSED_PAUSE * attempt.circuits);
+            return None;
+        }
+        if let Some(attempt) = attempt {
+            attempt.direct_failure.clone_from(&why);
+        }
+        // Two sites may use the same private address. The board here answers first, and libp2p drops the other dials.
+        let is_inside = |address: &Multiaddr| ip_in(&without_peer(address)).is_none_or(is_private);
+        if let DialError::WrongPeerId { address, .. } | DialError::LocalPeerId { address } = error
+            && is_inside(address)
+        {
+            failed.direct.retain(|address| !is_inside(address));
+            if !failed.direct.is_empty() {
+                let _first_reason_stays = self.dial(swarm, failed.direct.clone(), failed);
+            }
+        }
+        Some((peer, why))
+    }
+
+    /// Tries the relays that are due, and ends the attempts that have failed.
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, relays: &[NodeId]) {
+        self.replaced.drain(..).for_each(|peer| turn.tell(PathNews::Replaced(peer)));
+        for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
+            let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();
+            usable.sort_by_key(|relay| attempt.motive == Motive::Replace(Some(*relay)));
+            if let Motive::Avoid(avoided) = attempt.motive {
+                usable.retain(|relay| *relay != avoided && attempt.circuits == 0);
+            }
+            let goes_on = turn.now < attempt.until && !usable.is_empty();
+            if goes_on && turn.now >= attempt.circuit_due(turn.plan.relays.contains(&peer)) {
+                let circuit = relays::circuit(&usable[attempt.circuits as usize % usable.len()]);
+                attempt.circuits += 1;
+                attempt.next_circuit = Some(turn.now + SILENT_PAUSE);
+                let pending = Pending { peer, motive: attempt.motive, direct: Vec::new() };
+                let _tried_again = self.dial(turn.swarm, circuit.into_iter().collect(), pending);
+            }
+            let is_own = |dial: &Pending| (dial.peer, dial.motive) == (peer, attempt.motive);
+            if goes_on || self.pending.values().any(is_own) {
+                self.attempts.insert(peer, attempt);
+            } else if attempt.motive == Motive::Link {
+                let mut reason = attempt.direct_failure;
+                if attempt.circuits > 0 {
+                    reason.push_str("; no relay reaches the board");
+                }
+                turn.out.push_back(SwarmEvent::DialFailed { peer, reason });
+            }
+        }
+    }
+
+    fn dial(
+        &mut self,
+        swarm: &mut Swarm<Behaviour>,
+        addresses: Vec<Multiaddr>,
+        pending: Pending,
+    ) -> Result<(), String> {
+        let peer = key::peer_id(&pending.peer).ok_or("the node id is not an ed25519 key")?;
+        let dial = DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses);
+        let dial = dial.build();
+        let connection = dial.connection_id();
+        swarm.dial(dial).map_err(|error| why_not_dialled(&error))?;
+        self.pending.insert(connection, pending);
+        Ok(())
+    }
+}
+
+impl Attempt {
+    fn circuit_due(&self, is_public: bool) -> Instant {
+        let head_start = match self.motive {
+            Motive::Replace(Some(_)) | Motive::Avoid(_) => Duration::ZERO,
+            _ if is_public => HEAD_START_PUBLIC,
+            _ => HEAD_START,
+        };
+        self.next_circuit.unwrap_or(self.begun + head_start)
+    }
+}

@@ -1,0 +1,87 @@
+//! What the handle of the swarm offers about paths.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use libp2p::swarm::ConnectionId;
+use tokio::time::{sleep, timeout};
+
+use super::{Nat, Plan, Seen, TICK, talk};
+use crate::swarm::protocol::StreamKind;
+use crate::swarm::{BulkError, BulkStream, Swarm};
+
+/// How long a link may take, through a relay if necessary.
+const REACH_MAX: Duration = Duration::from_secs(6);
+
+/// Names the connection on which new streams to a peer open.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Carrier(ConnectionId);
+
+impl Swarm {
+    /// The id of this board.
+    pub(crate) fn id(&self) -> NodeId {
+        self.me
+    }
+
+    /// Tells the swarm what the mesh looks like now.
+    pub fn set_plan(&self, plan: &Plan) {
+        if *self.plan() != *plan {
+            self.hub.bucket.set(plan.settings.relay_limit);
+            self.hub.plan.send_replace(Arc::new(plan.clone()));
+        }
+    }
+
+    /// What the driver has told the swarm last.
+    pub fn plan(&self) -> Arc<Plan> {
+        self.hub.plan.borrow().clone()
+    }
+
+    /// The paths of this board, as they were a moment ago.
+    pub fn seen(&self) -> Arc<Seen> {
+        self.hub.seen.borrow().clone()
+    }
+
+    pub(crate) fn carrier(&self, peer: &NodeId) -> Option<Carrier> {
+        self.hub.peer(peer)?.carrier().map(Carrier)
+    }
+
+    /// Waits for a link to a member, and asks the core for one if necessary. An open stream keeps the link open.
+    pub async fn reach(&self, peer: NodeId) -> Result<(), BulkError> {
+        let is_linked = || {
+            let standing = self.hub.peer(&peer).map(|peer| peer.standing());
+            standing.is_some_and(|it| it.admitted && !it.leaving)
+                && self.seen().routes.contains_key(&peer)
+        };
+        // This also covers the time until the core hears of the stream.
+        self.hub.wanted.send_if_modified(|wanted| wanted.insert(peer));
+        let linked = async {
+            while !is_linked() {
+                sleep(TICK / 2).await;
+            }
+        };
+        timeout(REACH_MAX, linked).await.map_err(|_| BulkError::NotConnected)
+    }
+
+    /// One round trip to an admitted peer, and what the peer knows about its NAT.
+    pub async fn ping(&self, peer: NodeId) -> io::Result<(Duration, Nat)> {
+        talk::ping(&self.hub, peer).await
+    }
+
+    /// Opens a stream for clients of services to an admitted peer, within 10 s.
+    pub(crate) async fn open_tunnel(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.open(peer, StreamKind::Tunnel).await
+    }
+
+    /// The peers that are admitted now, each with the cost of getting bytes from it.
+    pub fn sources(&self) -> Vec<(NodeId, hedgerow_updates::Cost)> {
+        let (plan, seen) = (self.plan(), self.seen());
+        let cost = |peer: &NodeId| {
+            let is_metered = plan.contacts.get(peer).is_some_and(|it| it.is_metered);
+            plan.source_cost(seen.routes.get(peer), is_metered)
+        };
+        let peers = self.hub.peers().into_iter();
+        peers.filter(|peer| peer.standing().admitted).map(|it| (it.id, cost(&it.id))).collect()
+    }
+}

@@ -1,0 +1,168 @@
+//! Reachability: where members in other networks see this board, and whether they can connect there.
+//!
+//! The check uses TCP. This board dials TCP from other ports than the one on which it listens, so no NAT has a mapping
+//! that lets the check in by chance.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::policy::paths::{PathNews, ip_in, is_private};
+use hedgerow_core::trust::record::Reachability;
+use tokio::time::Instant;
+
+use super::talk::{self, Port};
+use super::upnp::Upnp;
+use super::{Done, Nat, Plan, Seen, Turn};
+
+/// The most outside addresses that are checked.
+const HOSTS_MAX: usize = 4;
+/// The most addresses that a peer is asked to punch. libp2p dials eight at once.
+const CANDIDATES_MAX: usize = 8;
+/// The time between two checks. After a failure it is shorter at first.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// An open port counts as closed after so many failures in a row. The firewall of the checking member may cause one.
+const FAILURES_MAX: u32 = 4;
+
+/// A member in another network, and where it sees this board.
+pub(super) type Sighting = (NodeId, (IpAddr, Port));
+
+/// The checks of this board.
+#[derive(Default)]
+pub(super) struct Reach {
+    hosts: BTreeMap<IpAddr, Host>,
+    upnp: Upnp,
+    /// The best address of this board at the last tick.
+    home: Option<String>,
+}
+
+/// One address at which members see this board.
+#[derive(Default)]
+struct Host {
+    open: Vec<Port>,
+    failures: u32,
+    checks: usize,
+    is_checking: bool,
+    /// None: now.
+    due: Option<Instant>,
+    /// The most members that could check at one time.
+    helpers: usize,
+}
+
+impl Reach {
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, sightings: &[Sighting]) {
+        if self.home.as_ref() != turn.plan.addresses.first() {
+            self.home = turn.plan.addresses.first().cloned();
+            self.upnp = Upnp::default();
+            self.hosts.values_mut().for_each(|host| host.due = None);
+            turn.tell(PathNews::Changed);
+        }
+        let mut helpers: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
+        for (peer, (ip, _)) in sightings {
+            helpers.entry(*ip).or_default().push(*peer);
+        }
+        // A relay stays one while all its guests are away.
+        self.hosts.retain(|ip, _| helpers.is_empty() || helpers.contains_key(ip));
+        let mut ports = self.ports(turn.plan);
+        if !ports.iter().all(|port| port.is_quic()) {
+            ports.retain(|port| !port.is_quic());
+        }
+        for (ip, helpers) in helpers {
+            if self.hosts.len() >= HOSTS_MAX && !self.hosts.contains_key(&ip) {
+                continue;
+            }
+            let host = self.hosts.entry(ip).or_default();
+            let has_new_helper = host.open.is_empty() && helpers.len().min(3) > host.helpers;
+            if host.is_checking || (host.due > Some(turn.now) && !has_new_helper) {
+                continue;
+            }
+            let helper = helpers[host.checks % helpers.len()];
+            (host.is_checking, host.checks) = (true, host.checks + 1);
+            host.helpers = host.helpers.max(helpers.len());
+            let (hub, ports) = (turn.hub.clone(), ports.clone());
+            let check = async move { Done::Checked(ip, talk::check(&hub, helper, ports).await) };
+            turn.jobs.spawn(check);
+        }
+        let is_shut_in = |(ip, host): (&IpAddr, &Host)| {
+            ip.is_ipv4() && !turn.plan.is_own(*ip) && host.failures > 0
+        };
+        let is_needed = self.hosts.iter().any(is_shut_in);
+        self.upnp.tick(turn, is_needed);
+    }
+
+    pub(super) fn on_checked(&mut self, ip: IpAddr, open: Option<Vec<Port>>) {
+        let Some(host) = self.hosts.get_mut(&ip) else { return };
+        let mut pause = Duration::from_secs(2 << host.failures.min(8)).min(CHECK_INTERVAL);
+        match open {
+            Some(open) if open.is_empty() => host.failures = host.failures.saturating_add(1),
+            Some(open) => (host.open, host.failures, pause) = (open, 0, CHECK_INTERVAL),
+            None => {}
+        }
+        if host.failures >= FAILURES_MAX {
+            host.open.clear();
+        }
+        (host.is_checking, host.due) = (false, Some(Instant::now() + pause));
+    }
+
+    pub(super) fn on_mapped(&mut self, port: Result<u16, String>) {
+        if port.is_ok() {
+            self.hosts.values_mut().for_each(|host| host.due = None);
+        }
+        self.upnp.result = Some(port);
+    }
+
+    /// The addresses for a hole punch. Only QUIC can punch.
+    pub(super) fn candidates(&self, plan: &Plan, sightings: &[Sighting]) -> Vec<String> {
+        // The observed port comes first: a NAT may have changed it. A forwarded port has its own number.
+        let observed = sightings.iter().map(|(_, at)| *at).filter(|(_, port)| port.is_quic());
+        let own = plan.addresses.iter().filter_map(|it| ip_in(it)).filter(|ip| !is_private(*ip));
+        let ports = self.ports(plan);
+        let hosts = self.hosts.keys().copied().chain(own);
+        let guessed = hosts.flat_map(|ip| ports.iter().map(move |port| (ip, *port)));
+        let mut known = BTreeSet::new();
+        let all = observed.take(CANDIDATES_MAX / 2).chain(guessed);
+        let all = all.filter(|at| at.1.is_quic() && known.insert(*at));
+        all.take(CANDIDATES_MAX).map(|(ip, port)| port.at(ip)).collect()
+    }
+
+    pub(super) fn seen(&self, plan: &Plan, sightings: &[Sighting]) -> Seen {
+        let (ports, mut outside) = (self.ports(plan), Vec::new());
+        for (ip, host) in &self.hosts {
+            // Operators and UPnP forward a port for both transports.
+            let is_open = |port: &&Port| host.open.iter().any(|it| it.number() == port.number());
+            outside.extend(ports.iter().filter(is_open).map(|port| port.at(*ip)));
+        }
+        let reachability = match (outside.is_empty(), self.hosts.values().any(|it| it.failures > 0))
+        {
+            (false, _) => Reachability::Public,
+            (true, true) => Reachability::Private,
+            (true, false) => Reachability::Unknown,
+        };
+        let observed: BTreeSet<_> = sightings.iter().map(|(_, at)| *at).collect();
+        let observed = observed.iter().take(HOSTS_MAX).map(|(ip, port)| port.at(*ip)).collect();
+        let (nat, upnp) = (nat_of(plan, sightings), self.upnp.result.clone());
+        Seen { reachability, outside, observed, nat, upnp, ..Seen::default() }
+    }
+
+    /// The ports that may be open from outside.
+    fn ports(&self, plan: &Plan) -> Vec<Port> {
+        let mapped = self.upnp.result.iter().flatten();
+        let mapped = mapped.flat_map(|number| [Port::Quic(*number), Port::Tcp(*number)]);
+        let own = plan.addresses.iter().filter_map(|address| Port::of(address));
+        mapped.chain(own).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+}
+
+fn nat_of(plan: &Plan, sightings: &[Sighting]) -> Nat {
+    let quic = || sightings.iter().map(|(_, at)| at).filter(|(_, port)| port.is_quic());
+    let mapped: Vec<_> = quic().filter(|(ip, _)| !plan.is_own(*ip)).collect();
+    match mapped[..] {
+        _ if sightings.is_empty() => Nat::Unknown,
+        [] if quic().next().is_none() => Nat::NoUdp,
+        [] => Nat::None,
+        [_] => Nat::Unknown,
+        [first, ..] if mapped.iter().all(|at| *at == first) => Nat::OnePort,
+        _ => Nat::Symmetric,
+    }
+}

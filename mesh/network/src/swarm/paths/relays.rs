@@ -1,0 +1,172 @@
+//! Relays (libp2p's circuit relay, version 2): this board's reservations, and its own service for members.
+//!
+//! A board reserves at the first two candidates that answer, so the second one is ready when the first one dies. A relay
+//! sees only encrypted bytes: the two boards prove their keys to each other, and say `hello`, as on any connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::policy::paths::PathNews;
+use libp2p::core::transport::ListenerId;
+use libp2p::multiaddr::Protocol;
+use libp2p::swarm::behaviour::ExternalAddrConfirmed;
+use libp2p::swarm::{FromSwarm, NetworkBehaviour as _};
+use libp2p::{Multiaddr, PeerId, relay};
+use tokio::time::Instant;
+
+use super::Turn;
+use super::routes::Routes;
+use crate::swarm::peers::Hub;
+use crate::swarm::{ESTABLISHED_MAX, key};
+
+/// The relays that a board uses.
+const RELAYS: usize = 2;
+/// The next candidate is asked, too, if one has given no reservation for so long.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// The pause after a reservation has ended. It doubles with each refusal, up to 64 times this.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+/// The most relayed connections through this board.
+const CIRCUITS_MAX: usize = 1024;
+/// The same for one member.
+const CIRCUITS_PER_MEMBER_MAX: usize = 96;
+/// The protocol demands a limit. A relayed path is a permanent way of working.
+const CIRCUIT_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Reservations in both directions.
+#[derive(Default)]
+pub(super) struct Relays {
+    own: BTreeMap<NodeId, Reservation>,
+    /// The connected members that have a reservation here.
+    guests: BTreeSet<NodeId>,
+    ready: Vec<NodeId>,
+}
+
+/// A reservation ends with its connection. libp2p renews it until then.
+struct Reservation {
+    listener: Option<ListenerId>,
+    is_accepted: bool,
+    /// When it was last ready, or first wanted.
+    good_at: Instant,
+    retry_at: Instant,
+    refusals: u32,
+}
+
+/// The relay service of this board. It serves admitted peers only, and only while the plan names this board.
+pub(in crate::swarm) fn server(me: PeerId, hub: &Arc<Hub>) -> relay::Behaviour {
+    let members_only = || -> Vec<Box<dyn relay::RateLimiter>> {
+        let (hub, me) = (hub.clone(), key::node_id(&me));
+        vec![Box::new(move |peer: PeerId, _: &Multiaddr, _: std::time::Instant| {
+            let peer = key::node_id(&peer).and_then(|node| hub.peer(&node));
+            let is_relay = me.is_some_and(|me| hub.plan.borrow().relays.contains(&me));
+            is_relay && peer.is_some_and(|peer| peer.standing().admitted)
+        })]
+    };
+    let config = relay::Config {
+        max_reservations: ESTABLISHED_MAX,
+        reservation_rate_limiters: members_only(),
+        max_circuits: CIRCUITS_MAX,
+        max_circuits_per_peer: CIRCUITS_PER_MEMBER_MAX,
+        max_circuit_duration: CIRCUIT_AGE_MAX,
+        max_circuit_bytes: 0,
+        circuit_src_rate_limiters: members_only(),
+        ..relay::Config::default()
+    };
+    let mut server = relay::Behaviour::new(me, config);
+    // The status never changes: libp2p-relay 0.22 panics at a change while a relayed connection is open.
+    server.set_status(Some(relay::Status::Enable));
+    let addr = &nowhere();
+    server.on_swarm_event(FromSwarm::ExternalAddrConfirmed(ExternalAddrConfirmed { addr }));
+    server
+}
+
+/// The address that leads through a relay.
+pub(in crate::swarm) fn circuit(relay: &NodeId) -> Option<Multiaddr> {
+    Some(nowhere().with(Protocol::P2p(key::peer_id(relay)?)).with(Protocol::P2pCircuit))
+}
+
+pub(in crate::swarm) fn is_circuit(address: &Multiaddr) -> bool {
+    address.iter().any(|part| part == Protocol::P2pCircuit)
+}
+
+/// The relay in the address of a relayed connection.
+pub(super) fn relay_in(address: &Multiaddr) -> Option<NodeId> {
+    address.iter().zip(address.iter().skip(1)).find_map(|pair| match pair {
+        (Protocol::P2p(relay), Protocol::P2pCircuit) => key::node_id(&relay),
+        _ => None,
+    })
+}
+
+/// libp2p demands an address of the relay. It must not dial one: only a link that has passed `hello` is of use.
+fn nowhere() -> Multiaddr {
+    Protocol::Memory(0).into()
+}
+
+impl Relays {
+    pub(super) fn on_reserved(&mut self, listener: ListenerId) {
+        if let Some(it) = self.own.values_mut().find(|it| it.listener == Some(listener)) {
+            (it.is_accepted, it.refusals) = (true, 0);
+        }
+    }
+
+    pub(super) fn on_closed(&mut self, listener: ListenerId) {
+        if let Some(it) = self.own.values_mut().find(|it| it.listener == Some(listener)) {
+            it.retry_at = Instant::now() + RETRY_MIN * (1 << it.refusals);
+            (it.listener, it.is_accepted, it.refusals) = (None, false, (it.refusals + 1).min(6));
+        }
+    }
+
+    pub(super) fn on_guest(&mut self, guest: &PeerId) {
+        self.guests.extend(key::node_id(guest));
+    }
+
+    /// Makes the reservations that are missing. Returns the relays that can be used now.
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>, routes: &Routes) -> Vec<NodeId> {
+        self.keep_guests(turn);
+        let (now, mut asked, mut ready, mut hopeful) = (turn.now, Vec::new(), Vec::new(), 0);
+        for relay in &turn.plan.relays {
+            if hopeful == RELAYS {
+                break;
+            }
+            if *relay == turn.me {
+                hopeful += 1;
+                continue;
+            }
+            if turn.reminds || !self.own.contains_key(relay) {
+                turn.tell(PathNews::Wanted(*relay));
+            }
+            let it = self.own.entry(*relay).or_insert(Reservation {
+                listener: None,
+                is_accepted: false,
+                good_at: now,
+                retry_at: now,
+                refusals: 0,
+            });
+            let answers = routes.can_relay(relay, now);
+            if answers && it.listener.is_none() && now >= it.retry_at {
+                it.listener = circuit(relay).and_then(|at| turn.swarm.listen_on(at).ok());
+            }
+            if answers && it.is_accepted {
+                it.good_at = now;
+                ready.push(*relay);
+            }
+            hopeful += usize::from(now < it.good_at + PATIENCE);
+            asked.push(*relay);
+        }
+        self.own.retain(|relay, it| asked.contains(relay) || it.listener.is_some());
+        if ready.iter().any(|relay| !self.ready.contains(relay)) {
+            turn.tell(PathNews::Changed);
+        }
+        ready.sort_by_key(|relay| turn.plan.cost_of_relay(relay));
+        self.ready.clone_from(&ready);
+        ready
+    }
+
+    fn keep_guests(&mut self, turn: &mut Turn<'_>) {
+        if turn.reminds {
+            self.guests.retain(|guest| turn.hub.peer(guest).is_some());
+            self.guests.iter().for_each(|guest| turn.tell(PathNews::InUse(*guest)));
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The connections to each peer, and what is known about each one. [`upkeep`] makes the decisions.
+
+mod upkeep;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::{NodeId, PublicKey};
+use hedgerow_core::policy::paths::ip_in;
+use libp2p::Multiaddr;
+use libp2p::core::ConnectedPoint;
+use libp2p::swarm::ConnectionId;
+use tokio::time::Instant;
+
+use super::dials::Motive;
+use super::reach::Sighting;
+use super::talk::Look;
+use super::{Path, Plan, Route, Turn, relays};
+use crate::swarm::gate::without_peer;
+use crate::swarm::peers::Peer;
+
+/// The time for two rounds of hole punches.
+const PUNCHES_TAKE: Duration = Duration::from_secs(30);
+
+/// The connections of all peers.
+#[derive(Default)]
+pub(super) struct Routes(BTreeMap<NodeId, Bundle>);
+
+/// The connections of one peer.
+struct Bundle {
+    peer: Arc<Peer>,
+    all: BTreeMap<ConnectionId, Connection>,
+    direct_failure: Option<String>,
+    /// When the relayed peer was last dialled directly, and at which addresses.
+    dialled: Option<(Instant, Vec<String>)>,
+    replaced: Option<Instant>,
+    /// When the connection last tried to move to a better relay, and the pause until the next try.
+    changed_relay: Option<(Instant, Duration)>,
+    was_relayed: bool,
+}
+
+struct Connection {
+    relay: Option<NodeId>,
+    address: String,
+    ip: Option<IpAddr>,
+    since: Instant,
+    heard: Instant,
+    rtt: Duration,
+    shortest_rtt: Option<Duration>,
+    /// When it was asked for a sign of life that has not come yet.
+    asked: Option<Instant>,
+    look: Option<Look>,
+    /// The number of looks, and the time for the next one.
+    looks: (u32, Instant),
+}
+
+impl Routes {
+    pub(super) fn on_established(
+        &mut self,
+        peer: Arc<Peer>,
+        id: ConnectionId,
+        at: &ConnectedPoint,
+    ) {
+        let relay = self.relay_of(match at {
+            ConnectedPoint::Dialer { address, .. } => address,
+            ConnectedPoint::Listener { local_addr, .. } => local_addr,
+        });
+        let address =
+            relay.map_or_else(|| without_peer(at.get_remote_address()), |_| String::new());
+        let (now, ip) = (Instant::now(), ip_in(&address));
+        tracing::debug!(peer = %peer.id.short(), %id, address, ?relay, "a connection is open");
+        let bundle = self.0.entry(peer.id).or_insert_with(|| Bundle {
+            peer,
+            all: BTreeMap::new(),
+            direct_failure: None,
+            dialled: None,
+            replaced: None,
+            changed_relay: None,
+            was_relayed: false,
+        });
+        if relay.is_some() {
+            bundle.was_relayed = true;
+            bundle.peer.set_relayed(id);
+        }
+        let new = Connection {
+            relay,
+            address,
+            ip,
+            since: now,
+            heard: now,
+            rtt: Duration::ZERO,
+            shortest_rtt: None,
+            asked: None,
+            look: None,
+            looks: (0, now),
+        };
+        bundle.all.insert(id, new);
+    }
+
+    /// The relay of a connection with this address. None if the connection is direct.
+    fn relay_of(&self, address: &Multiaddr) -> Option<NodeId> {
+        // If the relay has dialled this board, libp2p names only the relay's address.
+        relays::relay_in(address).or_else(|| {
+            let address = address.to_string();
+            let (outer, _) = address.split_once("/p2p-circuit")?;
+            let is_there = |bundle: &&Bundle| bundle.all.values().any(|it| it.address == outer);
+            // If that connection has just closed, this one closes next.
+            Some(self.0.values().find(is_there).map_or(PublicKey([0; 32]), |it| it.peer.id))
+        })
+    }
+
+    pub(super) fn on_closed(&mut self, id: ConnectionId) {
+        self.0.retain(|_, bundle| bundle.all.remove(&id).is_none() || !bundle.all.is_empty());
+    }
+
+    pub(super) fn on_pong(&mut self, id: ConnectionId, rtt: Duration) {
+        if let Some(it) = self.0.values_mut().find_map(|bundle| bundle.all.get_mut(&id)) {
+            it.rtt = rtt;
+            it.shortest_rtt = Some(it.shortest_rtt.map_or(rtt, |known| known.min(rtt)));
+            it.hear(Instant::now());
+        }
+    }
+
+    pub(super) fn on_heard(&mut self, peer: &NodeId, id: ConnectionId) {
+        if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
+            it.hear(Instant::now());
+        }
+    }
+
+    pub(super) fn on_look(&mut self, peer: &NodeId, id: ConnectionId, look: Look) {
+        if let Some(it) = self.0.get_mut(peer).and_then(|bundle| bundle.all.get_mut(&id)) {
+            it.look = Some(look);
+        }
+    }
+
+    pub(super) fn on_direct_failure(&mut self, peer: &NodeId, why: String) {
+        if let Some(bundle) = self.0.get_mut(peer) {
+            bundle.direct_failure = Some(why);
+        }
+    }
+
+    /// Looks after the connections of all members. Returns the members to dial.
+    pub(super) fn tick(&mut self, turn: &mut Turn<'_>) -> Vec<(NodeId, Motive)> {
+        let mut dials = Vec::new();
+        for (peer, bundle) in &mut self.0 {
+            let standing = bundle.peer.standing();
+            if !standing.admitted || standing.leaving {
+                continue;
+            }
+            if turn.plan.has_relays() || bundle.was_relayed {
+                bundle.choose(turn);
+                bundle.close_spares(turn);
+                let motive = bundle.watch(turn).or_else(|| bundle.change_relay(turn));
+                let motive = motive.or_else(|| bundle.improve(turn));
+                dials.extend(motive.map(|motive| (*peer, motive)));
+            }
+            bundle.look(turn);
+            if turn.reminds {
+                bundle.remind(turn);
+            }
+        }
+        dials
+    }
+
+    pub(super) fn direct_address(&self, peer: &NodeId, id: ConnectionId) -> Option<String> {
+        let it = self.0.get(peer)?.all.get(&id)?;
+        it.relay.is_none().then(|| it.address.clone())
+    }
+
+    pub(super) fn is_relayed(&self, peer: &NodeId) -> bool {
+        self.0.get(peer).and_then(Bundle::carrier).is_some_and(|(_, it)| it.relay.is_some())
+    }
+
+    /// Whether a connection is still relayed after its first hole punches.
+    pub(super) fn stays_relayed(&self, now: Instant) -> bool {
+        let mut carriers = self.0.values().filter_map(Bundle::carrier);
+        carriers.any(|(_, it)| it.relay.is_some() && now >= it.since + PUNCHES_TAKE)
+    }
+
+    /// Whether a member answers directly, and has said where it sees this board. DCUtR takes the addresses for a punch
+    /// when a relayed connection opens, so they must be known by then.
+    pub(super) fn can_relay(&self, peer: &NodeId, now: Instant) -> bool {
+        let carrier = self.0.get(peer).and_then(Bundle::carrier);
+        carrier.is_some_and(|(_, it)| it.look.is_some() && !it.is_silent(now))
+    }
+
+    /// Where members in other networks see this board, the newest connection first.
+    pub(super) fn sightings(&self, plan: &Plan) -> Vec<Sighting> {
+        let carriers = self.0.iter().filter_map(|(peer, it)| Some((*peer, it.carrier()?.1)));
+        let mut far: Vec<_> = carriers.filter(|(_, it)| !it.is_lan(plan)).collect();
+        far.sort_by_key(|(_, it)| std::cmp::Reverse(it.since));
+        far.into_iter().filter_map(|(peer, it)| Some((peer, it.look?.observed))).collect()
+    }
+
+    pub(super) fn seen(&self, plan: &Plan) -> BTreeMap<NodeId, Route> {
+        let route = |(peer, bundle): (&NodeId, &Bundle)| {
+            let (_, it) = bundle.carrier()?;
+            let is_public = plan.is_public || plan.contacts.get(peer).is_some_and(|c| c.is_public);
+            let path = match it.relay {
+                Some(relay) => Path::Relay(relay),
+                None if it.is_lan(plan) => Path::Lan,
+                None if bundle.was_relayed && !is_public => Path::Punched,
+                None => Path::Direct,
+            };
+            let (address, direct_failure) = (it.address.clone(), bundle.direct_failure.clone());
+            let ends_at_nat = it.look.is_none_or(|look| !look.is_own);
+            let (punches, shortest_rtt) = (0, it.shortest_rtt);
+            Some((
+                *peer,
+                Route { path, address, ends_at_nat, direct_failure, punches, shortest_rtt },
+            ))
+        };
+        self.0.iter().filter_map(route).collect()
+    }
+}

@@ -1,0 +1,115 @@
+//! The names of the protocols, and which of them an inbound substream may choose.
+//!
+//! Negotiation is libp2p's multistream-select; nothing more happens here than handing the naked
+//! substream on together with the name that was agreed on.
+
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+
+use libp2p::Stream;
+use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo};
+
+/// What a substream is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Protocol {
+    /// Introduction and admission: the only protocol that works before admission.
+    Hello,
+    /// Messages of the mesh.
+    Control,
+    /// Many bytes.
+    Bulk(StreamKind),
+}
+
+/// What a bulk substream carries. Each has a protocol of its own, so a board that does not know it refuses the substream, and
+/// nothing else happens.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum StreamKind {
+    /// States of services.
+    States,
+    /// One remote command.
+    Remote,
+    /// Parts of container images.
+    Parts,
+    /// Messages about updates.
+    Updates,
+    /// A question about paths.
+    Paths,
+    /// Clients of services.
+    Tunnel,
+}
+
+impl AsRef<str> for Protocol {
+    fn as_ref(&self) -> &str {
+        match self {
+            Self::Hello => "/hedgerow/hello/1",
+            Self::Control => "/hedgerow/control/1",
+            Self::Bulk(StreamKind::States) => "/hedgerow/bulk/1",
+            Self::Bulk(StreamKind::Remote) => "/hedgerow/remote/1",
+            Self::Bulk(StreamKind::Updates) => "/hedgerow/updates/1",
+            Self::Bulk(StreamKind::Parts) => "/hedgerow/parts/1",
+            Self::Bulk(StreamKind::Paths) => "/hedgerow/paths/1",
+            Self::Bulk(StreamKind::Tunnel) => "/hedgerow/tunnel/1",
+        }
+    }
+}
+
+/// What an inbound substream may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer {
+    /// The peer is admitted.
+    pub(super) admitted: bool,
+}
+
+impl UpgradeInfo for Offer {
+    type Info = Protocol;
+    type InfoIter = Vec<Protocol>;
+
+    // Control is offered before admission too, since the peer may have admitted us a moment earlier. The
+    // handler parks such a substream unread.
+    fn protocol_info(&self) -> Self::InfoIter {
+        let mut offered = vec![Protocol::Hello, Protocol::Control];
+        if self.admitted {
+            offered.extend(
+                [StreamKind::States, StreamKind::Paths, StreamKind::Tunnel].map(Protocol::Bulk),
+            );
+            offered.extend([StreamKind::Remote, StreamKind::Updates].map(Protocol::Bulk));
+            if cfg!(feature = "parts") {
+                offered.push(Protocol::Bulk(StreamKind::Parts));
+            }
+        }
+        offered
+    }
+}
+
+impl InboundUpgrade<Stream> for Offer {
+    type Output = (Protocol, Stream);
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Output, Self::Error>>;
+
+    fn upgrade_inbound(self, stream: Stream, agreed: Protocol) -> Self::Future {
+        ready(Ok((agreed, stream)))
+    }
+}
+
+/// An outbound substream for one protocol.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ask(pub(super) Protocol);
+
+impl UpgradeInfo for Ask {
+    type Info = Protocol;
+    type InfoIter = [Protocol; 1];
+
+    fn protocol_info(&self) -> Self::InfoIter {
+        [self.0]
+    }
+}
+
+impl OutboundUpgrade<Stream> for Ask {
+    type Output = Stream;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Output, Self::Error>>;
+
+    fn upgrade_outbound(self, stream: Stream, _: Protocol) -> Self::Future {
+        ready(Ok(stream))
+    }
+}

@@ -1,0 +1,330 @@
+//! The floating addresses of a service: they are on this board as long as it may run the service.
+//!
+//! The *keeper* does this, a process beside the shim, or a thread beside a service that runs inside a program. The shim
+//! cannot do it, because the kernel may let a request about addresses wait, and the shim must never wait.
+//!
+//! An address is off the board when the lease is over. Three parts see to that, and each one works without the others:
+//! the shim says when the service ends, the keeper knows when the lease ends, and the kernel removes the address by
+//! itself. For the last one, the keeper gives the address a lifetime that ends with the lease, and renews it.
+
+mod announce;
+mod lan;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use hedgerow_core::service::address::FloatingAddress;
+use hedgerow_sys::clock;
+
+use self::lan::Link;
+pub use self::lan::{ip_of, is_floating};
+use super::client::{ClientError, Connection};
+use super::handle::ANSWER_WAIT;
+use super::instance::{Beside, Files};
+use super::lease::LeaseFile;
+use super::wire::{Notice, Request};
+
+const MS: u64 = 1_000_000;
+const SECOND: u64 = 1_000 * MS;
+/// How long another machine has to say that it has the address. On a LAN, that takes a few milliseconds.
+const ANSWER_NS: u64 = 100 * MS;
+/// The same after an answer came too late: wireless networks keep messages for devices that sleep.
+const LATE_ANSWER_NS: u64 = SECOND;
+/// The next attempt after another machine has said so. The kernel of the former active may still be removing it.
+const RETRY_TAKEN_NS: u64 = 200 * MS;
+/// After this time, the address belongs to another machine for good.
+const TAKEN_AFTER_NS: u64 = 2 * SECOND;
+/// The pause after a failure that only a person can mend.
+const RETRY_FAULT_NS: u64 = 3 * SECOND;
+/// When the LAN is told who has the address, counted from the start. Wireless networks lose such messages.
+const ANNOUNCE_AT_NS: [u64; 6] = [0, 100 * MS, 500 * MS, 1500 * MS, 4000 * MS, 8000 * MS];
+/// The time between two questions whether another machine has taken the address meanwhile.
+const ASK_AGAIN_NS: u64 = 10 * SECOND;
+/// A keeper whose service does not start ends after this time.
+const ABANDONED_NS: u64 = 30 * SECOND;
+
+/// All floating addresses of one service. Dropping it removes them from this board.
+#[derive(Debug)]
+pub(crate) struct Floating(Vec<One>);
+
+#[derive(Debug)]
+struct One {
+    address: FloatingAddress,
+    stage: Stage,
+    /// When there is something to do next.
+    next: u64,
+    /// Since when another machine has the address.
+    taken_since: Option<u64>,
+    /// How long an answer is waited for.
+    patience: u64,
+    fault: Option<String>,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Away,
+    /// The LAN was asked whether another machine has the address.
+    Asked(Link),
+    Here {
+        link: Link,
+        since: u64,
+        renew_at: u64,
+        /// How often the LAN was told.
+        announced: usize,
+        /// When the LAN is asked again who has the address.
+        ask_at: u64,
+    },
+}
+
+impl Floating {
+    pub(crate) fn new(addresses: impl IntoIterator<Item = FloatingAddress>) -> Self {
+        let one = |address| One {
+            address,
+            stage: Stage::Away,
+            next: 0,
+            taken_since: None,
+            patience: ANSWER_NS,
+            fault: None,
+        };
+        Self(addresses.into_iter().map(one).collect())
+    }
+
+    /// Does what is due. The service may run until `valid_until`. Returns when to call this again at the latest.
+    pub(crate) fn step(&mut self, now: u64, valid_until: u64) -> u64 {
+        for one in &mut self.0 {
+            one.step(now, valid_until);
+        }
+        self.0.iter().map(|one| one.next).fold(valid_until, u64::min)
+    }
+
+    /// Asks the LAN who has the addresses, so that the answer is there when the service starts.
+    fn ask(&mut self, now: u64) {
+        for one in &mut self.0 {
+            // A problem is told when the service runs.
+            let _ = one.act(now, now);
+        }
+    }
+
+    /// Why an address does not lead to the service. Empty: each one does.
+    pub(crate) fn fault(&self) -> String {
+        let faults = self.0.iter().filter_map(|one| {
+            let why = one.fault.as_ref()?;
+            Some(format!("{} does not lead to the service: {why}", one.address.ip))
+        });
+        faults.collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl Drop for Floating {
+    fn drop(&mut self) {
+        self.0.iter_mut().for_each(One::leave);
+    }
+}
+
+impl One {
+    fn step(&mut self, now: u64, valid_until: u64) {
+        if now >= valid_until {
+            if matches!(self.stage, Stage::Here { .. }) {
+                self.leave();
+            }
+            return;
+        }
+        if now < self.next {
+            return;
+        }
+        if let Err(why) = self.act(now, valid_until) {
+            self.leave();
+            self.fault = Some(why);
+            self.next = now + RETRY_FAULT_NS;
+        }
+    }
+
+    fn act(&mut self, now: u64, valid_until: u64) -> Result<(), String> {
+        match &self.stage {
+            Stage::Away => {
+                let link = lan::find(&self.address)?;
+                lan::ask_for_owner(&link, self.address.ip)?;
+                self.stage = Stage::Asked(link);
+                self.next = now + self.patience;
+                Ok(())
+            }
+            Stage::Asked(link) => {
+                let link = link.clone();
+                if let Some(owner) = lan::owner(&link, self.address.ip)? {
+                    return self.on_taken(now, &owner);
+                }
+                self.taken_since = None;
+                self.fault = None;
+                let ask_at = now + ASK_AGAIN_NS;
+                self.stage = Stage::Here { link, since: now, renew_at: 0, announced: 0, ask_at };
+                self.stay(now, valid_until)
+            }
+            Stage::Here { .. } => self.stay(now, valid_until),
+        }
+    }
+
+    fn on_taken(&mut self, now: u64, owner: &str) -> Result<(), String> {
+        let since = *self.taken_since.get_or_insert(now);
+        if now - since >= TAKEN_AFTER_NS {
+            return Err(format!(
+                "another machine on the LAN has this address ({owner}): change the address there, or `address` in \
+                 the service file"
+            ));
+        }
+        self.leave();
+        self.next = now + RETRY_TAKEN_NS;
+        Ok(())
+    }
+
+    /// Renews the lifetime of the address, and tells the LAN.
+    fn stay(&mut self, now: u64, valid_until: u64) -> Result<(), String> {
+        let Stage::Here { link, since, renew_at, announced, ask_at } = &mut self.stage else {
+            return Ok(());
+        };
+        let ip = self.address.ip;
+        if now >= *renew_at {
+            // A cable may have been pulled while another interface leads to the same LAN.
+            let best = lan::find(&self.address)?;
+            if best != *link {
+                lan::remove(link, ip)?;
+                (*link, *since, *announced) = (best, now, 0);
+            }
+            // The kernel counts whole seconds.
+            let seconds = ((valid_until - now) / SECOND).max(1);
+            lan::put(link, ip, u32::try_from(seconds).unwrap_or(u32::MAX))?;
+            *renew_at = now + seconds * SECOND / 2;
+        }
+        // The kernel repeats the question for a while, so an answer can be there at any time.
+        if let Some(owner) = lan::owner(link, ip)? {
+            self.patience = LATE_ANSWER_NS;
+            return self.on_taken(now, &owner);
+        }
+        if now >= *ask_at {
+            lan::ask_for_owner(link, ip)?;
+            *ask_at = now + ASK_AGAIN_NS;
+        }
+        if ANNOUNCE_AT_NS.get(*announced).is_some_and(|after| now >= *since + after) {
+            *announced += 1;
+            self.fault = announce::send(link, ip).err().map(|error| {
+                format!(
+                    "machines that know its former board look for it there for up to a minute, because this board \
+                     cannot tell them ({error}): run the agent as root, or give it the capability CAP_NET_RAW"
+                )
+            });
+        }
+        let announce_at = ANNOUNCE_AT_NS.get(*announced).map(|after| *since + after);
+        self.next = announce_at.map_or(*renew_at, |at| at.min(*renew_at));
+        Ok(())
+    }
+
+    /// Takes the address off this board.
+    fn leave(&mut self) {
+        if let Stage::Here { link, .. } = &self.stage
+            && let Err(why) = lan::remove(link, self.address.ip)
+        {
+            // Its lifetime ends soon.
+            eprintln!("cannot remove the address {}: {why}", self.address.ip);
+        }
+        self.stage = Stage::Away;
+        self.next = 0;
+    }
+}
+
+/// The thread that keeps the addresses of a service that runs inside this program. It ends when this is dropped.
+#[derive(Debug)]
+pub struct Keeper(#[allow(dead_code, reason = "its end stops the thread")] mpsc::Sender<()>);
+
+impl Keeper {
+    /// `valid_until` says how long the service may run, and `tell` hears why an address does not lead to it.
+    pub fn start(
+        addresses: impl IntoIterator<Item = FloatingAddress>,
+        valid_until: impl Fn() -> u64 + Send + 'static,
+        tell: impl Fn(String) + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (stop, stopped) = mpsc::channel::<()>();
+        let mut floating = Floating::new(addresses);
+        std::thread::Builder::new().name("hedgerow-lan".to_owned()).spawn(move || {
+            let mut last_fault = String::new();
+            loop {
+                let now = clock::now_ns();
+                let next = floating.step(now, valid_until());
+                let fault = floating.fault();
+                if fault != last_fault {
+                    tell(fault.clone());
+                    last_fault = fault;
+                }
+                let wait = Duration::from_nanos(next.saturating_sub(now).max(MS));
+                if stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
+                    return;
+                }
+            }
+        })?;
+        Ok(Self(stop))
+    }
+}
+
+/// `shim --dir FOLDER --address`: the keeper beside a shim.
+pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
+    let _ = rustix::thread::set_name(c"hedgerow-lan");
+    match keep(dir) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("the process that keeps the floating address: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn keep(dir: &Path) -> Result<(), String> {
+    let files = Files::find(dir).map_err(|error| error.to_string())?;
+    let beside = Beside::load(&files).map_err(|error| error.to_string())?;
+    let lease = LeaseFile::open(&files.lease()).map_err(|error| error.to_string())?;
+    let mut floating = Floating::new(beside.addresses);
+    let began = clock::now_ns();
+    floating.ask(began);
+    loop {
+        match keep_with(&files, &lease, &mut floating, began) {
+            Ok(()) | Err(ClientError::NobodyThere { .. }) => return Ok(()),
+            // The shim hangs up if this process could not read for a while.
+            Err(error) => eprintln!("the process that keeps the floating address: {error}"),
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Keeps the addresses until the service has ended, or the connection to the shim.
+fn keep_with(
+    files: &Files,
+    lease: &LeaseFile,
+    floating: &mut Floating,
+    began: u64,
+) -> Result<(), ClientError> {
+    let mut shim = Connection::open(files, ANSWER_WAIT)?;
+    shim.call(Request::Subscribe, ANSWER_WAIT)?;
+    let (mut ran, mut last_fault) = (false, String::new());
+    loop {
+        // A lease that cannot be read is none.
+        let valid_until = lease.read().map_or(0, |lease| lease.valid_until_ns);
+        let now = clock::now_ns();
+        let next = floating.step(now, valid_until);
+        let fault = floating.fault();
+        if fault != last_fault {
+            shim.send(Request::AddressFault { why: fault.clone() })?;
+            last_fault = fault;
+        }
+        ran |= valid_until > 0;
+        if !ran && now - began > ABANDONED_NS {
+            return Ok(());
+        }
+        let wait = match next.saturating_sub(now) {
+            // No lease: the shim says when there is one.
+            0 => SECOND,
+            wait => wait,
+        };
+        if let Some(Notice::Exited(_)) = shim.next_notice(Duration::from_nanos(wait))? {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! What the keeper asks of the kernel: which interface leads to the LAN, whether another machine has the address, and to
+//! put the address on that interface.
+
+use std::io;
+use std::net::IpAddr;
+
+use hedgerow_core::service::address::FloatingAddress;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
+};
+use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use netlink_packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rustix::io::Errno;
+
+use crate::netlink::{PUT, ask};
+
+/// An interface that leads to the LAN of an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Link {
+    pub(super) index: u32,
+    /// The hardware address. None on links that have no such addresses, such as tunnels.
+    pub(super) mac: Option<[u8; 6]>,
+}
+
+/// Whether an interface has the address as [`put`] sets it: alone, without its LAN, and not for connections of the board.
+pub fn is_floating(address: &AddressMessage) -> bool {
+    let whole = if address.header.family == AddressFamily::Inet { 32 } else { 128 };
+    let unused = address.header.flags.contains(AddressHeaderFlags::Deprecated);
+    address.header.prefix_len == whole && unused
+}
+
+/// The board's own address. On a link between two points, `Address` is the other end.
+pub fn ip_of(address: &AddressMessage) -> Option<IpAddr> {
+    let find = |own: bool| {
+        address.attributes.iter().find_map(|attribute| match attribute {
+            AddressAttribute::Local(ip) if own => Some(*ip),
+            AddressAttribute::Address(ip) if !own => Some(*ip),
+            _ => None,
+        })
+    };
+    find(true).or_else(|| find(false))
+}
+
+/// The interface whose LAN contains the address. If several do, one with a connection.
+pub(super) fn find(address: &FloatingAddress) -> Result<Link, String> {
+    let links = list(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
+    let links: Vec<LinkMessage> = links
+        .into_iter()
+        .filter_map(|message| match message {
+            RouteNetlinkMessage::NewLink(link) => Some(link),
+            _ => None,
+        })
+        .collect();
+    let is_connected = |index: u32| {
+        let link = links.iter().find(|link| link.header.index == index);
+        link.is_some_and(|link| link.header.flags.contains(LinkFlags::LowerUp))
+    };
+    let mut near = Vec::new();
+    for message in list(RouteNetlinkMessage::GetAddress(AddressMessage::default()))? {
+        let RouteNetlinkMessage::NewAddress(own) = message else { continue };
+        let Some(ip) = ip_of(&own).filter(|_| !is_floating(&own)) else { continue };
+        if ip == address.ip {
+            return Err(
+                "its board has this address already: remove it from the network settings there, or \
+                        give the service an address that no machine has"
+                    .to_owned(),
+            );
+        }
+        if address.is_near(ip, own.header.prefix_len) {
+            near.push(own.header.index);
+        }
+    }
+    let index = near.iter().find(|index| is_connected(**index)).or(near.first());
+    let index = *index.ok_or_else(|| {
+        format!(
+            "its board has no address in the same LAN as {address}: choose an address of its LAN, or connect it"
+        )
+    })?;
+    let link = links.iter().find(|link| link.header.index == index);
+    let mac = link.into_iter().flat_map(|link| &link.attributes).find_map(|it| match it {
+        LinkAttribute::Address(mac) => mac.as_slice().try_into().ok(),
+        _ => None,
+    });
+    Ok(Link { index, mac })
+}
+
+/// Lets the kernel ask the LAN which machine has this address.
+pub(super) fn ask_for_owner(link: &Link, ip: IpAddr) -> Result<(), String> {
+    // An old answer may be of the former active. An error means that there is none.
+    let _ = ask(RouteNetlinkMessage::DelNeighbour(neighbour(link, ip)), NLM_F_ACK);
+    let mut wanted = neighbour(link, ip);
+    wanted.header.flags = NeighbourFlags::Use;
+    ask(RouteNetlinkMessage::NewNeighbour(wanted), PUT).map(drop).map_err(explain)
+}
+
+/// The machine that has answered, by its hardware address.
+pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, String> {
+    let mut wanted = NeighbourMessage::default();
+    wanted.header.family = family(ip);
+    wanted.header.ifindex = link.index;
+    let all = list(RouteNetlinkMessage::GetNeighbour(wanted))?;
+    let destination = NeighbourAttribute::Destination(neighbour_address(ip));
+    let mut known = all.into_iter().filter_map(|message| match message {
+        RouteNetlinkMessage::NewNeighbour(known) => Some(known),
+        _ => None,
+    });
+    let known = known.find(|known| {
+        known.header.ifindex == link.index && known.attributes.contains(&destination)
+    });
+    let has_answered = |known: &NeighbourMessage| {
+        !matches!(known.header.state, NeighbourState::Incomplete | NeighbourState::Failed)
+    };
+    Ok(known.filter(has_answered).and_then(|known| {
+        known.attributes.iter().find_map(|attribute| match attribute {
+            NeighbourAttribute::LinkLocalAddress(mac) => {
+                let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+                Some(mac.join(":"))
+            }
+            _ => None,
+        })
+    }))
+}
+
+/// Puts the address on the interface for so many seconds from now.
+pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), String> {
+    let mut message = single(link, ip);
+    // IPv6 would make sure for a second that no other machine has the address. The keeper has asked already.
+    message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+    // The board does not use the address for its own connections, because it loses it again.
+    let mut lifetime = CacheInfo::default();
+    (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
+    message.attributes.push(AddressAttribute::CacheInfo(lifetime));
+    ask(RouteNetlinkMessage::NewAddress(message), PUT).map(drop).map_err(explain)
+}
+
+/// Removes the address from the interface.
+pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), String> {
+    match ask(RouteNetlinkMessage::DelAddress(single(link, ip)), NLM_F_ACK) {
+        // It has gone by itself, or together with the interface.
+        Err(error)
+            if [Errno::ADDRNOTAVAIL, Errno::NODEV]
+                .map(Some)
+                .contains(&Errno::from_io_error(&error)) =>
+        {
+            Ok(())
+        }
+        other => other.map(drop).map_err(explain),
+    }
+}
+
+/// The address alone, without its LAN. So it never becomes the board's own address on that LAN.
+fn single(link: &Link, ip: IpAddr) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = family(ip);
+    message.header.prefix_len = if ip.is_ipv4() { 32 } else { 128 };
+    message.header.index = link.index;
+    message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
+    message
+}
+
+fn neighbour(link: &Link, ip: IpAddr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = family(ip);
+    message.header.ifindex = link.index;
+    message.attributes = vec![NeighbourAttribute::Destination(neighbour_address(ip))];
+    message
+}
+
+fn neighbour_address(ip: IpAddr) -> NeighbourAddress {
+    match ip {
+        IpAddr::V4(ip) => NeighbourAddress::Inet(ip),
+        IpAddr::V6(ip) => NeighbourAddress::Inet6(ip),
+    }
+}
+
+fn family(ip: IpAddr) -> AddressFamily {
+    if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+}
+
+/// The error in a user's words.
+fn explain(error: io::Error) -> String {
+    match Errno::from_io_error(&error) {
+        Some(Errno::PERM | Errno::ACCESS) => {
+            "its board may not set addresses: run the agent there as root, or give it \
+             the capability CAP_NET_ADMIN"
+                .to_owned()
+        }
+        _ => format!("the system refuses to set it ({error})"),
+    }
+}
+
+/// Reads a list from the kernel.
+fn list(message: RouteNetlinkMessage) -> Result<Vec<RouteNetlinkMessage>, String> {
+    ask(message, NLM_F_DUMP)
+        .map_err(|error| format!("the system does not tell about its networks ({error})"))
+}

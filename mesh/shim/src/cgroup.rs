@@ -1,0 +1,273 @@
+//! A cgroup (version 2) for one instance, where one is writable.
+//!
+//! It freezes and kills all processes at once, and enforces limits if its controllers are delegated. It is
+//! only used if it is available. Only runc and CRIU use version 1.
+//!
+//! The kernel enforces limits only below a group that contains no process itself, or below the root group. The
+//! agent's own group contains the agent. So under systemd, each shim runs in a [scope](super::scope) of its own.
+//! There, the shim first moves all processes into one group, and then makes another one for the service. Systemd
+//! removes all groups of a scope when its last process has ended. Without a scope, the group of the service is below
+//! the one of the agent.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::event::PollFlags;
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
+
+use super::client::{after, ready_before};
+use super::instance::Limits;
+use super::scope::is_scope;
+
+/// The cgroup of one instance; removed by [`Cgroup::remove`], not by dropping.
+#[derive(Debug)]
+pub struct Cgroup {
+    path: PathBuf,
+    pub(crate) memory_limited: bool,
+    pub(crate) pids_limited: bool,
+}
+
+impl Cgroup {
+    /// Makes a cgroup below the one this process is in.
+    pub(crate) fn create(name: &str, limits: Limits) -> io::Result<Self> {
+        let parent = own().ok_or(io::ErrorKind::NotFound)?;
+        if is_scope(&parent) {
+            make_room(&parent)?;
+        }
+        let path = parent.join(format!("{PREFIX}{name}"));
+        fs::create_dir(&path)?;
+        let mut cgroup = Self { path, memory_limited: false, pids_limited: false };
+        if !cgroup.path.join("cgroup.freeze").exists() {
+            cgroup.remove();
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        // This fails if the parent holds processes, or if a controller is not delegated. Then there is no
+        // limit.
+        for controller in ["+memory", "+pids"] {
+            let _ = fs::write(parent.join("cgroup.subtree_control"), controller);
+        }
+        if let Some(bytes) = limits.memory_bytes {
+            cgroup.memory_limited = cgroup.write("memory.max", &bytes.to_string()).is_ok();
+            // If one process runs out of memory, the whole service is killed.
+            let _ = cgroup.write("memory.oom.group", "1");
+        }
+        if let Some(pids) = limits.pids {
+            // The init does not count as a process of the service.
+            let most = u64::from(pids) + 1;
+            cgroup.pids_limited = cgroup.write("pids.max", &most.to_string()).is_ok();
+        }
+        Ok(cgroup)
+    }
+
+    /// The cgroup that an earlier shim left.
+    pub fn left_at(path: PathBuf) -> Self {
+        Self { path, memory_limited: false, pids_limited: false }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn add(&self, pid: Pid) -> io::Result<()> {
+        self.write("cgroup.procs", &pid.as_raw_nonzero().to_string())
+    }
+
+    pub(crate) fn freeze(&self, frozen: bool) -> io::Result<()> {
+        self.write("cgroup.freeze", if frozen { "1" } else { "0" })
+    }
+
+    /// Whether all its processes are frozen.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.event("frozen") == Some(true)
+    }
+
+    /// Whether any process is left in it, apart from zombies.
+    pub(crate) fn is_populated(&self) -> bool {
+        self.event("populated") == Some(true)
+    }
+
+    /// Kills all its processes: at once on Linux ≥ 5.14, else one by one.
+    pub(crate) fn kill(&self) {
+        self.signal_all();
+        self.thaw_containers();
+    }
+
+    /// Lets killed containers die. CRIU freezes them with cgroup v1 if the board has it, and that freezer holds `SIGKILL` back.
+    pub(crate) fn thaw_containers(&self) {
+        let Ok(own) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return };
+        let groups = fs::read_dir(Path::new("/sys/fs/cgroup/freezer").join(own));
+        for group in groups.into_iter().flatten().flatten() {
+            // The entry may be a file, or the group may be gone.
+            let _ = fs::write(group.path().join("freezer.state"), "THAWED");
+        }
+    }
+
+    fn signal_all(&self) {
+        if self.write("cgroup.kill", "1").is_ok() {
+            return;
+        }
+        let Ok(procs) = fs::read_to_string(self.path.join("cgroup.procs")) else { return };
+        for pid in procs.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
+            let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        }
+    }
+
+    /// Removes it, with the groups of containers below it. The kernel refuses that for a group with processes.
+    pub fn remove(&self) {
+        for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                Self::left_at(entry.path()).remove();
+            }
+        }
+        let _ = fs::remove_dir(&self.path);
+    }
+
+    /// Kills the remaining processes and waits until they are dead. False if that took too long.
+    pub(crate) fn kill_and_remove(&self, wait: Duration) -> bool {
+        self.kill();
+        let empty = self.is_empty_before(after(wait)).unwrap_or(!self.is_populated());
+        if empty {
+            self.remove();
+        }
+        empty
+    }
+
+    /// Waits until no process is left in it. False if that took too long.
+    fn is_empty_before(&self, give_up_at: u64) -> io::Result<bool> {
+        let mut file = File::open(self.path.join("cgroup.events"))?;
+        loop {
+            // A poll reports what has changed since this file was last read.
+            let mut events = String::new();
+            file.rewind()?;
+            file.read_to_string(&mut events)?;
+            if event(&events, "populated") != Some(true) {
+                return Ok(true);
+            }
+            if !ready_before(&file, PollFlags::PRI, give_up_at)? {
+                return Ok(false);
+            }
+        }
+    }
+
+    fn event(&self, key: &str) -> Option<bool> {
+        event(&fs::read_to_string(self.path.join("cgroup.events")).ok()?, key)
+    }
+
+    fn write(&self, file: &str, text: &str) -> io::Result<()> {
+        fs::write(self.path.join(file), text)
+    }
+}
+
+/// Removes the groups of shims that were killed, if they are empty.
+pub(crate) fn sweep() {
+    let Some(own) = own() else { return };
+    for entry in fs::read_dir(own).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let shim = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.rsplit('-').next());
+        let is_left = shim
+            .and_then(|pid| Pid::from_raw(pid.parse().ok()?))
+            .is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
+        if is_left {
+            let left = Cgroup::left_at(entry.path());
+            left.thaw_containers();
+            left.remove();
+        }
+    }
+}
+
+/// Moves all processes of a group into one below it.
+pub fn make_room(group: &Path) -> io::Result<()> {
+    let below = group.join("shim");
+    fs::create_dir(&below)?;
+    for _ in 0..MOVES_MAX {
+        let all = fs::read_to_string(group.join("cgroup.procs"))?;
+        if all.is_empty() {
+            return Ok(());
+        }
+        for process in all.lines() {
+            // It may have ended.
+            let _ = fs::write(below.join("cgroup.procs"), process);
+        }
+    }
+    Err(io::ErrorKind::ResourceBusy.into())
+}
+
+/// The value of a line of `cgroup.events`.
+fn event(events: &str, key: &str) -> Option<bool> {
+    let value = events.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?;
+    Some(value == "1")
+}
+
+/// The version-2 cgroup this process is in.
+pub fn own() -> Option<PathBuf> {
+    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
+    let mount = mounts.lines().find_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        let (path, kind) = (fields.next()?, fields.next()?);
+        (kind == "cgroup2").then(|| path.to_owned())
+    })?;
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    Some(Path::new(&mount).join(group.trim_start_matches('/')))
+}
+
+/// All groups of this program begin with it.
+pub const PREFIX: &str = "hedgerow-";
+/// More than the few processes around a shim ever need.
+const MOVES_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Instant;
+
+    use super::*;
+
+    fn group(name: &str) -> Option<Cgroup> {
+        let name = format!("{name}-{}", std::process::id());
+        let group = Cgroup::create(&name, Limits::default());
+        group.inspect_err(|error| eprintln!("SKIPPED: no cgroup here: {error}")).ok()
+    }
+
+    #[test]
+    fn a_process_that_does_not_die_is_waited_for_no_longer_than_allowed() {
+        let Some(group) = group("stuck") else { return };
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        group.add(Pid::from_child(&child)).unwrap();
+        let (began, wait) = (Instant::now(), Duration::from_millis(50));
+        assert!(!group.is_empty_before(after(wait)).unwrap());
+        assert!(began.elapsed() >= wait);
+        assert!(group.kill_and_remove(Duration::from_secs(20)));
+        assert!(!group.path().exists());
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn the_group_of_a_dead_shim_is_removed_and_no_other() {
+        let Some(living) = group("living") else { return };
+        let mut dead = Command::new("true").spawn().unwrap();
+        dead.wait().unwrap();
+        let left = own().unwrap().join(format!("{PREFIX}svc-0-{}", dead.id()));
+        fs::create_dir(&left).unwrap();
+        sweep();
+        assert!(!left.exists() && living.path().exists());
+        living.remove();
+    }
+
+    #[test]
+    fn in_a_scope_the_processes_make_room_for_limits() {
+        let Some(scope) = group("room") else { return };
+        let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+        scope.add(Pid::from_child(&child)).unwrap();
+        make_room(scope.path()).unwrap();
+        assert_eq!(fs::read_to_string(scope.path().join("cgroup.procs")).unwrap(), "");
+        let below = Cgroup::left_at(scope.path().join("shim"));
+        assert!(below.is_populated());
+        assert!(below.kill_and_remove(Duration::from_secs(20)));
+        scope.remove();
+        child.wait().unwrap();
+    }
+}

@@ -1,0 +1,81 @@
+//! Runs the health command of a service once, as a part of that service: with its user, environment, folder and namespaces.
+//! So the command sees no more of the board than the service does, and dies with the service.
+//!
+//! This is a process of its own, because only a process with one thread can enter namespaces. It kills the command when its
+//! standard input is closed: the agent does not wait any longer, or is dead.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
+
+use hedgerow_core::service::health::Check;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, setsid};
+use rustix::thread::move_into_link_name_space;
+
+use super::instance::{Beside, Files, Instance};
+use super::tree;
+
+/// `shim --dir FOLDER --check SHIM`: prints why the check has failed. `SHIM` is the process id of the shim.
+pub(super) fn main(dir: &Path, shim: &str) -> ExitCode {
+    match check(dir, shim) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            println!("{why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
+    // The death of the service is confirmed only when this process has reaped the command. So a signal that pauses the
+    // agent's group must not reach this process.
+    let _ = setsid();
+    let files = Files::find(dir)?;
+    let (instance, Beside { owner, health, .. }) = (Instance::load(&files)?, Beside::load(&files)?);
+    let Check::Command(words) = health.check else { return Ok(()) };
+    // The arguments are not shown: they may have a password.
+    let shown = words.first().ok_or("the command is empty")?;
+    let check = Instance { command: words.iter().map(ToString::to_string).collect(), ..instance };
+    let environment = check.environment_of(&files, owner.as_ref());
+    let argv = check.argv(&environment)?;
+    let shim = Pid::from_raw(shim.parse()?).ok_or("no shim")?;
+    let init = tree::below(shim)?.first().ok_or("the service does not run")?.pid;
+    enter(init).map_err(|error| format!("cannot enter the namespaces of the service: {error}"))?;
+    owner.map_or(Ok(()), |owner| owner.assume(false))?;
+    std::env::set_current_dir(&check.folder)?;
+    let mut command = Command::new(&argv[0]);
+    command.args(&argv[1..]).env_clear().envs(&environment).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    match command.spawn().and_then(wait) {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("`{shown}` failed ({status})").into()),
+        Err(error) => Err(format!("cannot run `{shown}`: {error}").into()),
+    }
+}
+
+fn enter(init: Pid) -> io::Result<()> {
+    let mut spaces = Vec::new();
+    // The user namespace comes first: it gives the right to enter the others.
+    for kind in ["user", "pid", "mnt"] {
+        let path = format!("/proc/{init}/ns/{kind}");
+        if fs::read_link(&path).ok() != fs::read_link(format!("/proc/self/ns/{kind}")).ok() {
+            spaces.push(File::open(path)?);
+        }
+    }
+    Ok(spaces.iter().try_for_each(|space| move_into_link_name_space(space.as_fd(), None))?)
+}
+
+/// Waits for the command or for the end of standard input. Nothing that the command has started stays.
+fn wait(mut child: Child) -> io::Result<ExitStatus> {
+    let (id, agent) = (Pid::from_child(&child), io::stdin());
+    let ended = pidfd_open(id, PidfdFlags::empty())?;
+    let mut both = [PollFd::new(&ended, PollFlags::IN), PollFd::new(&agent, PollFlags::IN)];
+    retry_on_intr(|| poll(&mut both, None))?;
+    let _ = kill_process_group(id, Signal::KILL);
+    child.wait()
+}

@@ -1,0 +1,179 @@
+//! Systemd scopes: groups of processes outside of the agent's unit, one for each shim.
+//!
+//! If the agent's unit stops or restarts, systemd leaves the scopes alone. In a scope, limits can be enforced (see
+//! [`super::cgroup`]). `systemd-run` asks systemd for the scope, and then becomes the command that it was given.
+//!
+//! Systemd may be busy or broken, so it has little time, and a shim that got no scope starts without one. Two shims
+//! for one service must never start. So in the scope, a shell first waits at a *gate*, its standard input: the
+//! agent either opens it, or closes it for good.
+
+use std::ffi::OsStr;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use hedgerow_sys::clock;
+use rustix::event::PollFlags;
+use rustix::process::getuid;
+
+use super::cgroup::{self, PREFIX};
+use super::client::{after, ready_before};
+
+/// Exists if systemd runs this board.
+pub(crate) const SYSTEMD: &str = "/run/systemd/system";
+
+/// Makes the scopes.
+#[derive(Debug, Default)]
+pub(crate) struct Scopes {
+    /// Until when (lease clock) systemd is not asked, because it made no scope.
+    paused_until: AtomicU64,
+}
+
+impl Scopes {
+    /// Starts a program in a new scope, with pipes for its output. `None` if no scope can be had now.
+    ///
+    /// `name` says for what the scope is.
+    pub(crate) fn spawn(&self, name: &str, program: &Path, args: &[&OsStr]) -> Option<Child> {
+        if clock::now_ns() < self.paused_until.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut command = systemd_run(name)?;
+        command.args(GATE).arg(program).args(args);
+        let child = through_gate(command, WAIT).ok();
+        if child.is_none() {
+            self.paused_until.store(after(PAUSE), Ordering::Relaxed);
+        }
+        child
+    }
+}
+
+/// The command that runs another one in a scope, if systemd can make one for this user.
+fn systemd_run(name: &str) -> Option<Command> {
+    if !Path::new(SYSTEMD).exists() {
+        return None;
+    }
+    let group = cgroup::own().unwrap_or_default();
+    let manager = if getuid().is_root() {
+        "--system"
+    } else if group.to_string_lossy().contains("/user@") {
+        // The manager of a user ends when that user logs out, and all its scopes with it. So only an agent that ends
+        // with it, too, may use it.
+        "--user"
+    } else {
+        return None;
+    };
+    let mut command = Command::new("systemd-run");
+    command.args([manager, "--scope", "--quiet", "--collect", "--slice=hedgerow.slice"]);
+    command.arg(format!("--unit={}", unit(name)));
+    command.args([&format!("--description=Hedgerow: {name}"), "--property=Delegate=yes"]);
+    if let Some(unit) =
+        group.file_name().and_then(OsStr::to_str).filter(|it| it.ends_with(".service"))
+    {
+        // When the board shuts down, the agent stops first. Otherwise it would start the services again.
+        command.arg(format!("--property=Before={unit}"));
+    }
+    command.arg("--");
+    Some(command)
+}
+
+/// A new name for each scope: one whose processes do not die keeps its name.
+fn unit(name: &str) -> String {
+    format!("{PREFIX}{name}-{:x}{SCOPE}", clock::now_ns())
+}
+
+/// Whether systemd has made this group for one shim.
+pub(crate) fn is_scope(group: &Path) -> bool {
+    let name = group.file_name().and_then(OsStr::to_str);
+    name.is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SCOPE))
+}
+
+/// Starts a command that waits at the [`GATE`], and opens the gate. After an error, the gate stays closed.
+fn through_gate(mut command: Command, wait: Duration) -> io::Result<Child> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn()?;
+    let opened = open_gate(&mut child, wait);
+    if opened.is_err() {
+        let _ = child.kill();
+        child.wait()?;
+    }
+    opened.map(|()| child)
+}
+
+fn open_gate(child: &mut Child, wait: Duration) -> io::Result<()> {
+    let (Some(mut gate), Some(out)) = (child.stdin.take(), &mut child.stdout) else {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    };
+    if !ready_before(out, PollFlags::IN, after(wait))? {
+        return Err(io::Error::other(format!("no answer within {wait:?}")));
+    }
+    if out.read(&mut [0])? == 0 {
+        return Err(io::Error::other("it refused"));
+    }
+    gate.write_all(b"\n")
+}
+
+/// Says that it is there, waits for a line, and becomes the program that follows.
+const GATE: [&str; 4] = ["/bin/sh", "-c", "echo && read -r line && exec \"$@\"", "hedgerow"];
+const SCOPE: &str = ".scope";
+/// How long systemd may take to make a scope. Meanwhile, the service does not run.
+const WAIT: Duration = Duration::from_secs(3);
+/// For how long systemd is not asked again after it made no scope.
+const PAUSE: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    fn script(text: &str) -> Command {
+        let mut command = Command::new("/bin/sh");
+        // `"$@"` is the gate with its program, as `systemd-run` gets it.
+        command.args(["-c", text, "systemd-run"]).args(GATE).args(["echo", "it runs"]);
+        command
+    }
+
+    #[test]
+    fn a_program_starts_behind_the_gate_with_its_arguments() {
+        let child = through_gate(script("exec \"$@\""), Duration::from_secs(20)).unwrap();
+        let output = child.wait_with_output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "it runs\n");
+    }
+
+    #[test]
+    fn a_systemd_that_hangs_or_fails_costs_little_time() {
+        let began = Instant::now();
+        // The first one leaves a process that keeps the pipes open.
+        for broken in ["sleep 2; true", "exit 1"] {
+            through_gate(script(broken), Duration::from_millis(100)).unwrap_err();
+        }
+        assert!(began.elapsed() < Duration::from_secs(1));
+    }
+
+    #[test]
+    fn a_program_that_comes_too_late_does_not_start() {
+        let mark = std::env::temp_dir().join(format!("hedgerow-late-{}", std::process::id()));
+        let over = mark.with_extension("over");
+        let mut late = Command::new("/bin/sh");
+        // The shell that comes late is no child of the test, so it is not killed.
+        late.args(["-c", "(sleep 0.3; \"$@\"; touch \"$0\") & wait"]).arg(&over);
+        late.args(GATE).arg("touch").arg(&mark);
+        through_gate(late, Duration::from_millis(50)).unwrap_err();
+        let began = Instant::now();
+        while !over.exists() {
+            assert!(began.elapsed() < Duration::from_secs(20), "it never came");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert!(!mark.exists());
+        std::fs::remove_file(over).unwrap();
+    }
+
+    #[test]
+    fn a_scope_is_known_by_its_name() {
+        let scope = format!("/sys/fs/cgroup/hedgerow.slice/{}", unit("notes.0"));
+        assert!(is_scope(Path::new(&scope)), "{scope}");
+        assert!(!is_scope(Path::new("/sys/fs/cgroup/system.slice/hedgerow.service")));
+    }
+}

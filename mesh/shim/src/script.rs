@@ -1,0 +1,88 @@
+//! Scripts that cannot run, although they are there and may be executed.
+//!
+//! The system looks for the interpreter that the first line names. If that is missing, the system says "No
+//! such file" of the script, and `env` says it only in the service's output.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use hedgerow_core::words::shell;
+
+/// So much of a script does the system read to find its interpreter.
+const HEAD_BYTES: u64 = 256;
+
+/// Why the script at `path` has no interpreter, for users. `None` if it has one, or if it is no script.
+///
+/// `is_program` says whether there is a program of that name along the `PATH` of the service.
+pub(super) fn fault(path: &Path, is_program: impl Fn(&Path) -> bool) -> Option<String> {
+    let mut head = Vec::new();
+    File::open(path).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    // A carriage return is a part of the last word for the system.
+    let mut words = line.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
+    let interpreter = Path::new(OsStr::from_bytes(words.next()?));
+    let named = match (words.next(), words.next()) {
+        _ if !interpreter.exists() => interpreter,
+        // `env` looks for the program itself. With an option or a variable, it may do something else.
+        (Some(word), None) if interpreter.ends_with("env") && !word.contains(&b'=') => {
+            let program = Path::new(OsStr::from_bytes(word));
+            if word.starts_with(b"-") || is_program(program) {
+                return None;
+            }
+            program
+        }
+        _ => return None,
+    };
+    let named = named.to_string_lossy();
+    Some(match named.strip_suffix('\r') {
+        Some(named) => format!(
+            "its lines end as on Windows (CR LF), so the system looks for an interpreter called \
+             `{named}\\r`. Convert the file: sed -i 's/\\r$//' {}",
+            shell::quoted(path)
+        ),
+        None => format!(
+            "its first line names the interpreter `{named}`, which is not on this board: install \
+             it, or name another one there"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_script_without_its_interpreter_is_told_from_one_that_can_run() {
+        let path =
+            std::env::temp_dir().join(format!("hedgerow it's a script {}", std::process::id()));
+        let told = |text: &str| {
+            fs::write(&path, text).unwrap();
+            fault(&path, |program| program == Path::new("python3")).unwrap_or_default()
+        };
+        for fine in [
+            "#!/bin/sh\n",
+            "#! /bin/sh -e\r\n",
+            "#!/usr/bin/env python3\n",
+            "#!/usr/bin/env -S python9 -u\n",
+            "#!/usr/bin/env A=b\n",
+            "\u{7f}ELF",
+            "",
+            "#!",
+        ] {
+            assert_eq!(told(fine), "", "{fine:?}");
+        }
+        for windows in ["#!/bin/sh\r\necho\r\n", "#!/usr/bin/env python3\r\n"] {
+            let told = told(windows);
+            assert!(told.contains("Windows") && told.contains(r"it'\''s a script"), "{told}");
+        }
+        for missing in ["#!/opt/none/python\n", "#!/usr/bin/env python\n"] {
+            assert!(told(missing).contains("python`, which is not on this board"), "{missing}");
+        }
+        fs::remove_file(&path).unwrap();
+    }
+}

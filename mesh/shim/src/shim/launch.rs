@@ -1,0 +1,202 @@
+//! How a shim starts: detached from the agent, alone in its folder, listening.
+//!
+//! `shim --dir FOLDER` makes a session of its own. There it starts the shim proper (`--serve`), the process that writes to
+//! the disk (`--write`), and the one that keeps the floating addresses, if there are any (`--address`). It waits until the
+//! shim listens, and ends. So the agent is not the shim's parent and need not reap it, and an exit code tells the agent
+//! whether the shim is there.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use hedgerow_sys::clock::{self, Timer};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::mm::{MlockAllFlags, mlockall};
+use rustix::process::{getpriority_process, setpriority_process};
+
+use super::{ABANDONED_NS, NAME, PULSE_NS, Shim};
+use crate::commits::Commits;
+use crate::deadline::Deadline;
+use crate::disk::Disk;
+use crate::init::SELF;
+use crate::instance::{Beside, Files, Instance};
+use crate::lease::LeaseWriter;
+use crate::peers::Peers;
+use crate::wire::Phase;
+
+/// `shim --dir FOLDER`: starts the shim proper and returns when it listens.
+pub(crate) fn launch_main(dir: &Path) -> ExitCode {
+    match launch(dir) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// `shim --dir FOLDER --serve`: the shim proper.
+pub(crate) fn serve_main(dir: &Path) -> ExitCode {
+    let served = Shim::open(dir).and_then(|shim| {
+        println!("{READY}");
+        shim.serve().map_err(|error| format!("shim: {error}"))
+    });
+    match served {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            println!("{error}");
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn launch(dir: &Path) -> Result<(), String> {
+    // Out of the agent's session: no signal to its group or terminal reaches the shim.
+    let _ = rustix::process::setsid();
+    let files = Files::new(dir).map_err(|error| error.to_string())?;
+    let failed = |error: io::Error| format!("cannot start a shim in {}: {error}", dir.display());
+    close_on_exec().map_err(failed)?;
+    let complaints = File::create(files.complaints()).map_err(failed)?;
+    let spawn = |part: &str, input: Stdio, out: Stdio| {
+        Command::new(SELF)
+            .args(["shim", "--dir"])
+            .arg(files.dir())
+            .arg(part)
+            .current_dir("/")
+            .stdin(input)
+            .stdout(out)
+            .stderr(complaints.try_clone()?)
+            .spawn()
+    };
+    let (to_disk, from_shim) = UnixStream::pair().map_err(failed)?;
+    spawn("--write", OwnedFd::from(from_shim).into(), Stdio::null()).map_err(failed)?;
+    let mut shim =
+        spawn("--serve", OwnedFd::from(to_disk).into(), Stdio::piped()).map_err(failed)?;
+    let mut said = String::new();
+    if let Some(out) = shim.stdout.take() {
+        BufReader::new(out).read_line(&mut said).map_err(failed)?;
+    }
+    match said.trim() {
+        READY => {
+            let beside = Beside::load(&files).map_err(|error| error.to_string())?;
+            if !beside.addresses.is_empty()
+                && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
+            {
+                // The service runs all the same.
+                let _ = writeln!(&complaints, "no floating address: {error}");
+            }
+            Ok(())
+        }
+        "" => Err(format!("the shim died at once; see {}", files.complaints().display())),
+        problem => Err(problem.to_owned()),
+    }
+}
+
+impl Shim {
+    fn open(dir: &Path) -> Result<Self, String> {
+        let files = Files::find(dir).map_err(|error| error.to_string())?;
+        let at = |error: io::Error| format!("cannot use {}: {error}", files.dir().display());
+        fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o700)).map_err(at)?;
+        let lock = lock(&files)?;
+        let instance = Instance::load(&files).map_err(|error| error.to_string())?;
+        let beside = Beside::load(&files).map_err(|error| error.to_string())?;
+        let disk = Disk::open()?;
+        let _ = rustix::thread::set_name(NAME);
+        // Pages that were used once stay in memory: the kill must not wait until an SD card has read them
+        // back. `FUTURE` is not used, since it could make an allocation fail.
+        let _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT);
+        // The shim must run before other processes when the deadline comes. The service gets the old priority
+        // back.
+        let nice = getpriority_process(None).unwrap_or(0);
+        let _ = setpriority_process(None, NICE.min(nice));
+        let now = clock::now_ns();
+        let lease_file = LeaseWriter::create(&files.lease(), instance.epoch).map_err(at)?;
+        let commits = Commits::new(listen(&files.control()).map_err(at)?);
+        // The service may run as another user. Their folder is closed, and only the service gets these two.
+        for (path, mode) in [(files.lease(), 0o644), (files.control(), 0o666)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(at)?;
+        }
+        Ok(Self {
+            lock,
+            nice,
+            boot_id: clock::boot_id().map_err(at)?,
+            timer: Timer::new().map_err(at)?,
+            deadline: Deadline::new(instance.kill_bound_ns(), instance.mode),
+            lease_file,
+            peers: Peers::new(listen(&files.socket()).map_err(at)?),
+            commits,
+            disk,
+            run: None,
+            phase: Phase::Waiting,
+            starter: None,
+            refusal: None,
+            freezing: Vec::new(),
+            frozen: false,
+            stop_at: None,
+            killing: None,
+            pulse_at: now + PULSE_NS,
+            abandoned_at: now + ABANDONED_NS,
+            woken_late_max_ns: 0,
+            address_fault: String::new(),
+            over: false,
+            files,
+            instance,
+            data: beside.data,
+            owner: beside.owner,
+        })
+    }
+}
+
+/// Closes file descriptors that the agent inherited and never marked. Otherwise the shim would hold them for
+/// years: the end of a pipe for which another program waits, or a port.
+fn close_on_exec() -> io::Result<()> {
+    for entry in fs::read_dir("/proc/self/fd")? {
+        let name = entry?.file_name();
+        let Some(number) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
+        if number > 2 {
+            #[expect(unsafe_code, reason = "safe Rust cannot name a descriptor it did not open")]
+            // SAFETY: borrowed for one fcntl. It was just listed as open, and this process has one thread, so
+            // no other code closes it meanwhile.
+            let fd = unsafe { BorrowedFd::borrow_raw(number) };
+            fcntl_setfd(fd, FdFlags::CLOEXEC)?;
+        }
+    }
+    Ok(())
+}
+
+fn lock(files: &Files) -> Result<File, String> {
+    let path = files.lock();
+    let file = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut tries = 0;
+    while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+        // The earlier shim may still be telling its agents how the service ended.
+        if tries == LOCK_TRIES_MAX {
+            return Err(format!("another shim runs in {}: adopt it", files.dir().display()));
+        }
+        tries += 1;
+        std::thread::sleep(LOCK_RETRY);
+    }
+    Ok(file)
+}
+
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    // No other shim uses this file: the folder is locked.
+    let _ = fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+const READY: &str = "ready";
+const LOCK_RETRY: Duration = Duration::from_millis(20);
+/// Enough for three times the linger.
+const LOCK_TRIES_MAX: u32 = 150;
+/// The priority of a shim and its helpers, if it may be raised. They run only for microseconds.
+const NICE: i32 = -15;

@@ -1,0 +1,329 @@
+//! The agent: real sockets, real files and the one real clock around the pure core.
+//!
+//! ```text
+//! swarm (libp2p) ─┐                        ┌─▶ swarm
+//! journal ────────┼─▶ driver ▶ core's Node ─┼─▶ journal
+//! commands ───────┘                        └─▶ observe (logs, event streams), replies
+//! ```
+
+mod addresses;
+mod answers;
+mod client;
+mod driver;
+pub(crate) mod error;
+mod observe;
+mod planner;
+mod recorder;
+pub(crate) mod remote;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{CellId, Keypair, NodeId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::base::promises::Preset;
+use hedgerow_core::interface::config::{Config, MembershipTiming};
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::interface::journal::{Durable, Record};
+use hedgerow_core::interface::recording::{self, Head};
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::trust::record::{Board, Class, LABELS_MAX, Name};
+use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_network::names::Names;
+use hedgerow_network::publish::Publisher;
+use hedgerow_network::swarm::{NatSettings, SwarmConfig, SwarmError};
+use hedgerow_network::{names, publish, swarm};
+use hedgerow_sys::{clock, random_seed};
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinHandle;
+
+pub use self::answers::{AskError, Network, PathView, Pings, Status};
+pub use self::client::Client;
+pub(crate) use self::client::TryTellError;
+use self::driver::Driver;
+use self::observe::Observer;
+pub(crate) use self::observe::Published;
+pub use self::observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, TOPIC_LAG_MAX};
+use self::planner::Planner;
+pub use self::recorder::RECORDING_BYTES_MAX;
+use self::recorder::Recorder;
+use crate::agent::error::{RunError, StartError};
+use crate::board::home::{Home, HomeError, HomeLock};
+use crate::board::journal::{Journal, JournalError};
+use crate::board::{facts, faults};
+use crate::copies::Copies;
+use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
+use crate::runtime::Workloads;
+use crate::runtime::hosts::{Hosts, Overrun};
+use crate::updates::{Program, Updates};
+
+/// Commands that wait for the node.
+const REQUESTS_MAX: usize = 256;
+/// How long the journal's thread of a node that was dropped a moment ago may take to end.
+const LOCK_WAIT: Duration = Duration::from_secs(1);
+
+/// How to start a node.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Its data folder.
+    pub home: PathBuf,
+    /// The name operators use.
+    pub name: Name,
+    /// Multiaddrs to listen on.
+    pub listen: Vec<String>,
+    /// Multiaddrs to tell others instead of the listening ones; empty = the listening ones.
+    pub announce: Vec<String>,
+    /// Find other boards on the LAN by mDNS.
+    pub mdns: bool,
+    /// `key=value`, for placement.
+    pub labels: List<(Name, Name), LABELS_MAX>,
+    /// The ticket to join with. Needed for the first start only.
+    pub ticket: Option<Ticket>,
+    /// Membership timing.
+    pub membership: MembershipTiming,
+    /// Lease timing.
+    pub preset: Preset,
+    /// A file, which must not exist yet, for a [recording] of this life. It will hold
+    /// the board's private key.
+    pub record: Option<PathBuf>,
+    /// The program that is run as shim, see [`workload::dispatch`](hedgerow_shim::dispatch). Empty: this
+    /// node runs no processes.
+    pub shim: PathBuf,
+}
+
+/// Why a node cannot listen.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}; {advice}")]
+pub struct ListenError {
+    message: String,
+    advice: &'static str,
+}
+
+/// A running node. Dropping it stops the node as a crash would: nothing is flushed.
+#[derive(Debug)]
+pub struct Node {
+    id: NodeId,
+    client: Client,
+    task: JoinHandle<Result<(), RunError>>,
+    hosts: Hosts,
+    _publisher: Publisher,
+    _names: Option<Names>,
+    _lock: Arc<HomeLock>,
+}
+
+impl Node {
+    /// Starts a node on the current tokio runtime.
+    ///
+    /// # Errors
+    /// The data folder, the journal, the ticket or a listening address cannot be used; each has its
+    /// own sentence.
+    pub async fn start(settings: Settings) -> Result<Self, StartError> {
+        Self::start_with(settings, NatSettings::default(), None).await
+    }
+
+    /// As [`Node::start`], with settings for a board behind a NAT. `installed` is the file of the program `hedgerow`, if the
+    /// caller is that program: only then the board installs [`updates`].
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub async fn start_with(
+        settings: Settings,
+        nat: NatSettings,
+        installed: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        Self::start_hosting(settings, nat, Hosts::new(Overrun::Abort), None, installed).await
+    }
+
+    /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer.
+    pub(crate) async fn start_hosting(
+        settings: Settings,
+        nat: NatSettings,
+        hosts: Hosts,
+        class: Option<Class>,
+        installed: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        let home = Home::open(&settings.home)?;
+        let lock = Arc::new(lock_soon(&home).await?);
+        let (journal, durable, identity) = open_journal(&home)?;
+        let id = identity.public();
+        let config = config(&settings, identity.clone(), facts::read(&home, class));
+        let (store_workers, held, dates) = open_shelves(home.path()).await?;
+        let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
+        let head = Head { version, config, seed: *random_seed(), durable, held, now };
+        let node = head.node()?;
+        let begin = |path: PathBuf| {
+            Recorder::begin(&path, &head).map_err(|source| StartError::Recording { path, source })
+        };
+        let recorder = settings.record.map(begin).transpose()?;
+        let fronts = publish::hosts_of(&settings.listen);
+        let swarm_config = swarm_config(identity.clone(), settings.listen, settings.mdns);
+        let (swarm, swarm_events) =
+            swarm::start(swarm_config()).await.map_err(ListenError::from)?;
+        let journal = journal
+            .spawn(lock.clone())
+            .map_err(|source| StartError::System { what: "a thread", source })?;
+        let (workloads, reported) =
+            Workloads::open(&settings.shim, home.path(), id, store_workers.clone(), hosts.clone())?;
+        let program = installed.map(|installed| Program { installed, running: settings.shim });
+        let updates = Updates::start((home.path(), &lock), identity, program, &workloads)
+            .map_err(|source| StartError::System { what: "the thread of updates", source })?;
+        let (copies, copied) = Copies::new(store_workers);
+        let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
+        let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
+        let published = publish::Faults::default();
+        let names = settings.mdns.then(|| names::start(fronts.clone(), observer.places()));
+        let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
+        let tunnels = planner.tunnels.clone();
+        let publisher =
+            publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
+        let (remote, calls) = mpsc::channel(REQUESTS_MAX);
+        let client = Client {
+            efforts: copies.efforts(),
+            requests,
+            updates: updates.handle.clone(),
+            remote,
+            watcher: observer.watcher(),
+            workers: workloads.workers(),
+            stop: stop.clone(),
+            home: home.path().into(),
+            images: workloads.images().as_ref().map(Arc::downgrade),
+            published,
+            tunnels,
+        };
+        let driver = Driver {
+            node,
+            swarm,
+            swarm_config: Box::new(swarm_config),
+            swarm_events,
+            journal,
+            workloads,
+            reported,
+            copies,
+            copied,
+            requests: request_queue,
+            stop,
+            observer,
+            recorder,
+            planner,
+            remote: remote::Remote::new(calls, client.clone()),
+            updates,
+            state: driver::State::beginning_with(dates),
+        };
+        let task = tokio::spawn(driver.run());
+        Ok(Self { id, client, task, hosts, _publisher: publisher, _names: names, _lock: lock })
+    }
+
+    /// Its id.
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// A handle that can be cloned and shared.
+    pub fn client(&self) -> Client {
+        self.client.clone()
+    }
+
+    /// Waits until the node stops by itself.
+    ///
+    /// # Errors
+    /// Why it stopped.
+    pub async fn stopped(&mut self) -> Result<(), RunError> {
+        match (&mut self.task).await {
+            Ok(result) => result,
+            Err(error) => Err(RunError::Bug(error.to_string())),
+        }
+    }
+
+    /// Stops the node: what was sent is flushed, peers see the connection close.
+    ///
+    /// # Errors
+    /// The node had stopped by itself before, and why.
+    pub async fn shutdown(mut self) -> Result<(), RunError> {
+        self.client.stop.notify_one();
+        self.stopped().await
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // First what it runs, so that nothing outlives it by a moment.
+        self.hosts.crash();
+        self.task.abort();
+    }
+}
+
+fn config(settings: &Settings, keypair: Keypair, board: Board) -> Config {
+    let Settings { name, labels, ticket, membership, preset, .. } = settings.clone();
+    Config { keypair, name, cell: CellId::default(), board, labels, ticket, membership, preset }
+}
+
+/// Locks the folder; waits a moment for the threads of a node that was dropped in this process.
+async fn lock_soon(home: &Home) -> Result<HomeLock, HomeError> {
+    const STEP: Duration = Duration::from_millis(20);
+    let mut waited = Duration::ZERO;
+    loop {
+        match home.lock() {
+            Err(HomeError::Locked(_)) if waited < LOCK_WAIT => tokio::time::sleep(STEP).await,
+            other => return other,
+        }
+        waited += STEP;
+    }
+}
+
+/// The journal, what it says, and the key that it belongs to: from the first start on.
+fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> {
+    if let Some(fault) = faults::volatile(home.path()) {
+        tracing::warn!("{}", fault.text);
+    }
+    let (mut journal, durable) = Journal::open(home.journal())?;
+    let identity = home.identity(durable.identity)?;
+    if durable.identity.is_none() {
+        let first = [Record::Identity(identity.public())];
+        let path = home.journal();
+        journal.append(&first).map_err(|source| JournalError::Io {
+            what: "write",
+            path,
+            source,
+        })?;
+    }
+    home.confirm_identity()?;
+    Ok((journal, durable, identity))
+}
+
+/// Opens the stores, off the runtime: there may be much to read. Returns them with their states, and when each
+/// state came there.
+async fn open_shelves(home: &Path) -> Result<(StoreWorkers, Held, Vec<Input>), StartError> {
+    let home = home.to_owned();
+    let open = move || {
+        let (store_workers, held) = StoreWorkers::open(&home)?;
+        let dates = store_workers.dates();
+        Ok::<_, StoreWorkerError>((store_workers, held, dates))
+    };
+    let opened = tokio::task::spawn_blocking(open).await;
+    let failed = |source| StartError::System { what: "the stores of copies", source };
+    opened
+        .map_err(|error| failed(io::Error::other(error)))?
+        .map_err(|error| failed(io::Error::other(error)))
+}
+
+fn swarm_config(
+    identity: Keypair,
+    listen: Vec<String>,
+    mdns: bool,
+) -> impl Fn() -> SwarmConfig + Send + 'static {
+    move || SwarmConfig {
+        identity: identity.clone(),
+        listen: listen.clone(),
+        mdns,
+        agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
+    }
+}
+
+impl From<SwarmError> for ListenError {
+    fn from(error: SwarmError) -> Self {
+        Self { message: error.to_string(), advice: error.advice() }
+    }
+}

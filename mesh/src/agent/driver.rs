@@ -1,0 +1,444 @@
+//! The driver: one task that owns the node.
+//!
+//! It runs what is due, carries out the effects, waits for one input, and starts again. It waits for nothing
+//! else: the journal, the swarm and the callers of commands answer through bounded queues. A full queue drops
+//! and says so.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::{NodeId, OpId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::effects::Effects;
+use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
+use hedgerow_core::node::{Node, REVOKED};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::wire::{FrameError, Message};
+use hedgerow_core::{wire, words};
+use hedgerow_network::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
+use hedgerow_sys::clock::{self, unix_now};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tracing::Level;
+
+use super::observe::{Kind, Observer};
+use super::planner::Planner;
+use super::recorder::Recorder;
+use super::remote::{self, Remote};
+use crate::agent::error::RunError;
+use crate::board::journal::Worker;
+use crate::copies::Copies;
+use crate::runtime::{Reported, Start, Workloads};
+use crate::updates::Updates;
+
+/// How often the board's clock of day and its interfaces are looked at.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause before a new swarm is started after one broke down.
+const SWARM_RESTART: Duration = Duration::from_secs(1);
+
+/// A command, and the channel for its reply.
+pub(crate) type Request = (Command, oneshot::Sender<Reply>);
+
+/// Inputs that others can cause as fast as they like.
+enum Work {
+    Request(Request),
+    Swarm(Option<SwarmEvent>),
+    Remote(remote::Call),
+}
+
+/// Everything the driver holds.
+pub(crate) struct Driver {
+    pub(crate) node: Node,
+    pub(crate) swarm: Swarm,
+    pub(crate) swarm_config: Box<dyn Fn() -> SwarmConfig + Send>,
+    pub(crate) swarm_events: mpsc::Receiver<SwarmEvent>,
+    pub(crate) journal: Worker,
+    pub(crate) workloads: Workloads,
+    pub(crate) reported: mpsc::Receiver<Reported>,
+    pub(crate) copies: Copies,
+    pub(crate) copied: mpsc::Receiver<Input>,
+    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) stop: Arc<Notify>,
+    pub(crate) observer: Observer,
+    /// Records every call of the node, if that is wanted.
+    pub(crate) recorder: Option<Recorder>,
+    pub(crate) planner: Planner,
+    pub(crate) remote: Remote,
+    pub(crate) updates: Updates,
+    pub(crate) state: State,
+}
+
+/// The driver's own state.
+#[derive(Default)]
+pub(crate) struct State {
+    effects: Effects,
+    /// Inputs that the driver itself made while carrying out effects.
+    backlog: VecDeque<Input>,
+    waiting: BTreeMap<OpId, oneshot::Sender<Reply>>,
+    next_op: u64,
+    connected: BTreeSet<NodeId>,
+    /// A member is up or down, so services may be reached or not.
+    members_changed: bool,
+    halted: Option<String>,
+}
+
+impl State {
+    /// The driver gives the node these inputs first.
+    pub(crate) fn beginning_with(inputs: Vec<Input>) -> Self {
+        Self { backlog: inputs.into(), ..Self::default() }
+    }
+}
+
+impl Driver {
+    /// Runs the node until it is told to stop or halts.
+    pub(crate) async fn run(mut self) -> Result<(), RunError> {
+        let timer = clock::Timer::new().map_err(RunError::Timer)?;
+        let mut timer = readable(timer).map_err(RunError::Timer)?;
+        let mut look = tokio::time::interval(LOOK_INTERVAL);
+        self.tell_addresses().await;
+        loop {
+            self.settle();
+            if let Some(why) = self.state.halted.take() {
+                self.swarm.shutdown().await;
+                return Err(RunError::Halted(why));
+            }
+            match self.node.poll_timeout() {
+                Some(timeout) => timer.get_mut().arm(timeout.at.0).map_err(RunError::Timer)?,
+                None => timer.get_mut().disarm().map_err(RunError::Timer)?,
+            }
+            tokio::select! {
+                biased;
+                () = self.stop.notified() => {
+                    self.swarm.shutdown().await;
+                    return Ok(());
+                }
+                Some((op, result)) = self.journal.answer() => {
+                    self.input(Input::Persisted { op, result });
+                }
+                ready = timer.readable_mut() => {
+                    let mut ready = ready.map_err(RunError::Timer)?;
+                    ready.get_inner_mut().clear();
+                    ready.clear_ready();
+                }
+                Some((instance, report)) = self.reported.recv() => {
+                    self.input(Input::Workload { instance, report });
+                }
+                Some(outcome) = self.copied.recv() => self.input(outcome),
+                Some(call) = self.updates.call() => {
+                    self.state.members_changed |= call.answer(&self.node, &self.swarm);
+                }
+                _ = look.tick() => {
+                    self.input(Input::WallClock(unix_now()));
+                    // Another interface may have the default route now.
+                    self.tell_addresses().await;
+                    // Another board may have another address, too.
+                    self.state.members_changed = true;
+                    self.observer.sum_up();
+                    if let Some(containers) = self.node.containers() {
+                        self.workloads.tidy(containers);
+                    }
+                }
+                // These three take turns: a program that floods a topic must not keep heartbeats out.
+                work = async {
+                    tokio::select! {
+                        Some(request) = self.requests.recv() => Work::Request(request),
+                        event = self.swarm_events.recv() => Work::Swarm(event),
+                        Some(call) = self.remote.calls.recv() => Work::Remote(call),
+                    }
+                } => match work {
+                    Work::Request((command, answer)) => self.on_request(command, answer),
+                    Work::Swarm(Some(event)) => self.on_swarm(event).await,
+                    Work::Swarm(None) => self.restart_swarm("its task ended").await,
+                    Work::Remote(call) => {
+                        self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
+                    }
+                },
+            }
+        }
+    }
+
+    /// Handles everything that is due now, and everything that follows from it.
+    fn settle(&mut self) {
+        loop {
+            while let Some(input) = self.state.backlog.pop_front() {
+                self.input(input);
+            }
+            let now = Time(clock::now_ns());
+            if self.node.poll_timeout().is_none_or(|timeout| timeout.at > now) {
+                if std::mem::take(&mut self.state.members_changed)
+                    | self.observer.moved(self.node.moves())
+                {
+                    let everywhere = self.workloads.everywhere.published();
+                    self.observer.published_ports([self.node.published(), everywhere].concat());
+                    self.planner.on_moved(&self.node);
+                }
+                self.planner.plan(&self.node);
+                return;
+            }
+            self.record(now, None);
+            self.node.handle_timeout(now, &mut self.state.effects);
+            self.carry_out();
+        }
+    }
+
+    fn input(&mut self, input: Input) {
+        let now = Time(clock::now_ns());
+        self.record(now, Some(&input));
+        self.node.handle_input(now, input, &mut self.state.effects);
+        self.carry_out();
+    }
+
+    fn record(&mut self, now: Time, input: Option<&Input>) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.call(now, input);
+        }
+    }
+
+    fn carry_out(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.effects(self.state.effects.as_slice());
+        }
+        let effects: Vec<Effect> = self.state.effects.drain().collect();
+        for effect in effects {
+            match effect {
+                Effect::Connect { peer, addresses } => {
+                    self.dial(peer, addresses.iter().map(ToString::to_string).collect());
+                }
+                Effect::Disconnect { peer } => drop(self.swarm.disconnect(peer)),
+                Effect::Admit { peer } => {
+                    // False if the peer has disconnected already; that comes as an input.
+                    let _admitted_or_gone = self.swarm.admit(peer);
+                    self.copies.on_admitted(&peer);
+                }
+                Effect::Send { to, message } => self.send(to, &message),
+                Effect::Persist { op, record } => {
+                    let told = self.journal.persist(op, record).into_iter();
+                    let told = told.map(|(op, result)| Input::Persisted { op, result });
+                    self.state.backlog.extend(told);
+                }
+                Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
+                    let (digest, spec) = (spec.digest(), self.node.decrypt(&instance, &spec));
+                    let on_trial = self.node.is_on_trial(&instance);
+                    let taken_over = self.node.was_taken_over(&instance);
+                    let start = Start {
+                        on_trial,
+                        taken_over,
+                        instance,
+                        epoch,
+                        until,
+                        kill_bound,
+                        digest,
+                        spec,
+                        begin,
+                    };
+                    self.workloads.start(start, &self.swarm);
+                }
+                Effect::Check { instance, order, spec } => {
+                    let spec = self.node.decrypt(&instance, &spec);
+                    self.workloads.check(instance, order, spec, &self.swarm);
+                }
+                Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
+                Effect::KeepAside { instance, epoch } => {
+                    let folder = self.workloads.folder(&instance);
+                    self.copies.keep_aside(&instance, folder, epoch);
+                }
+                Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
+                Effect::Capture { instance, id, freeze, unless } => {
+                    self.capture(instance, id, freeze, unless);
+                }
+                Effect::Thaw { instance } => self.workloads.thaw(&instance),
+                Effect::Serve { instance, to } => self.copies.serve(instance, to),
+                Effect::Fetch { instance, id, from, spec } => {
+                    self.copies.fetch(&self.swarm, instance, id, from, spec);
+                }
+                Effect::Keep { instance, states } => self.copies.keep(&instance, states),
+                Effect::Commit { instance, ticket, outcome } => {
+                    self.workloads.commit(&instance, ticket, outcome);
+                }
+                Effect::Reply { op, reply } => {
+                    if let Some(answer) = self.state.waiting.remove(&op) {
+                        // The caller may have gone away meanwhile.
+                        let _ = answer.send(words::reply(reply));
+                    }
+                }
+                Effect::Event(event) => self.on_event(event),
+            }
+        }
+    }
+
+    fn dial(&mut self, peer: NodeId, addresses: Vec<String>) {
+        if !self.swarm.dial(peer, addresses) {
+            let why = "too many dials at once".to_owned();
+            self.state.backlog.push_back(Input::DialFailed { peer, why });
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        if matches!(event, Event::Left) || matches!(&event, Event::Halted { why } if why == REVOKED)
+        {
+            self.workloads.everywhere.stop();
+        }
+        if let Event::Halted { why } = &event {
+            self.state.halted = Some(why.clone());
+        }
+        self.state.members_changed |= matches!(
+            event,
+            Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
+        );
+        let text = self.told(&event);
+        self.observer.event(event, text);
+    }
+
+    fn capture(
+        &mut self,
+        instance: Instance,
+        id: CheckpointId,
+        freeze: bool,
+        unless: Option<CheckpointId>,
+    ) {
+        let folder = self.workloads.folder(&instance);
+        let freezer = self.workloads.workers().freezer(&instance, freeze);
+        if let Err(why) = self.copies.capture(&instance, (id, unless), folder, freeze, freezer) {
+            let result = Err(why);
+            self.state.backlog.push_back(Input::Captured { instance, id, result });
+        }
+    }
+
+    fn send(&mut self, to: NodeId, message: &Message) {
+        match wire::encode(message) {
+            Ok(frame) if is_hello(message) => drop(self.swarm.send_hello(to, frame)),
+            // A full queue is counted by the swarm and reported as `Dropped`.
+            Ok(frame) => drop(self.swarm.send_control(to, frame)),
+            Err(error) => tracing::error!(%error, kind = message.name(), "a message is too large"),
+        }
+    }
+
+    fn on_request(&mut self, command: Command, answer: oneshot::Sender<Reply>) {
+        if let Command::Publish { topic, body } = &command
+            && self.node.takes_part()
+        {
+            self.observer.published(topic, self.node.id(), body, true);
+        }
+        self.state.next_op += 1;
+        let op = OpId(self.state.next_op);
+        self.state.waiting.retain(|_, answer| !answer.is_closed());
+        self.state.waiting.insert(op, answer);
+        self.input(Input::Command { op, command });
+    }
+
+    async fn on_swarm(&mut self, event: SwarmEvent) {
+        match event {
+            SwarmEvent::Listening { address } => {
+                tracing::info!(%address, "listening");
+                self.tell_addresses().await;
+            }
+            SwarmEvent::NotListening { address, reason } => {
+                // Floating addresses and networks of containers come and go.
+                tracing::info!(%address, %reason, "no longer listening");
+                self.tell_addresses().await;
+            }
+            SwarmEvent::Connected { peer, address, .. } => {
+                self.state.connected.insert(peer);
+                self.input(Input::Connected { peer, address: Text::capped(&address) });
+            }
+            SwarmEvent::Disconnected { peer, reason } => {
+                self.state.connected.remove(&peer);
+                self.input(Input::Disconnected { peer, why: reason });
+            }
+            SwarmEvent::DialFailed { peer, reason } => {
+                self.input(Input::DialFailed { peer, why: reason });
+            }
+            SwarmEvent::Hello { peer, frame } => self.on_frame(peer, &frame, true),
+            SwarmEvent::Control { peer, frame } => self.on_frame(peer, &frame, false),
+            SwarmEvent::Misbehaved { peer, what } => {
+                self.input(Input::Garbled { from: peer, what });
+            }
+            SwarmEvent::Discovered { peer, address } => {
+                let address = Text::capped(&address);
+                self.input(Input::Discovered { node: peer, address });
+            }
+            SwarmEvent::Dropped { peer, frames } => {
+                let name = self.node.name_of(&peer);
+                let text =
+                    format!("the link to {name} is too slow: {frames} messages were dropped");
+                self.observer.log_rarely(Level::WARN, Kind::Slow(peer), peer, &text);
+            }
+            SwarmEvent::Paths(news) => self.input(Input::Paths(news)),
+            SwarmEvent::Reachability => self.tell_addresses().await,
+            SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
+            SwarmEvent::Asked { .. } => {}
+            SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
+            SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
+            SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
+            SwarmEvent::Parts { peer, stream } => {
+                if let Some(images) = self.workloads.images() {
+                    self.copies.answer(peer, images.serve(peer, stream));
+                }
+            }
+            SwarmEvent::Failed { reason } => self.restart_swarm(&reason).await,
+        }
+    }
+
+    fn on_frame(&mut self, from: NodeId, frame: &[u8], hello_lane: bool) {
+        let what = match wire::decode(frame) {
+            Ok(message) if is_hello(&message) == hello_lane => {
+                return self.input(Input::Received { from, message });
+            }
+            Ok(message) => format!("{} on the wrong protocol", message.name()),
+            Err(FrameError::Unknown(kind)) => return self.observer.skipped(from, kind),
+            Err(error) => error.to_string(),
+        };
+        if !hello_lane {
+            self.swarm.note_garbled(from);
+        }
+        self.input(Input::Garbled { from, what });
+    }
+
+    /// Starts a new swarm: a bug in a library must not stop the node.
+    async fn restart_swarm(&mut self, reason: &str) {
+        tracing::error!(reason, "the network layer broke down; starting a new one");
+        for peer in std::mem::take(&mut self.state.connected) {
+            let why = "the network layer broke down".to_owned();
+            self.input(Input::Disconnected { peer, why });
+        }
+        match swarm::start((self.swarm_config)()).await {
+            Ok((swarm, events)) => (self.swarm, self.swarm_events) = (swarm, events),
+            Err(error) => {
+                tracing::error!(%error, "the network layer does not start again; trying once more");
+                tokio::time::sleep(SWARM_RESTART).await;
+            }
+        }
+        self.tell_addresses().await;
+    }
+
+    /// What happened, as a sentence.
+    fn told(&self, event: &Event) -> String {
+        if let Event::Protected { instance, standby: None, .. } = event
+            && let Some(why) = self.node.unprotected(instance)
+        {
+            return format!("{instance} is {why}");
+        }
+        words::sentence(event, &|node| self.node.name_of(node))
+    }
+
+    async fn tell_addresses(&mut self) {
+        for input in self.planner.survey(&self.swarm).await {
+            self.input(input);
+        }
+    }
+}
+
+fn is_hello(message: &Message) -> bool {
+    matches!(message, Message::Hello(_) | Message::Refused(_) | Message::Welcome(_))
+}
+
+#[expect(unsafe_code, reason = "tokio's only constructor that is not deprecated is unsafe")]
+fn readable(timer: clock::Timer) -> std::io::Result<AsyncFd<clock::Timer>> {
+    // SAFETY: the timer owns its descriptor, always returns that one, and is owned by the `AsyncFd`,
+    // which deregisters it before dropping it.
+    Ok(unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) }?)
+}

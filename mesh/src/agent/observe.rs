@@ -1,0 +1,433 @@
+//! Observation: the one place where the node's events become logs and streams.
+//!
+//! error = the operator must act; warn = degraded; info = a line worth a day; debug = a round.
+
+mod rate;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Event, PublishedView};
+use hedgerow_core::interface::report::BEING_STARTED;
+use hedgerow_core::service::exit::Exit;
+use hedgerow_network::publish::Places;
+use serde::Serialize;
+use tokio::sync::{broadcast, watch};
+use tracing::Level;
+
+pub(crate) use self::rate::Kind;
+use self::rate::Rate;
+
+/// Events that a slow listener may lag behind before it misses some.
+pub const EVENTS_LAG_MAX: usize = 1024;
+/// Past events that are kept for later listeners.
+pub const EVENTS_KEPT: usize = 256;
+/// How many of them may be alike: about copies of one instance to one board, or about strangers.
+const ALIKE_KEPT: usize = 8;
+/// So many copies in a row must have failed until `ps` says so: one may fail when a board restarts.
+const FAILURES_MIN: usize = 3;
+/// The last failure is over after this time: nobody has tried again.
+const FAILURE_SHOWN_MS: u64 = 60_000;
+/// Messages of one topic that a slow subscriber may lag behind before it misses some.
+pub const TOPIC_LAG_MAX: usize = 64;
+/// How many kinds of unknown messages are counted separately.
+const SKIPPED_KINDS_MAX: usize = 64;
+
+/// An event and when it happened.
+#[derive(Clone, Debug, Serialize)]
+pub struct Stamped {
+    /// Unix milliseconds by this board's clock.
+    pub at_ms: u64,
+    /// The event.
+    #[serde(flatten)]
+    pub event: Event,
+    /// The same as a sentence for people. It is not serialized, since an event may have its own field `text`.
+    #[serde(skip)]
+    pub text: String,
+}
+
+/// The sender of events. Only the driver holds it, so the streams end with the driver.
+#[derive(Debug)]
+pub(crate) struct Observer {
+    live: broadcast::Sender<Stamped>,
+    kept: Arc<Mutex<VecDeque<Stamped>>>,
+    topics: Arc<Mutex<Topics>>,
+    moves: watch::Sender<u64>,
+    places: watch::Sender<Places>,
+    skipped: BTreeMap<u16, u64>,
+    rate: Mutex<Rate>,
+}
+
+/// The receiving side of events. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Watcher {
+    live: broadcast::WeakSender<Stamped>,
+    kept: Arc<Mutex<VecDeque<Stamped>>>,
+    topics: Weak<Mutex<Topics>>,
+    moves: watch::Receiver<u64>,
+    places: watch::Receiver<Places>,
+}
+
+/// The subscribers of each topic, by its name or pattern, and by whether they want the messages of this board, too.
+type Topics = BTreeMap<(String, bool), broadcast::Sender<Published>>;
+
+/// A message on a topic.
+#[derive(Clone, Debug)]
+pub(crate) struct Published {
+    /// The name of the topic.
+    pub(crate) topic: Arc<str>,
+    /// The board that published it.
+    pub(crate) from: NodeId,
+    pub(crate) body: Arc<[u8]>,
+}
+
+/// A bounded stream of events, see [`Client::events`](super::Client::events).
+#[derive(Debug)]
+pub struct Events {
+    live: broadcast::Receiver<Stamped>,
+}
+
+/// One item of [`Events`].
+#[derive(Clone, Debug)]
+pub enum Observed {
+    /// Something happened.
+    Event(Stamped),
+    /// The listener was too slow and missed so many events.
+    Lagged(u64),
+}
+
+impl Observer {
+    pub(crate) fn new() -> Self {
+        let kept = Arc::new(Mutex::new(VecDeque::new()));
+        Self {
+            live: broadcast::channel(EVENTS_LAG_MAX).0,
+            kept,
+            topics: Arc::default(),
+            moves: watch::channel(0).0,
+            places: watch::channel(Arc::from([])).0,
+            skipped: BTreeMap::new(),
+            rate: Mutex::default(),
+        }
+    }
+
+    /// A handle for listeners.
+    pub(crate) fn watcher(&self) -> Watcher {
+        let (live, kept) = (self.live.downgrade(), self.kept.clone());
+        let moves = self.moves.subscribe();
+        Watcher { live, kept, topics: Arc::downgrade(&self.topics), moves, places: self.places() }
+    }
+
+    /// Where the published ports lead from now on.
+    pub(crate) fn published_ports(&self, places: Vec<PublishedView>) {
+        self.places.send_if_modified(|known| {
+            let is_news = **known != *places;
+            if is_news {
+                *known = places.into();
+            }
+            is_news
+        });
+    }
+
+    /// The published ports, and where they lead.
+    pub(crate) fn places(&self) -> watch::Receiver<Places> {
+        self.places.subscribe()
+    }
+
+    /// Notes how often services have moved. Each new number tells the listeners to ask where theirs are.
+    /// Returns whether that is news.
+    pub(crate) fn moved(&self, moves: u64) -> bool {
+        self.moves.send_if_modified(|known| std::mem::replace(known, moves) != moves)
+    }
+
+    /// Tells everybody who listens. `text` is the event as a sentence.
+    pub(crate) fn event(&self, event: Event, text: String) {
+        match Kind::of(&event) {
+            Some((kind, node)) => self.log_rarely(level(&event), kind, node, &text),
+            None => log(level(&event), &text),
+        }
+        if let Event::Topic { topic, from, body } = &event {
+            self.published(topic, *from, body, false);
+        }
+        let stamped = Stamped { at_ms: unix_ms(), event, text };
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        // Some are so frequent that they would displace all others.
+        let alike = |old: &Stamped| is_alike(&stamped.event, &old.event);
+        if kept.iter().filter(|old| alike(old)).count() >= ALIKE_KEPT {
+            kept.iter().position(alike).map(|oldest| kept.remove(oldest));
+        }
+        if kept.len() == EVENTS_KEPT {
+            kept.pop_front();
+        }
+        kept.push_back(stamped.clone());
+        // An error only means that there is no listener.
+        let _ = self.live.send(stamped);
+    }
+
+    /// Tells the subscribers of a topic. `is_own`: this board has published the message.
+    pub(crate) fn published(&self, topic: &str, from: NodeId, body: &[u8], is_own: bool) {
+        let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
+        let published = Published { topic: Arc::from(topic), from, body: Arc::from(body) };
+        let wants = |(wanted, own): &(String, bool)| (*own || !is_own) && is_wanted(wanted, topic);
+        for (_, listeners) in topics.iter().filter(|(wish, _)| wants(wish)) {
+            // An error only means that there is no listener.
+            let _ = listeners.send(published.clone());
+        }
+    }
+
+    /// Writes something that others can cause as often as they like, unless there were too many such lines.
+    pub(crate) fn log_rarely(&self, level: Level, kind: Kind, node: NodeId, text: &str) {
+        let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        if rate.allows(kind, node, text, Instant::now()) {
+            log(level, text);
+        }
+    }
+
+    /// Writes the summaries of lines that were not written. Called now and then.
+    pub(crate) fn sum_up(&self) {
+        let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        rate.summaries(Instant::now()).iter().for_each(|text| log(Level::WARN, text));
+    }
+
+    /// Counts a skipped message of a later version.
+    pub(crate) fn skipped(&mut self, from: NodeId, kind: u16) {
+        if self.skipped.len() < SKIPPED_KINDS_MAX || self.skipped.contains_key(&kind) {
+            let count = self.skipped.entry(kind).or_default();
+            *count += 1;
+            tracing::debug!(from = %from.short(), kind, count = *count, "unknown message skipped");
+        }
+    }
+}
+
+impl Watcher {
+    pub(crate) fn subscribe(&self) -> Events {
+        // If the driver is gone, the stream has ended.
+        let live = self.live.upgrade().unwrap_or_else(|| broadcast::channel(1).0);
+        Events { live: live.subscribe() }
+    }
+
+    /// The last events, and a stream that goes on right after them: none is missing, none comes twice.
+    pub(crate) fn kept_and_subscribe(&self) -> (Vec<Stamped>, Events) {
+        // `event` keeps and sends under this lock.
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        (kept.iter().cloned().collect(), self.subscribe())
+    }
+
+    /// The last events, oldest first.
+    pub(crate) fn kept(&self) -> Vec<Stamped> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+
+    /// The services whose copies have failed again and again lately, and why the last one did.
+    pub(crate) fn failing_copies(&self) -> BTreeMap<String, String> {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed: BTreeMap<&str, (usize, &str, u64)> = BTreeMap::new();
+        for stamped in kept.iter() {
+            match &stamped.event {
+                Event::CopyFailed { instance, why } => {
+                    let (count, last, at_ms) = failed.entry(instance).or_default();
+                    (*count, *last, *at_ms) = (*count + 1, why, stamped.at_ms);
+                }
+                Event::Copied { instance, .. } | Event::Fetched { instance, .. } => {
+                    failed.remove(instance.as_str());
+                }
+                _ => {}
+            }
+        }
+        let now = unix_ms();
+        failed.retain(|_, (count, _, at_ms)| {
+            *count >= FAILURES_MIN && now.saturating_sub(*at_ms) < FAILURE_SHOWN_MS
+        });
+        failed.into_iter().map(|(name, (_, why, _))| (name.to_owned(), why.to_owned())).collect()
+    }
+
+    /// The published ports, and where each leads now.
+    pub(crate) fn places(&self) -> Places {
+        self.places.borrow().clone()
+    }
+
+    /// Changes whenever a service may be reached somewhere else.
+    pub(crate) fn moves(&self) -> watch::Receiver<u64> {
+        self.moves.clone()
+    }
+
+    /// The messages from now on, on the topics that match. `own`: also those of this board.
+    pub(crate) fn subscribe_to(&self, topic: &str, own: bool) -> broadcast::Receiver<Published> {
+        let Some(topics) = self.topics.upgrade() else { return broadcast::channel(1).1 };
+        let mut topics = topics.lock().unwrap_or_else(PoisonError::into_inner);
+        topics.retain(|_, listeners| listeners.receiver_count() > 0);
+        let listeners = topics.entry((topic.to_owned(), own));
+        listeners.or_insert_with(|| broadcast::channel(TOPIC_LAG_MAX).0).subscribe()
+    }
+}
+
+impl Events {
+    /// The next event; `None` once the node has stopped.
+    pub async fn next(&mut self) -> Option<Observed> {
+        match self.live.recv().await {
+            Ok(stamped) => Some(Observed::Event(stamped)),
+            Err(broadcast::error::RecvError::Lagged(missed)) => Some(Observed::Lagged(missed)),
+            Err(broadcast::error::RecvError::Closed) => None,
+        }
+    }
+}
+
+/// Whether the name of a topic matches. In `wanted`, a part `*` between colons stands for any one part.
+fn is_wanted(wanted: &str, topic: &str) -> bool {
+    let (mut wanted, mut parts) = (wanted.split(':'), topic.split(':'));
+    loop {
+        match (wanted.next(), parts.next()) {
+            (None, None) => return true,
+            (Some(wanted), Some(part)) if wanted == "*" || wanted == part => {}
+            _ => return false,
+        }
+    }
+}
+
+fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Whether both are about copies of one instance to one board, or about something that others can cause as often as they
+/// like.
+fn is_alike(new: &Event, old: &Event) -> bool {
+    match (new, old) {
+        (Event::Copied { instance, by, .. }, Event::Copied { instance: of, by: whom, .. }) => {
+            instance == of && by == whom
+        }
+        (Event::Fetched { instance, .. }, Event::Fetched { instance: of, .. })
+        | (Event::CopyFailed { instance, .. }, Event::CopyFailed { instance: of, .. }) => {
+            instance == of
+        }
+        (Event::Topic { topic, .. }, Event::Topic { topic: of, .. }) => topic == of,
+        _ => Kind::of(new).is_some_and(|(new, _)| Kind::of(old).is_some_and(|(old, _)| new == old)),
+    }
+}
+
+/// How much an event matters to whoever reads the log.
+fn level(event: &Event) -> Level {
+    match event {
+        // These two belong to each planned move.
+        Event::Ended { why, .. } if *why == Exit::Stopped.to_string() => Level::INFO,
+        Event::CopyFailed { why, .. } if why.ends_with(BEING_STARTED) => Level::DEBUG,
+        Event::Halted { .. }
+        | Event::SplitRan { .. }
+        | Event::Orphaned { .. }
+        | Event::RecoveredTwice { .. } => Level::ERROR,
+        Event::Refused { .. }
+        | Event::RefusedBy { .. }
+        | Event::MemberDown { .. }
+        | Event::Isolated { isolated: true, .. }
+        | Event::SteppedDown { .. }
+        | Event::Revoked { .. }
+        | Event::Misbehaved { .. }
+        | Event::Stays
+        | Event::Stalled { .. }
+        | Event::Ended { .. }
+        | Event::CopyFailed { .. }
+        | Event::Takes { .. }
+        | Event::Unable { .. }
+        | Event::Protected { standby: None, .. } => Level::WARN,
+        Event::Started { .. }
+        | Event::Admitted { .. }
+        | Event::MemberUp { .. }
+        | Event::MemberLeft { .. }
+        | Event::Isolated { isolated: false, .. }
+        | Event::VotersChanged { .. }
+        | Event::MasterIs { .. }
+        | Event::Left
+        | Event::Runs { .. }
+        | Event::Adopted { .. }
+        | Event::Appointed { .. }
+        | Event::Protected { standby: Some(_), .. } => Level::INFO,
+        Event::Suspected { .. }
+        | Event::Refuted { .. }
+        | Event::TableChosen { .. }
+        | Event::Copied { .. }
+        | Event::Fetched { .. } => Level::DEBUG,
+        Event::Topic { .. } => Level::TRACE,
+    }
+}
+
+fn log(level: Level, text: &str) {
+    match level {
+        Level::ERROR => tracing::error!("{text}"),
+        Level::WARN => tracing::warn!("{text}"),
+        Level::INFO => tracing::info!("{text}"),
+        Level::DEBUG => tracing::debug!("{text}"),
+        Level::TRACE => tracing::trace!("{text}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_one_part_of_a_topic() {
+        for (wanted, topic, matches) in [
+            ("telemetry:*:temp", "telemetry:barn:temp", true),
+            ("telemetry:*:temp", "telemetry:barn:humidity", false),
+            ("telemetry:*", "telemetry:barn:temp", false),
+            ("telemetry:*:temp", "telemetry:*:temp", true),
+            ("alarm*", "alarms", false),
+            ("alarm", "alarm", true),
+        ] {
+            assert_eq!(is_wanted(wanted, topic), matches, "{wanted} {topic}");
+        }
+    }
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::wire::hello::Refusal;
+
+    #[test]
+    fn a_serialized_event_has_each_field_once() {
+        let node = Keypair::from_seed(&[1; 32]).public();
+        let text = "what the other side said".to_owned();
+        let event = Event::RefusedBy { node, reason: Refusal::Expired, text };
+        let stamped = Stamped { at_ms: 1, event, text: "a sentence".to_owned() };
+        let json = serde_json::to_string(&stamped).unwrap();
+        assert_eq!(json.matches("\"text\":").count(), 1, "{json}");
+    }
+
+    #[test]
+    fn a_copy_each_second_displaces_nothing_else_from_what_is_kept() {
+        let observer = Observer::new();
+        let tell = |event| observer.event(event, String::new());
+        let copied = |seq, by| Event::Copied { instance: "kv".to_owned(), epoch: 1, seq, by };
+        let (one, two) =
+            (Keypair::from_seed(&[1; 32]).public(), Keypair::from_seed(&[2; 32]).public());
+        tell(Event::Left);
+        for seq in 0..2 * EVENTS_KEPT as u64 {
+            tell(copied(seq, one));
+        }
+        tell(copied(1, two));
+        let kept: Vec<Event> = observer.watcher().kept().into_iter().map(|it| it.event).collect();
+        let newest =
+            (2 * EVENTS_KEPT - ALIKE_KEPT..2 * EVENTS_KEPT).map(|seq| copied(seq as u64, one));
+        let expected: Vec<Event> =
+            [Event::Left].into_iter().chain(newest).chain([copied(1, two)]).collect();
+        assert_eq!(kept, expected);
+    }
+
+    #[test]
+    fn copies_that_fail_again_and_again_are_told_until_one_arrives() {
+        let observer = Observer::new();
+        let tell = |event| observer.event(event, String::new());
+        let fails = |why: usize| {
+            let (instance, why) = ("kv".to_owned(), format!("the disk is full {why}"));
+            tell(Event::CopyFailed { instance, why });
+        };
+        let failing = || observer.watcher().failing_copies();
+        (1..FAILURES_MIN).for_each(fails);
+        assert!(failing().is_empty());
+        tell(Event::Left);
+        (FAILURES_MIN..2 * EVENTS_KEPT).for_each(fails);
+        assert_eq!(failing()["kv"], format!("the disk is full {}", 2 * EVENTS_KEPT - 1));
+        assert!(observer.watcher().kept().iter().any(|it| it.event == Event::Left));
+        let by = Keypair::from_seed(&[1; 32]).public();
+        tell(Event::Copied { instance: "kv".to_owned(), epoch: 1, seq: 1, by });
+        assert!(failing().is_empty());
+    }
+}

@@ -1,0 +1,111 @@
+//! The driver's side of paths: tells the swarm what the node knows, and the node what the swarm has found.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::node::Node;
+use hedgerow_core::policy::paths::{METERED_COST, PATHS_WIRE_VERSION, PathNews, RELAYED_COST};
+use hedgerow_core::trust::record::{NodeRecord, Reachability};
+use hedgerow_network::publish::{Places, Tunnels};
+use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
+use tokio::sync::watch;
+
+use super::addresses::Interfaces;
+
+/// A plan reads all members, so it is made at most this often.
+const PLAN_INTERVAL: Duration = Duration::from_millis(100);
+/// Outside addresses stand behind so many own ones in the record: the first one is the host of services on the LAN.
+const OWN_FIRST: usize = 2;
+
+/// See the module. Dropping it closes the ports of the tunnels.
+pub(crate) struct Planner {
+    pub(super) tunnels: Arc<Tunnels>,
+    /// If not empty, other boards are told these addresses instead of the listening ones.
+    announce: Vec<String>,
+    plan: Plan,
+    planned: Instant,
+    swarm: watch::Sender<Swarm>,
+    endpoints: watch::Sender<Places>,
+}
+
+impl Planner {
+    pub(super) fn new(
+        swarm: &Swarm,
+        announce: Vec<String>,
+        mut settings: NatSettings,
+        published: watch::Receiver<Places>,
+    ) -> Self {
+        // An operator who announces addresses has set up the router.
+        settings.upnp &= announce.is_empty();
+        let (swarm, endpoints) = (watch::Sender::new(swarm.clone()), watch::Sender::default());
+        let tunnels = Tunnels::new(swarm.subscribe(), published, endpoints.subscribe());
+        let plan = Plan { settings, ..Plan::default() };
+        Self { tunnels, announce, plan, planned: Instant::now(), swarm, endpoints }
+    }
+
+    /// Looks at the network of this board. Returns what its record must say.
+    pub(super) async fn survey(&mut self, swarm: &Swarm) -> [Input; 2] {
+        let (interfaces, seen) = (Interfaces::read().await, swarm.seen());
+        let listening = interfaces.reachable(swarm.listen_addresses());
+        let mut all = self.announce.clone();
+        if all.is_empty() {
+            all.extend(listening.iter().map(ToString::to_string));
+        }
+        self.plan.addresses.clone_from(&all);
+        self.plan.networks = interfaces.networks;
+        self.plan.is_public = seen.reachability == Reachability::Public;
+        self.swarm.send_replace(swarm.clone());
+        swarm.set_plan(&self.plan);
+        if self.announce.is_empty() {
+            let at = OWN_FIRST.min(all.len());
+            let new = seen.outside.iter().filter(|it| !self.plan.addresses.contains(it));
+            all.splice(at..at, new.cloned());
+        }
+        let link_cost = match (self.plan.settings.metered, seen.needs_relays) {
+            (true, _) => METERED_COST,
+            (false, true) => RELAYED_COST,
+            (false, false) => 1,
+        };
+        [
+            Input::Addresses(List::capped(all.iter().map(|address| Text::capped(address)))),
+            Input::Paths(PathNews::Own { reachability: seen.reachability, link_cost }),
+        ]
+    }
+
+    /// Tells the swarm about relays and members. Cheap enough for each turn of the driver.
+    pub(super) fn plan(&mut self, node: &Node) {
+        if self.planned.elapsed() < PLAN_INTERVAL {
+            return;
+        }
+        self.planned = Instant::now();
+        self.plan.relays = node.relays();
+        self.plan.master = node.directory().newest().map(|newest| newest.master);
+        self.plan.contacts = node.linked().map(|record| (record.node, contact(record))).collect();
+        self.swarm.borrow().set_plan(&self.plan);
+    }
+
+    /// Tells the tunnels where the services run now.
+    pub(super) fn on_moved(&self, node: &Node) {
+        let now = node.endpoints();
+        if **self.endpoints.borrow() != *now {
+            self.endpoints.send_replace(now.into());
+        }
+    }
+}
+
+impl Drop for Planner {
+    fn drop(&mut self) {
+        self.tunnels.close();
+    }
+}
+
+fn contact(record: &NodeRecord) -> Contact {
+    Contact {
+        addresses: record.addresses.iter().map(ToString::to_string).collect(),
+        is_public: record.reachability == Reachability::Public,
+        is_metered: record.link_cost >= METERED_COST,
+        is_old: record.board.wire.1 < PATHS_WIRE_VERSION,
+    }
+}

@@ -1,0 +1,147 @@
+//! Remote commands: `exec`, `logs` and `status` of another board, over the stream `/hedgerow/remote/1`.
+//!
+//! ```text
+//! command line ── api.sock ── its agent ── mesh ── target
+//!                                          ◀── Challenge
+//!   Request, signed ──▶
+//!   Input … InputEnd ──▶                   ◀── Output, Errors …
+//!                                          ◀── Exit, or Failed
+//! ```
+//!
+//! The operator's agent only passes the bytes on: it signs nothing. The target's core
+//! [judges](hedgerow_core::trust::remote) the request.
+
+mod channel;
+mod session;
+mod tasks;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::node::Node;
+pub use hedgerow_core::trust::remote::Access;
+use hedgerow_core::trust::remote::{Challenge, SignedRequest, Task};
+use hedgerow_network::swarm::{BulkError, Swarm};
+use hedgerow_sys::clock;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tracing::Level;
+
+pub use self::channel::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
+use self::session::Failure;
+pub use self::tasks::log_files;
+use super::Client;
+use super::observe::{Kind, Observer};
+use crate::agent::error::Gone;
+
+/// The driver's part. Its sessions end with it.
+pub(crate) struct Remote {
+    pub(super) calls: mpsc::Receiver<Call>,
+    client: Client,
+    access: Access,
+    sessions: JoinSet<()>,
+}
+
+/// The work that needs the driver.
+pub(super) enum Call {
+    Allow(Access),
+    Open(NodeId, oneshot::Sender<Result<Box<dyn Stream>, String>>),
+    Judge(Box<Asked>, oneshot::Sender<Result<Task, Failure>>),
+}
+
+/// A request as it has arrived.
+#[derive(Clone)]
+pub(super) struct Asked {
+    from: NodeId,
+    challenge: Challenge,
+    signed: SignedRequest,
+}
+
+impl Client {
+    /// Chooses the remote commands that this board accepts. A node starts with [`Access::Off`].
+    pub async fn allow_remote(&self, access: Access) {
+        // A node that has stopped accepts nothing.
+        let _ = self.remote.send(Call::Allow(access)).await;
+    }
+
+    /// Opens a stream for one remote command. A [`Channel`] speaks over it.
+    ///
+    /// # Errors
+    /// Why the board cannot be reached, for users.
+    pub async fn open_remote(&self, target: NodeId) -> Result<Box<dyn Stream>, String> {
+        self.call(|answer| Call::Open(target, answer)).await.map_err(|gone| gone.to_string())?
+    }
+
+    async fn call<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Gone> {
+        let (answer, answered) = oneshot::channel();
+        self.remote.send(call(answer)).await.map_err(|_| Gone)?;
+        answered.await.map_err(|_| Gone)
+    }
+}
+
+impl Remote {
+    pub(super) fn new(calls: mpsc::Receiver<Call>, client: Client) -> Self {
+        Self { calls, client, access: Access::Off, sessions: JoinSet::new() }
+    }
+
+    /// Serves a stream that a member has opened.
+    pub(super) fn serve(&mut self, from: NodeId, stream: impl Stream) {
+        while self.sessions.try_join_next().is_some() {}
+        if self.sessions.len() < SESSIONS_MAX {
+            self.sessions.spawn(session::serve(self.client.clone(), from, Channel::new(stream)));
+        }
+    }
+
+    /// Answers a call. The caller may have gone away.
+    pub(super) fn on_call(&mut self, call: Call, node: &Node, swarm: &Swarm, observer: &Observer) {
+        match call {
+            Call::Allow(access) => self.access = access,
+            Call::Open(target, answer) if target == node.id() => {
+                let (near, far) = tokio::io::duplex(CHUNK_BYTES_MAX);
+                self.serve(target, far);
+                let _ = answer.send(Ok(Box::new(near)));
+            }
+            Call::Open(target, answer) => {
+                let swarm = swarm.clone();
+                tokio::spawn(async move { drop(answer.send(open(&swarm, target).await)) });
+            }
+            Call::Judge(asked, answer) => {
+                let verdict =
+                    self.judge(&asked, node).inspect_err(|Failure { message, .. }| {
+                        let text = format!(
+                            "refused a remote command from {}: {message}",
+                            node.name_of(&asked.from)
+                        );
+                        observer.log_rarely(Level::WARN, Kind::Remote, asked.from, &text);
+                    });
+                let _ = answer.send(verdict);
+            }
+        }
+    }
+
+    fn judge(&self, asked: &Asked, node: &Node) -> Result<Task, Failure> {
+        let task = node.judge_remote(Time(clock::now_ns()), &asked.signed, &asked.challenge);
+        let task = task.map_err(|why| Failure::new("refused", why))?;
+        match self.access.allows(&task) {
+            true => Ok(task),
+            false => {
+                Err(Failure::new("remote-off", "the board's setting `remote` forbids this command"))
+            }
+        }
+    }
+}
+
+async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, String> {
+    match swarm.open_remote(target).await {
+        Ok(stream) => Ok(Box::new(stream.for_tokio())),
+        Err(BulkError::Refused(_)) => {
+            Err("the board is busy, or runs a release before 0.3.0".into())
+        }
+        Err(BulkError::NotConnected) => {
+            Err("no connection: the board is off, has no network, or has left the mesh".into())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// The commands of all members at the same time. The swarm limits those of one member.
+const SESSIONS_MAX: usize = 32;

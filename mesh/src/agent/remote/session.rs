@@ -1,0 +1,88 @@
+//! One remote command on its target, from the challenge to the last frame.
+
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::trust::remote::Task;
+use hedgerow_sys::random_seed;
+use tokio::time::{sleep, timeout};
+
+use super::{Asked, Call, Channel, Closed, Frame, tasks};
+use crate::agent::Client;
+
+/// Why a task did not run to its end.
+#[derive(Debug)]
+pub(in crate::agent) struct Failure {
+    code: &'static str,
+    pub(super) message: String,
+}
+
+impl Failure {
+    pub(super) fn new(code: &'static str, message: impl ToString) -> Self {
+        Self { code, message: message.to_string() }
+    }
+}
+
+impl From<Closed> for Failure {
+    fn from(closed: Closed) -> Self {
+        Self::new("closed", closed)
+    }
+}
+
+pub(super) async fn serve(client: Client, from: NodeId, channel: Channel) {
+    let Ok(Ok(asked)) = timeout(PATIENCE, challenge(from, &channel)).await else { return };
+    // If the last frame cannot be sent, the operator sees the end of the stream.
+    match carry_out(&client, &asked, &channel).await {
+        Ok(code) => drop(channel.send(Frame::Exit(code)).await),
+        Err(Failure { code, message }) => {
+            let failed =
+                Frame::Failed { code: Text::capped(code), message: Text::capped(&message) };
+            let _ = timeout(PATIENCE, channel.send(failed)).await;
+        }
+    }
+    // The operator closes first, so that no frame is lost.
+    let _ = timeout(PATIENCE, channel.closed()).await;
+}
+
+async fn challenge(from: NodeId, channel: &Channel) -> Result<Asked, Closed> {
+    let challenge = *random_seed();
+    channel.send(Frame::Challenge(challenge)).await?;
+    let Frame::Request(signed) = channel.receive().await? else { return Err(Closed) };
+    Ok(Asked { from, challenge, signed: *signed })
+}
+
+async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<u8, Failure> {
+    let task = judge(client, asked).await?;
+    // This is no event, because services may read events, and a command line may hold a password.
+    let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
+    tracing::info!(%id, operator = %asked.signed.operator, from = %asked.from.short(), ?task, "remote command");
+    let ended = tokio::select! {
+        ended = tasks::run(task, client, channel) => ended,
+        failure = operator_ends(client, asked) => Err(failure),
+        () = channel.closed() => Err(Closed.into()),
+    };
+    match &ended {
+        Ok(exit) => tracing::info!(%id, exit, "remote command ended"),
+        Err(failure) => tracing::info!(%id, why = ?failure.message, "remote command failed"),
+    }
+    ended
+}
+
+/// Returns when the operator is revoked, or its ticket expires.
+async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
+    loop {
+        sleep(JUDGE_INTERVAL).await;
+        if let Err(failure) = judge(client, asked).await {
+            return failure;
+        }
+    }
+}
+
+async fn judge(client: &Client, asked: &Asked) -> Result<Task, Failure> {
+    client.call(|answer| Call::Judge(Box::new(asked.clone()), answer)).await.map_err(|_| Closed)?
+}
+
+/// The time for the request, and the time for the last frames.
+const PATIENCE: Duration = Duration::from_secs(20);
+const JUDGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,202 @@
+//! The control socket: HTTP `/v1` over `api.sock` in the data folder.
+//!
+//! A client of this socket can command the board, so only the user of the board and root are served. Services may
+//! ask here, too, for instance where another service is, but they cannot make the board leave. Only a process
+//! that holds the lock of the folder replaces an old socket. Connections, headers, bodies and waiting times are
+//! limited, so that a faulty program on the board cannot stop the node.
+//!
+//! This module moves requests and bytes. `routes` handles their content, and [`schema`] has the answers. The commands of
+//! the `hedgerow` program are clients of this socket, so they also work beside a program that embeds a board.
+
+mod problem;
+mod remote;
+mod routes;
+pub mod schema;
+mod short_path;
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use rustix::process::geteuid;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+pub use self::short_path::ShortPath;
+use crate::agent::Client as NodeClient;
+use crate::board::home::Home;
+
+/// The most connections at once. Further ones wait in the kernel.
+const CONNECTIONS_MAX: usize = 64;
+/// The longest time from the connection, or from the last answer, to the end of the next request's header.
+const HEADER_WAIT: Duration = Duration::from_secs(10);
+/// The longest request line with header, bytes.
+const HEADER_BYTES_MAX: usize = 16 * 1024;
+/// How long open answers may take when the board stops.
+const DRAIN_WAIT: Duration = Duration::from_secs(2);
+/// The pause after an error of `accept`, for example when no file descriptor is free.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The socket in the data folder. It has a folder of its own, because a service sees folders, and finds there
+/// also the socket of a later start. `api.sock` is a link to it.
+const SOCKET: &str = "api/sock";
+
+/// The server of the control socket. Dropping it stops it at once.
+#[derive(Debug)]
+pub struct Control {
+    socket: PathBuf,
+    stop: watch::Sender<bool>,
+    task: JoinHandle<()>,
+}
+
+impl Control {
+    /// Serves `node` on the socket of the folder. The caller must hold the lock of the folder.
+    ///
+    /// # Errors
+    /// The socket cannot be created.
+    pub fn start(home: &Home, node: NodeClient) -> io::Result<Self> {
+        let socket = home.path().join(SOCKET);
+        let listener = bind(&socket, &home.socket())?;
+        let (stop, stopped) = watch::channel(false);
+        let routers = Routers {
+            for_services: routes::router(node.clone(), stopped.clone(), true),
+            for_others: routes::router(node, stopped.clone(), false),
+        };
+        let task = tokio::spawn(accept(listener, routers, stopped));
+        Ok(Self { socket, stop, task })
+    }
+
+    /// Accepts no more requests and waits for open ones.
+    pub async fn stop(mut self) {
+        // Best effort: the next `up` replaces a socket that is left over.
+        let _ = fs::remove_file(&self.socket);
+        self.stop.send_replace(true);
+        if timeout(DRAIN_WAIT * 2, &mut self.task).await.is_err() {
+            tracing::warn!("some clients of the control socket did not finish in time");
+        }
+    }
+}
+
+impl Drop for Control {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// What a client may ask depends on who it is.
+struct Routers {
+    for_services: Router,
+    for_others: Router,
+}
+
+impl Routers {
+    /// `None` for other users.
+    fn of(&self, stream: &UnixStream) -> Option<Router> {
+        let peer = stream.peer_cred().ok()?;
+        if peer.pid().is_some_and(hedgerow_shim::is_of_a_service) {
+            return Some(self.for_services.clone());
+        }
+        let is_known = [0, geteuid().as_raw()].contains(&peer.uid());
+        is_known.then(|| self.for_others.clone())
+    }
+}
+
+fn bind(socket: &Path, link: &Path) -> io::Result<UnixListener> {
+    let folder = socket.parent().unwrap_or(socket);
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    // A service of root may run as another user. Nobody else gets through the data folder, if that is closed.
+    let home = link.parent().unwrap_or(link);
+    let is_closed = fs::metadata(home)?.permissions().mode() & 0o077 == 0;
+    let (way, rights) = match geteuid().is_root() && is_closed {
+        true => (0o711, 0o666),
+        false => (0o700, 0o600),
+    };
+    fs::set_permissions(folder, Permissions::from_mode(way))?;
+    remove(socket)?;
+    // Nobody else can connect before the permissions are set: this folder or the data folder is closed to others.
+    let listener = ShortPath::of(socket).and_then(|short| UnixListener::bind(short.path()))?;
+    fs::set_permissions(socket, Permissions::from_mode(rights))?;
+    // In release 0.1.0, the socket itself was here.
+    if fs::read_link(link).is_ok_and(|target| target == Path::new(SOCKET)) {
+        return Ok(listener);
+    }
+    remove(link)?;
+    symlink(SOCKET, link)?;
+    Ok(listener)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiver<bool>) {
+    let mut told = stopped.clone();
+    let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut connections = JoinSet::new();
+    let work = async {
+        loop {
+            let Ok(permit) = free.clone().acquire_owned().await else { return };
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let Some(router) = routers.of(&stream) else { continue };
+                    connections.spawn(serve(stream, router, stopped.clone(), permit));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the control socket accepts no connections; trying again");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+            while connections.try_join_next().is_some() {}
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = told_to_stop(&mut told) => {}
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve(
+    stream: UnixStream,
+    router: Router,
+    mut stopped: watch::Receiver<bool>,
+    _permit: OwnedSemaphorePermit,
+) {
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_WAIT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+        .with_upgrades();
+    let mut connection = std::pin::pin!(connection);
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        () = told_to_stop(&mut stopped) => {
+            connection.as_mut().graceful_shutdown();
+            match timeout(DRAIN_WAIT, connection).await {
+                Ok(ended) => ended,
+                Err(_) => return,
+            }
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a client of the control socket disconnected early");
+    }
+}
+
+async fn told_to_stop(stopped: &mut watch::Receiver<bool>) {
+    // An error means that the `Control` was dropped, which also stops the server.
+    let _ = stopped.wait_for(|stop| *stop).await;
+}

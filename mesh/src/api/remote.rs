@@ -1,0 +1,57 @@
+//! `POST /v1/remote/{node}`: turns the connection into a stream for one [remote command](crate::agent::remote).
+
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use hedgerow_core::base::id::NodeId;
+use hyper_util::rt::TokioIo;
+use tokio::io::{copy, split};
+use tokio::sync::Semaphore;
+
+use super::problem::Problem;
+use crate::agent::Client;
+
+/// An upgraded connection does not count among the connections of the socket, so it has this limit.
+static STREAMS: Semaphore = Semaphore::const_new(64);
+
+pub(super) async fn upgrade(
+    node: &Client,
+    target: &str,
+    request: Request,
+) -> Result<Response, Problem> {
+    let target = NodeId::parse(target).ok_or_else(|| {
+        Problem::bad_request("not-an-id", "the path needs the whole id of a board")
+    })?;
+    let Some(protocol) = request.headers().get(header::UPGRADE).cloned() else {
+        let message = "this path needs the header `upgrade`; use `hedgerow exec`";
+        return Err(Problem::new(StatusCode::UPGRADE_REQUIRED, "no-upgrade", message));
+    };
+    let permit = STREAMS.try_acquire().map_err(|_| {
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "busy",
+            "too many remote commands run from this board; wait for one",
+        )
+    })?;
+    let far = node
+        .open_remote(target)
+        .await
+        .map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, "unreachable", why))?;
+    tokio::spawn(async move {
+        let Ok(near) = hyper::upgrade::on(request).await else { return };
+        let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
+            (split(TokioIo::new(near)), split(far));
+        // The protocol has no half-closed state: the end of either side is the end.
+        tokio::select! {
+            _ = copy(&mut from_near, &mut to_far) => {}
+            _ = copy(&mut from_far, &mut to_near) => {}
+        }
+        drop(permit);
+    });
+    Ok((
+        StatusCode::SWITCHING_PROTOCOLS,
+        [(header::CONNECTION, "upgrade")],
+        [(header::UPGRADE, protocol)],
+    )
+        .into_response())
+}

@@ -1,0 +1,431 @@
+//! The paths of the API.
+//!
+//! | method | path | answer |
+//! |---|---|---|
+//! | GET | `/v1/status` | the mesh as this board sees it |
+//! | GET | `/v1/nodes` | every member |
+//! | GET | `/v1/why/{object}` | everything known about one member or service |
+//! | GET | `/v1/ping/{node}` | the path to one member, and one round trip |
+//! | GET | `/v1/events`, `?follow=true` | the events so far, one JSON value on each line; with `follow`, also
+//! new ones |
+//! | GET | `/v1/version` | the version of the running board |
+//! | GET | `/v1/revocations` | the revoked tickets and boards: `ticket ID` or `node ID` |
+//! | GET | `/v1/instances` | every instance of every service |
+//! | GET | `/v1/resolve/{service}` | where a service can be reached |
+//! | GET | `/v1/states/{service}` | the states that boards keep |
+//! | POST | `/v1/order` | gives an order: the body is an encoded `SignedOrder` |
+//! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
+//! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
+//! | POST | `/v1/pull` | downloads an image; one JSON line for each step |
+//! | GET, POST | `/v1/updates` | the rollouts; the body of a POST is an `updates::Request` as JSON |
+//! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
+//! once; the daemon stops |
+//! | POST | `/v1/remote/{node}` | upgrades the connection to a stream for one remote command |
+//! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
+//! | POST | `/v1/publish/{topic}` | publishes the body to every member |
+//!
+//! Errors are `{"code", "message"}` as `application/problem+json`.
+
+mod images;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use futures::stream;
+use hedgerow_core::base::bounded::{Blob, Text};
+use hedgerow_core::base::codec;
+use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
+use hedgerow_core::service::order::ORDER_BYTES_MAX;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::wire::gossip::PUBLICATION_BYTES_MAX;
+use hedgerow_core::words::plain;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::timeout;
+
+use super::problem::Problem;
+use super::schema::{EventLine, Version};
+use super::told_to_stop;
+use crate::agent::{Client as NodeClient, Events, Observed, Stamped};
+use crate::updates;
+
+/// The largest body of a request, bytes. The largest publication and every revocation fit.
+const BODY_BYTES_MAX: usize = PUBLICATION_BYTES_MAX;
+/// The largest order with its signature and credential, bytes.
+const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
+/// The longest time from the header of a request to the start of its answer.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// The same for `remote`, which may dial the other board first.
+const REACHED_WAIT: Duration = Duration::from_secs(40);
+/// The same for `leave`, which waits until services have moved. The node gives up earlier.
+const LEFT_WAIT: Duration = Duration::from_secs(140);
+/// The same for `image` and `files`: many gigabytes on a slow disk.
+const IMPORTED_WAIT: Duration = Duration::from_secs(3600);
+/// The longest path of an image, bytes.
+const PATH_BYTES_MAX: usize = 4096;
+/// How long a board that leaves by force waits until its services have moved to their standbys.
+const HAND_OVER_MAX: Duration = Duration::from_secs(6);
+/// The paths whose answers may take long.
+const LEAVE: &str = "/v1/leave";
+const IMAGE: &str = "/v1/image";
+const FILES: &str = "/v1/files";
+const UPDATES: &str = "/v1/updates";
+/// The largest request about updates, bytes: all metadata, quoted as JSON.
+const UPDATE_BYTES_MAX: usize = 3 * hedgerow_updates::METADATA_BYTES_MAX;
+/// The most streams of events at once, so that streams cannot use up all connections.
+const FOLLOWERS_MAX: usize = 16;
+
+#[derive(Clone)]
+struct Board {
+    node: NodeClient,
+    /// Whether the client is a service.
+    for_services: bool,
+    stopped: watch::Receiver<bool>,
+    followers: Arc<Semaphore>,
+}
+
+/// The routes for `node`, for services or for all other clients. Streams end when `stopped` is true.
+pub(super) fn router(
+    node: NodeClient,
+    stopped: watch::Receiver<bool>,
+    for_services: bool,
+) -> Router {
+    let followers = Arc::new(Semaphore::new(FOLLOWERS_MAX));
+    let board = Board { node, for_services, stopped, followers };
+    Router::new()
+        .route("/v1/status", get(status))
+        .route("/v1/nodes", get(nodes))
+        .route("/v1/why/{object}", get(why))
+        .route("/v1/ping/{node}", get(ping))
+        .route("/v1/events", get(events))
+        .route("/v1/version", get(version))
+        .route("/v1/revocations", get(revocations))
+        .route("/v1/instances", get(instances))
+        .route("/v1/resolve/{service}", get(resolve))
+        .route("/v1/states/{service}", get(states))
+        .route("/v1/order", post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
+        .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
+        .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
+        .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
+        .route(UPDATES, get(rollouts).post(update).layer(DefaultBodyLimit::max(UPDATE_BYTES_MAX)))
+        .route(LEAVE, post(leave))
+        .route("/v1/remote/{node}", post(remote))
+        .route("/v1/revoke", post(revoke))
+        .route("/v1/publish/{topic}", post(publish))
+        .fallback(no_such_path)
+        .method_not_allowed_fallback(no_such_method)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::from_fn(within))
+        .with_state(board)
+}
+
+async fn within(request: Request, next: Next) -> Response {
+    let wait = match request.uri().path() {
+        path if path.starts_with("/v1/remote/") => REACHED_WAIT,
+        LEAVE => LEFT_WAIT,
+        IMAGE | FILES | UPDATES => IMPORTED_WAIT,
+        _ => ANSWER_WAIT,
+    };
+    timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
+        let message = "the node has not answered in time; its disk may hang, look at its log";
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, "timeout", message).into_response()
+    })
+}
+
+async fn status(State(board): State<Board>) -> Result<Response, Problem> {
+    answer(&board.node.status().await?)
+}
+
+async fn instances(State(board): State<Board>) -> Result<Response, Problem> {
+    answer(&board.node.instances().await?)
+}
+
+async fn resolve(
+    State(board): State<Board>,
+    Path(service): Path<String>,
+) -> Result<Response, Problem> {
+    match ask(&board, Command::Resolve(service_name(&service)?)).await? {
+        Reply::Resolved(view) => answer(&view),
+        _ => Err(Problem::bug()),
+    }
+}
+
+async fn states(
+    State(board): State<Board>,
+    Path(service): Path<String>,
+) -> Result<Response, Problem> {
+    match ask(&board, Command::States(service_name(&service)?)).await? {
+        Reply::States(view) => answer(&view),
+        _ => Err(Problem::bug()),
+    }
+}
+
+fn service_name(text: &str) -> Result<Name, Problem> {
+    Name::try_from(text).map_err(|over| {
+        Problem::bad_request("name-too-long", format!("the service's name: {over}"))
+    })
+}
+
+async fn order(
+    State(board): State<Board>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let order = codec::decode(&whole(body, SIGNED_ORDER_BYTES_MAX)?).map_err(|error| {
+        Problem::bad_request("not-an-order", format!("the body is no order: {error}"))
+    })?;
+    done(ask(&board, Command::Order(Box::new(order))).await?)
+}
+
+async fn nodes(State(board): State<Board>) -> Result<Response, Problem> {
+    match ask(&board, Command::Nodes).await? {
+        Reply::Nodes(views) => answer(&views),
+        _ => Err(Problem::bug()),
+    }
+}
+
+async fn why(State(board): State<Board>, Path(object): Path<String>) -> Result<Response, Problem> {
+    let object = Text::try_from(object.as_str()).map_err(|over| {
+        Problem::bad_request("object-too-long", format!("the object's name: {over}"))
+    })?;
+    answer(&board.node.why(object).await?)
+}
+
+async fn ping(State(board): State<Board>, Path(node): Path<String>) -> Result<Response, Problem> {
+    answer(&board.node.ping(&node).await?)
+}
+
+async fn revocations(State(board): State<Board>) -> Result<Response, Problem> {
+    match ask(&board, Command::Revocations).await? {
+        Reply::Revocations(list) => answer(&list),
+        _ => Err(Problem::bug()),
+    }
+}
+
+async fn version() -> Result<Response, Problem> {
+    answer(&Version::of_this())
+}
+
+async fn rollouts(State(board): State<Board>) -> Result<Response, Problem> {
+    ask_updater(&board, updates::Request::Status).await
+}
+
+async fn update(
+    State(board): State<Board>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let request = serde_json::from_slice(&whole(body, UPDATE_BYTES_MAX)?)
+        .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
+    if board.for_services && matches!(request, updates::Request::Import { .. }) {
+        let message = "a service may not make its board read files: run the command yourself";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    ask_updater(&board, request).await
+}
+
+async fn ask_updater(board: &Board, request: updates::Request) -> Result<Response, Problem> {
+    let status = board.node.updates().ask(request).await;
+    answer(&status.map_err(|why| Problem::new(StatusCode::CONFLICT, "update", why))?)
+}
+
+#[derive(Deserialize)]
+struct Force {
+    #[serde(default)]
+    force: bool,
+}
+
+async fn leave(
+    State(board): State<Board>,
+    Query(Force { force }): Query<Force>,
+) -> Result<Response, Problem> {
+    if board.for_services {
+        let message = "a service may not make its board leave: run `hedgerow leave` yourself";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    if force {
+        // It does not matter if a service has no standby: the operator wants to leave by force.
+        board.node.hand_over(HAND_OVER_MAX).await;
+    }
+    done(ask(&board, Command::Leave { force }).await?)
+}
+
+async fn remote(
+    State(board): State<Board>,
+    Path(node): Path<String>,
+    request: Request,
+) -> Result<Response, Problem> {
+    if board.for_services {
+        let message = "a service may not give commands to boards";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    super::remote::upgrade(&board.node, &node, request).await
+}
+
+async fn revoke(
+    State(board): State<Board>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let signed = codec::decode(&whole(body, BODY_BYTES_MAX)?).map_err(|error| {
+        Problem::bad_request("not-a-revocation", format!("the body is no revocation: {error}"))
+    })?;
+    done(ask(&board, Command::Revoke(signed)).await?)
+}
+
+async fn publish(
+    State(board): State<Board>,
+    Path(topic): Path<String>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let too_long = |over| Problem::bad_request("topic-too-long", format!("the topic: {over}"));
+    let topic = Text::try_from(topic.as_str()).map_err(too_long)?;
+    let body = Blob::try_from(whole(body, BODY_BYTES_MAX)?.to_vec()).map_err(|over| {
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("bytes: {over}"))
+    })?;
+    done(ask(&board, Command::Publish { topic, body }).await?)
+}
+
+#[derive(Deserialize)]
+struct Follow {
+    #[serde(default)]
+    follow: bool,
+}
+
+async fn events(
+    State(board): State<Board>,
+    query: Result<Query<Follow>, axum::extract::rejection::QueryRejection>,
+) -> Result<Response, Problem> {
+    let Query(Follow { follow }) =
+        query.map_err(|_| Problem::bad_request("bad-query", "`follow` is either true or false"))?;
+    let (past, live) = board.node.events_so_far();
+    let past: String = past.iter().map(line).collect();
+    if !follow {
+        return Ok(ndjson(Body::from(past)));
+    }
+    let permit = board.followers.clone().try_acquire_owned().map_err(|_| {
+        let message =
+            format!("{FOLLOWERS_MAX} programs already follow the events; end one of them");
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", message)
+    })?;
+    let follower = Follower { live, stopped: board.stopped, _permit: permit };
+    let first = stream::once(async move { Ok(past) });
+    let rest = stream::unfold(follower, |mut follower| async move {
+        let line = follower.next().await?;
+        Some((Ok::<_, std::convert::Infallible>(line), follower))
+    });
+    Ok(ndjson(Body::from_stream(stream::StreamExt::chain(first, rest))))
+}
+
+/// One open stream of events.
+struct Follower {
+    live: Events,
+    stopped: watch::Receiver<bool>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Follower {
+    async fn next(&mut self) -> Option<String> {
+        let observed = tokio::select! {
+            observed = self.live.next() => observed?,
+            () = told_to_stop(&mut self.stopped) => return None,
+        };
+        Some(match observed {
+            Observed::Event(stamped) => line(&stamped),
+            Observed::Lagged(missed) => lagged(missed),
+        })
+    }
+}
+
+fn line(stamped: &Stamped) -> String {
+    json_line(&EventLine::new(stamped))
+}
+
+fn lagged(missed: u64) -> String {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    json_line(&EventLine {
+        at_ms: since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
+        event: "lagged".to_owned(),
+        text: format!("{missed} events were missed, because they were read too slowly"),
+        fields: Map::from_iter([("missed".to_owned(), json!(missed))]),
+    })
+}
+
+fn json_line(event: &EventLine) -> String {
+    format!("{}\n", clean(event))
+}
+
+async fn no_such_path() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "no-such-path", "there is no such path; see /v1/status")
+}
+
+async fn no_such_method() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "no-such-method",
+        "this path exists, but not with this method",
+    )
+}
+
+async fn ask(board: &Board, command: Command) -> Result<Reply, Problem> {
+    Ok(board.node.answer(command).await?)
+}
+
+fn done(reply: Reply) -> Result<Response, Problem> {
+    match reply {
+        Reply::Done => answer(&json!({"done": true})),
+        _ => Err(Problem::bug()),
+    }
+}
+
+fn whole(body: Result<Bytes, BytesRejection>, most: usize) -> Result<Bytes, Problem> {
+    body.map_err(|rejection| match rejection.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            let message = format!("the body exceeds {most} bytes");
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", message)
+        }
+        status => Problem::new(status, "bad-body", rejection.body_text()),
+    })
+}
+
+fn answer<T: Serialize>(value: &T) -> Result<Response, Problem> {
+    let body = clean(value).to_string();
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// Removes control characters from texts of other boards. Every answer passes here.
+fn clean<T: Serialize>(value: &T) -> Value {
+    let mut value = serde_json::to_value(value).unwrap_or_default();
+    clean_all(&mut value);
+    value
+}
+
+fn clean_all(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = plain::clean(text),
+        Value::Array(items) => items.iter_mut().for_each(clean_all),
+        Value::Object(fields) => fields.values_mut().for_each(clean_all),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+fn ndjson(body: Body) -> Response {
+    ([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_has_no_character_that_a_terminal_would_obey() {
+        assert_eq!(clean(&json!({"a": ["\u{7}b"], "c": 1})), json!({"a": ["b"], "c": 1}));
+    }
+}

@@ -1,0 +1,69 @@
+//! The routes by which `hedgerow run` gives this board the images and files of containers.
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures::stream;
+use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
+use tokio::sync::watch;
+
+use super::{Board, PATH_BYTES_MAX, Problem, answer, clean, ndjson, whole};
+use crate::api::schema::{Imported, Pull, Pulled};
+
+type Given = Result<Bytes, BytesRejection>;
+
+pub(super) async fn image(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+    let digest = board.node.import_image(path(&board, body)?).await;
+    let digest = digest.map_err(|why| Problem::bad_request("image", why))?;
+    answer(&Imported { digest })
+}
+
+pub(super) async fn files(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+    let seed = board.node.import_files(path(&board, body)?).await;
+    answer(&seed.map_err(|why| Problem::bad_request("import", why))?)
+}
+
+pub(super) async fn pull(State(board): State<Board>, body: Given) -> Result<Response, Problem> {
+    refuse_services(&board)?;
+    let Pull { image, logins } = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
+        .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
+    // A slow reader gets only the newest line, and the download goes on without a reader.
+    let (tell, told) = watch::channel(Pulled::default());
+    tokio::spawn(async move {
+        let meanwhile = tell.clone();
+        let progress =
+            move |bytes, of| drop(meanwhile.send_replace(Pulled { bytes, of, error: None }));
+        let pulled = board.node.pull_image(image, logins, progress).await;
+        tell.send_modify(|last| last.error = pulled.err());
+    });
+    Ok(ndjson(Body::from_stream(stream::unfold(told, |mut told| async move {
+        told.changed().await.ok()?;
+        let line = format!("{}\n", clean(&*told.borrow_and_update()));
+        Some((Ok::<_, Infallible>(line), told))
+    }))))
+}
+
+fn path(board: &Board, body: Given) -> Result<PathBuf, Problem> {
+    refuse_services(board)?;
+    let path = PathBuf::from(OsString::from_vec(whole(body, PATH_BYTES_MAX)?.to_vec()));
+    if !path.is_absolute() {
+        return Err(Problem::bad_request("not-a-path", "the body is no absolute path"));
+    }
+    Ok(path)
+}
+
+fn refuse_services(board: &Board) -> Result<(), Problem> {
+    if board.for_services {
+        let message =
+            "a service may not make its board read files or images: run `hedgerow run` yourself";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    Ok(())
+}

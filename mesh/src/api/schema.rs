@@ -1,0 +1,130 @@
+//! The answers of the control socket, as types for both sides.
+//!
+//! Programs read all of this, so fields may be added but never renamed, and readers ignore fields that they do not know.
+//! Ids are in their text form (base32, lower case).
+
+use hedgerow_core::service::containers::{Image, Logins};
+use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::agent::Stamped;
+pub use crate::agent::Status;
+
+/// One line of `GET /v1/events` and of `hedgerow events`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EventLine {
+    /// Unix milliseconds by the board's clock.
+    pub at_ms: u64,
+    /// The kind: `started`, `admitted`, `refused`, `refused-by`, `member-up`, `suspected`, `refuted`,
+    /// `member-down`, `member-left`, `isolated`, `stepped-down`, `table-chosen`, `voters-changed`,
+    /// `master-is`, `revoked`, `runs`, `adopted`, `ended`, `copied`, `fetched`, `copy-failed`, `takes`,
+    /// `appointed`, `protected`, `unable`, `topic`, `misbehaved`, `left`, `stays`, `halted`. Or `lagged`: the
+    /// reader was too slow and missed `missed` events.
+    pub event: String,
+    /// A sentence for people.
+    pub text: String,
+    /// The other fields, which depend on the kind.
+    #[serde(flatten)]
+    pub fields: Map<String, Value>,
+}
+
+/// `GET /v1/version`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Version {
+    /// The version of Hedgerow.
+    pub version: String,
+    /// The oldest wire version spoken.
+    pub wire_min: u16,
+    /// The newest wire version spoken.
+    pub wire_max: u16,
+    /// The processor's architecture.
+    pub arch: String,
+}
+
+/// `POST /v1/image`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Imported {
+    /// The digest of the image, by which all boards can get it: `sha256:…`.
+    pub digest: String,
+}
+
+/// The body of `POST /v1/pull`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pull {
+    /// The image, with its digest.
+    pub image: Image,
+    /// The credentials, if the image is private.
+    #[serde(default)]
+    pub logins: Logins,
+}
+
+/// One line of the answer to `POST /v1/pull`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Pulled {
+    /// The bytes that are here.
+    pub bytes: u64,
+    /// The bytes of the image.
+    pub of: u64,
+    /// In the last line: why the image is not here.
+    pub error: Option<String>,
+}
+
+/// The body of an answer that is an error (`application/problem+json`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    /// A code for programs, kebab-case.
+    pub code: String,
+    /// A sentence for people.
+    pub message: String,
+}
+
+impl EventLine {
+    /// An event with its sentence.
+    pub fn new(stamped: &Stamped) -> Self {
+        let mut fields = match serde_json::to_value(&stamped.event) {
+            Ok(Value::Object(fields)) => fields,
+            _ => Map::new(),
+        };
+        let event = match fields.remove("event") {
+            Some(Value::String(event)) => event,
+            _ => "unknown".to_owned(),
+        };
+        // What the other side said when it refused this board: the sentence is this board's own.
+        fields.remove("text");
+        Self { at_ms: stamped.at_ms, event, text: stamped.text.clone(), fields }
+    }
+}
+
+impl Version {
+    /// The version of this program.
+    pub fn of_this() -> Self {
+        Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            wire_min: WIRE_VERSION_MIN,
+            wire_max: WIRE_VERSION,
+            arch: std::env::consts::ARCH.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::interface::io::Event;
+    use hedgerow_core::wire::hello::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn the_text_of_an_event_is_the_sentence_of_this_board() {
+        let node = Keypair::from_seed(&[1; 32]).public();
+        let text = "what the other side said".to_owned();
+        let event = Event::RefusedBy { node, reason: Refusal::Expired, text };
+        let stamped =
+            Stamped { at_ms: 1, event, text: "barn did not let this board in".to_owned() };
+        let line = serde_json::to_value(EventLine::new(&stamped)).unwrap();
+        assert_eq!(line["text"], "barn did not let this board in");
+        assert_eq!(line["reason"], "Expired");
+    }
+}

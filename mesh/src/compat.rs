@@ -1,0 +1,16 @@
+//! The public paths of inner parts. Programs that were written against a release use them, and so does the
+//! `hedgerow` program. rustdoc hides them, because an application needs none of them.
+
+#[cfg(feature = "net")]
+pub mod net;
+pub mod proto;
+
+pub use hedgerow_core::words;
+#[cfg(feature = "workloads")]
+pub use hedgerow_sys::clock;
+
+/// The control socket.
+#[cfg(feature = "control")]
+pub mod control {
+    pub use crate::api::{Control, ShortPath, schema};
+}

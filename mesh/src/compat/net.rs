@@ -1,0 +1,29 @@
+//! The agent and its data folder.
+
+pub use hedgerow_network::swarm::NatSettings;
+pub use hedgerow_sys::files::write_durably;
+pub use hedgerow_sys::random_seed;
+
+pub use crate::agent::{
+    AskError, Client, EVENTS_KEPT, EVENTS_LAG_MAX, Events, ListenError, Network, Node, Observed,
+    PathView, Pings, RECORDING_BYTES_MAX, Settings, Stamped, Status, TOPIC_LAG_MAX,
+};
+pub use crate::board::facts::outlives_power_cut;
+pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
+pub use crate::board::journal::JournalError;
+pub use crate::copies::efforts::DeltaView;
+
+/// Faults of this board's disk and clock.
+pub mod faults {
+    pub use crate::board::faults::*;
+}
+
+/// Remote commands.
+pub mod remote {
+    pub use crate::agent::remote::*;
+}
+
+/// Signed updates.
+pub mod updates {
+    pub use crate::updates::*;
+}

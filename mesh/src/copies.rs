@@ -1,0 +1,248 @@
+//! The bulk plane: states of instances on this board's disk, and their transfer between boards.
+//!
+//! The node says what to capture, serve, fetch and keep, and is told the results. This module does the work
+//! between the node and the disk.
+//!
+//! ```text
+//! Capture ─▶ capture ─┐                                         ┌─▶ Captured
+//! Keep ───────────────┼─▶ worker: one thread and store each ─────┤
+//! Fetch ──▶ fetch ────┘        ▲                                └─▶ Fetched
+//! Serve ──▶ serve ── efforts ──┘      messages, pace: what a stream carries, and how fast
+//! ```
+//!
+//! Nothing here decides about the worth of a state: which one a start uses, which boards must hold it before
+//! a commit is answered, or when it is deleted. See [`hedgerow_core::parts::copies`].
+
+pub(crate) mod capture;
+pub(crate) mod efforts;
+pub(crate) mod emptied;
+pub(crate) mod folder;
+pub(crate) mod snapshots;
+pub(crate) mod store_worker;
+
+pub(crate) mod fetch;
+pub(crate) mod messages;
+pub(crate) mod serve;
+mod spool;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_network::swarm::{BulkStream, Swarm};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+
+use self::capture::{Freezer, capture_as};
+use self::efforts::Efforts;
+use self::fetch::{FetchError, Fetcher, Job};
+use self::messages::WireError;
+use self::serve::Server;
+use self::store_worker::{StoreWorker, StoreWorkers};
+
+/// After this time, the processes of a service that was removed have ended.
+const ENDED_AFTER: Duration = Duration::from_secs(10);
+/// Results that wait for the driver.
+const INPUTS_MAX: usize = 256;
+
+/// The driver's handle.
+#[derive(Debug)]
+pub(crate) struct Copies {
+    store_workers: StoreWorkers,
+    server: Arc<Server>,
+    fetcher: Arc<Fetcher>,
+    fetching: BTreeMap<Instance, AbortHandle>,
+    /// Transfers. They are aborted when the driver drops this.
+    tasks: JoinSet<()>,
+    inputs: mpsc::Sender<Input>,
+}
+
+impl Copies {
+    /// Works with these stores. The results come out of the queue.
+    pub(crate) fn new(store_workers: StoreWorkers) -> (Self, mpsc::Receiver<Input>) {
+        let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
+        store_workers.tell(&inputs);
+        let copies = Self {
+            server: Arc::new(Server::new(store_workers.clone())),
+            fetcher: Arc::new(Fetcher::new(store_workers.clone())),
+            store_workers,
+            fetching: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            inputs,
+        };
+        (copies, outcomes)
+    }
+
+    /// Captures the state of the service in `folder`, unless it is still the state `unless`.
+    ///
+    /// # Errors
+    /// Why the capture cannot even be tried, for users. Then there is no result in the queue.
+    pub(crate) fn capture(
+        &self,
+        instance: &Instance,
+        (id, unless): (CheckpointId, Option<CheckpointId>),
+        folder: PathBuf,
+        last: bool,
+        freezer: impl Freezer + Send + 'static,
+    ) -> Result<(), String> {
+        let (inputs, of) = (self.inputs.clone(), instance.clone());
+        let job = move |worker: &mut StoreWorker| {
+            // The node waits for a result, also after a panic. The store's thread survives the panic.
+            let captured =
+                AssertUnwindSafe(|| capture_as(worker, &folder, (id, unless), last, &freezer));
+            let (result, panic) = match catch_unwind(captured) {
+                Ok(result) => (result.map_err(|error| error.to_string()), None),
+                Err(panic) => {
+                    (Err("the capture failed badly: see the log".to_owned()), Some(panic))
+                }
+            };
+            worker.watch_room();
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(Input::Captured { instance: of, id, result });
+            if let Some(panic) = panic {
+                resume_unwind(panic);
+            }
+        };
+        match self.store_workers.of(instance) {
+            Ok(queue) if queue.put(job) => Ok(()),
+            Ok(_) => Err("the disk does not keep up".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Notes that the state in `folder` is to be kept aside.
+    pub(crate) fn keep_aside(&self, instance: &Instance, folder: PathBuf, epoch: Epoch) {
+        let of = instance.clone();
+        let job = move |_: &mut StoreWorker| {
+            if let Err(error) = folder::note_split(&folder, epoch) {
+                tracing::error!(instance = %of, %error, "what it wrote in isolation may be lost");
+            }
+        };
+        if !self.store_workers.of(instance).is_ok_and(|queue| queue.put(job)) {
+            tracing::error!(%instance, "the disk does not keep up: what it wrote in isolation may be lost");
+        }
+    }
+
+    /// From now on, exactly these boards may fetch this instance's states here.
+    pub(crate) fn serve(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+        self.server.allow(instance, to);
+    }
+
+    /// The efforts with which this board packs deltas.
+    pub(crate) fn efforts(&self) -> Efforts {
+        self.server.efforts.clone()
+    }
+
+    /// Keeps these states of an instance, and deletes the others.
+    pub(crate) fn keep(
+        &mut self,
+        instance: &Instance,
+        states: List<CheckpointId, STATES_KEPT_MAX>,
+    ) {
+        let Some(queue) = self.store_workers.known(instance) else { return };
+        let of = instance.clone();
+        if states.is_empty() {
+            let queue = queue.clone();
+            self.tasks.spawn(async move {
+                tokio::time::sleep(ENDED_AFTER).await;
+                // An error means that the store's thread is gone.
+                let _ = queue.run(StoreWorker::unmount_unless_begun).await;
+            });
+        }
+        let kept = queue.put(move |worker| {
+            if let Err(error) = worker.keep(&states) {
+                tracing::warn!(instance = %of, %error, "old states stay for now");
+            }
+        });
+        if !kept {
+            tracing::warn!(%instance, "the disk does not keep up: old states stay for now");
+        }
+    }
+
+    /// Fetches a state. A transfer that is under way for the same instance is aborted. With `spec`, the state also gets
+    /// ready for a start.
+    pub(crate) fn fetch(
+        &mut self,
+        swarm: &Swarm,
+        instance: Instance,
+        id: CheckpointId,
+        from: NodeId,
+        spec: Option<Box<ServiceSpec>>,
+    ) {
+        self.reap();
+        let (fetcher, swarm, inputs) = (self.fetcher.clone(), swarm.clone(), self.inputs.clone());
+        let job = Job { instance: instance.clone(), id, from };
+        let (of, store_workers) = (instance.clone(), self.store_workers.clone());
+        let task = self.tasks.spawn(async move {
+            let result = fetcher.fetch(&swarm, job).await;
+            if result.as_ref().is_err_and(FetchError::is_own_disk)
+                && let Some(queue) = store_workers.known(&of)
+            {
+                // An error means that the store's thread is gone.
+                let _ = queue.run(StoreWorker::watch_room).await;
+            }
+            if let Err(FetchError::Wire(WireError::Garbled(what))) = &result {
+                let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
+            }
+            let arrived = result.is_ok();
+            let result = result.map_err(|error| NotFetched {
+                own_disk: error.is_own_disk(),
+                why: error.to_string(),
+            });
+            let queue = store_workers.known(&of);
+            let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
+            if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
+                // If the disk does not keep up, the next state will do.
+                let _ = queue.put(move |worker| worker.fill(&spec));
+            }
+        });
+        if let Some(older) = self.fetching.insert(instance, task) {
+            older.abort();
+        }
+    }
+
+    /// A peer was admitted on a new connection.
+    pub(crate) fn on_admitted(&self, peer: &NodeId) {
+        self.fetcher.begin_anew(peer);
+    }
+
+    /// A peer opened a bulk stream.
+    pub(crate) fn on_stream(&mut self, peer: NodeId, stream: BulkStream) {
+        let server = self.server.clone();
+        self.answer(peer, async move { server.serve(peer, stream).await });
+    }
+
+    /// Serves a stream of a peer in a task, and reports a peer that breaks the protocol.
+    pub(crate) fn answer(
+        &mut self,
+        peer: NodeId,
+        serve: impl Future<Output = Result<(), WireError>> + Send + 'static,
+    ) {
+        self.reap();
+        let inputs = self.inputs.clone();
+        self.tasks.spawn(async move {
+            match serve.await {
+                Err(WireError::Garbled(what)) => {
+                    let _ = inputs.send(Input::Garbled { from: peer, what }).await;
+                }
+                Err(error) => tracing::debug!(peer = %peer.short(), %error, "a bulk stream ended"),
+                Ok(()) => {}
+            }
+        });
+    }
+
+    fn reap(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+        self.fetching.retain(|_, task| !task.is_finished());
+    }
+}

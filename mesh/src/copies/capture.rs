@@ -1,0 +1,244 @@
+//! One capture of an ordinary folder: read it while the service runs, freeze the service, read again what may have
+//! changed, let the service go on, and only then wait for the disk.
+//!
+//! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own
+//! thread takes no part, since it must go on passing on extensions of the lease.
+
+mod priority;
+mod snapshot;
+
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::Capture;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::btrfs::{BtrfsError, SnapshotError};
+use hedgerow_replication::capture::{CaptureError, CaptureReport, Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::manifest::ManifestError;
+use hedgerow_replication::store::{Draft, StoreError};
+use hedgerow_replication::{Layer, SealedManifest};
+
+use self::priority::Raised;
+use super::emptied::Weight;
+use super::folder::{FolderError, Mark, in_use};
+use super::snapshots::{NoSnapshot, leads_here};
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+
+/// Freezes a service.
+pub(crate) trait Freezer {
+    /// The files to which the service can write at this moment.
+    fn open_files(&self) -> OpenFiles;
+    /// Returns when the service stands still; `None` if it was not running.
+    ///
+    /// # Errors
+    /// Why the service runs on, for users.
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String>;
+}
+
+/// A frozen service.
+pub(crate) trait Frozen {
+    /// Whether the service was frozen all the time.
+    fn still(&self) -> bool;
+    /// Whether the service is to stay frozen after its last capture.
+    fn stays(&self) -> bool;
+    /// Lets the service go on.
+    fn thaw(&self);
+}
+
+/// Why there is no new state.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum CaptureFailure {
+    /// The folder belongs to another epoch.
+    #[error("its state folder was not begun under this right ({0:?})")]
+    OtherEpoch(Option<Epoch>),
+    /// The board lost power since the service ran in this folder.
+    #[error("its board lost power, and its state folder has not been put in order since")]
+    LostPower,
+    /// The service could not be frozen.
+    #[error("it could not be frozen: {0}")]
+    NotFrozen(String),
+    /// The service ran while its files were read.
+    #[error("{0}")]
+    Moved(String),
+    /// The mark could not be read.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// The store could not be used.
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+    /// The files could not be read.
+    #[error(transparent)]
+    Capture(#[from] CaptureError),
+    /// btrfs refused.
+    #[error(transparent)]
+    Btrfs(#[from] BtrfsError),
+    /// The snapshot could not be read.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The snapshots could not be mounted.
+    #[error(transparent)]
+    NoSnapshot(#[from] NoSnapshot),
+    /// The folder does not fit a state.
+    #[error("the folder does not fit a state: {0}")]
+    Manifest(#[from] ManifestError),
+    /// The state could not be made durable.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// What the last capture has learned about a state folder.
+#[derive(Debug)]
+pub(crate) struct Tracked {
+    folder: TrackedFolder,
+    /// The state that was stored last.
+    state: Option<SealedManifest>,
+}
+
+/// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `unless`:
+/// if the state is still this one, nothing is stored. `last`: the service stays frozen, unless this fails.
+/// Blocks; call it on the store's thread.
+pub(crate) fn capture_as(
+    worker: &mut StoreWorker,
+    service: &Path,
+    (id, unless): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
+    let mark = Mark::read(service)?;
+    let Some(mark) = mark.as_ref().filter(|mark| mark.epoch == id.epoch) else {
+        return Err(CaptureFailure::OtherEpoch(mark.map(|mark| mark.epoch)));
+    };
+    // The folder may be older than the committed writes. The next start prepares it again.
+    if mark.lost_power() {
+        return Err(CaptureFailure::LostPower);
+    }
+    // An empty mount point must not replace the state.
+    let root = in_use(service, mark)?;
+    if leads_here(&root) && worker.snapshots()?.is_some() {
+        return by_snapshot(worker, (id, unless), last, freezer);
+    }
+    let (store, kept) = worker.parts()?;
+    let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(&root)) {
+        Some(tracked) => kept.insert(tracked),
+        None => kept.insert(Tracked {
+            folder: TrackedFolder::new(&root, page_bytes(), true)?,
+            state: None,
+        }),
+    };
+    let mut draft = store.begin(STATES)?;
+    let began = Instant::now();
+    let folder = &mut tracked.folder;
+    let ready = look(folder, &mut draft, freezer, false);
+    let raised = Raised::begin();
+    // From here on every error leaves chunks behind that were never stored.
+    let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
+    let frozen = frozen.inspect_err(|_| folder.doubt())?;
+    let since = Instant::now();
+    let read = look(folder, &mut draft, freezer, true);
+    let still = frozen.as_ref().is_none_or(|frozen| frozen.still());
+    let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
+    if !last || read.is_err() || !still {
+        go_on();
+    }
+    drop(raised);
+    let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
+    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+    let stored = read.and_then(|()| {
+        settled(folder.report(), still)?;
+        let state = tracked.state.as_ref();
+        let known = state.filter(|state| unless.map(ckpt) == Some(state.ckpt));
+        if let Some(state) = known.filter(|_| !folder.has_changed()) {
+            return Ok((state.clone(), true));
+        }
+        let ancestor = state.map(SealedManifest::hash);
+        let state = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
+        let _durable = draft.commit(&state)?;
+        Ok((state, false))
+    });
+    match stored {
+        Ok((state, unchanged)) => {
+            if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
+                go_on();
+            }
+            let bytes = state_bytes(&state);
+            let weight = Weight::of(&state);
+            let (read_bytes, stood_us) = (folder.report().read_bytes, stood.as_micros());
+            let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
+            tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
+            tracked.state = Some(state);
+            if !unchanged {
+                worker.weigh(id, weight);
+            }
+            Ok(Capture { bytes, stood_ms, unchanged })
+        }
+        Err(error) => {
+            go_on();
+            folder.doubt();
+            Err(error)
+        }
+    }
+}
+
+fn by_snapshot(
+    worker: &mut StoreWorker,
+    (id, unless): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
+    let began = Instant::now();
+    // After a panic, the snapshots are looked for again.
+    let Some(mut snapshots) = worker.snapshots.take() else {
+        return Err(CaptureFailure::Moved("its snapshots are gone".to_owned()));
+    };
+    let captured = snapshot::capture(worker.store()?, &mut snapshots, (id, unless), last, freezer);
+    worker.snapshots = Some(snapshots);
+    // The agent may have found the service running.
+    worker.has_begun = true;
+    let (capture, weight) = captured?;
+    let Capture { bytes, stood_ms, unchanged } = capture;
+    let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
+    tracing::debug!(epoch, seq, bytes, stood_ms, all_us, unchanged, "captured by a snapshot");
+    if let Some(weight) = weight {
+        worker.weigh(id, weight);
+    }
+    Ok(capture)
+}
+
+fn page_bytes() -> u32 {
+    u32::try_from(rustix::param::page_size()).unwrap_or(4096)
+}
+
+fn look(
+    folder: &mut TrackedFolder,
+    draft: &mut Draft<'_>,
+    freezer: &dyn Freezer,
+    still: bool,
+) -> Result<(), CaptureFailure> {
+    let (now_ns, open) = (wall_ns(), freezer.open_files());
+    Ok(folder.look(Look { now_ns, open: &open, still, full: false }, draft)?)
+}
+
+/// Refuses a state that may mix two moments.
+fn settled(report: &CaptureReport, still: bool) -> Result<(), CaptureFailure> {
+    match report.unsettled.first() {
+        _ if !still => {
+            let what = "it was let go on while its files were read".to_owned();
+            Err(CaptureFailure::Moved(what))
+        }
+        Some(path) => Err(CaptureFailure::Moved(format!("{path} changed while it was read"))),
+        None => Ok(()),
+    }
+}
+
+/// Bytes of all files of a state, holes included.
+pub(super) fn state_bytes(manifest: &SealedManifest) -> u64 {
+    manifest.files().map(|(_, body)| body.size).sum()
+}
+
+/// The clock that file times come from.
+fn wall_ns() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
+}

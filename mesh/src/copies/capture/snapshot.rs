@@ -1,0 +1,96 @@
+//! One capture of a state folder of which there can be snapshots: write to the disk what waits in memory, freeze the
+//! service, take a snapshot, let the service go on, and only then read what has changed.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::io::Capture;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::btrfs::{SnapshotError, subvolume};
+use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, Store};
+
+use super::super::emptied::Weight;
+use super::super::snapshots::StateSnapshots;
+use super::super::store_worker::{STATES, ckpt};
+use super::{CaptureFailure, Freezer, Raised, page_bytes, wall_ns};
+
+/// Captures the state as `id`. See [`capture_as`](super::capture_as).
+pub(super) fn capture(
+    store: &mut Store,
+    snapshots: &mut StateSnapshots,
+    (id, unless): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<(Capture, Option<Weight>), CaptureFailure> {
+    let known = snapshots.newest.clone().filter(|known| unless.map(ckpt) == Some(known.ckpt));
+    snapshots.keep_room();
+    let live = snapshots.all.live();
+    subvolume::sync(&live)?;
+    let changed_in = Some(subvolume::changed_in(&live)?);
+    if let Some(known) = known.as_ref().filter(|_| !last && changed_in == snapshots.changed_in) {
+        return Ok((told(known, Duration::ZERO, true), None));
+    }
+    let raised = Raised::begin();
+    let frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
+    let since = Instant::now();
+    let taken = snapshots.all.take(ckpt(id));
+    let still = frozen.as_ref().is_none_or(|frozen| frozen.still());
+    let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
+    if !last || taken.is_err() || !still {
+        go_on();
+    }
+    drop(raised);
+    let stood = if frozen.is_some() { since.elapsed() } else { Duration::ZERO };
+    let stored = (|| {
+        taken?;
+        if !still {
+            let what = "it was let go on while its state was copied".to_owned();
+            return Err(CaptureFailure::Moved(what));
+        }
+        let options = CaptureOptions {
+            ckpt: ckpt(id),
+            layer: Layer::Instance,
+            page_bytes: page_bytes(),
+            now_ns: wall_ns(),
+            previous: None,
+            full: false,
+        };
+        let mut draft = store.begin(STATES)?;
+        let (state, _) = snapshots.all.read(&options, snapshots.newest.as_ref(), &mut draft)?;
+        if let Some(known) = known.filter(|known| is_same(known, &state)) {
+            snapshots.all.keep(&[known.ckpt])?;
+            return Ok((told(&known, stood, true), None));
+        }
+        let _durable = draft.commit(&state)?;
+        let outcome = (told(&state, stood, false), Some(Weight::of(&state)));
+        snapshots.keep(state)?;
+        Ok(outcome)
+    })();
+    match &stored {
+        Ok(_) => {
+            snapshots.changed_in = changed_in;
+            if last && frozen.as_ref().is_some_and(|frozen| !frozen.stays()) {
+                go_on();
+            }
+        }
+        Err(error) => {
+            go_on();
+            // What is in no state costs room. An image may be full, or the former state unreadable.
+            match error {
+                CaptureFailure::Btrfs(_) | CaptureFailure::Snapshot(SnapshotError::Btrfs(_)) => {
+                    snapshots.forget()?;
+                }
+                _ => snapshots.forget_others()?,
+            }
+        }
+    }
+    stored
+}
+
+fn told(state: &SealedManifest, stood: Duration, unchanged: bool) -> Capture {
+    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+    Capture { bytes: super::state_bytes(state), stood_ms, unchanged }
+}
+
+fn is_same(one: &SealedManifest, other: &SealedManifest) -> bool {
+    one.root == other.root && one.entries == other.entries
+}

@@ -1,0 +1,136 @@
+//! Keeps the last full state of a service that has suddenly lost most of its files.
+//!
+//! A mistake that deletes them reaches the standby within a second. So each board compares a new state with the one
+//! before. If most is gone, it keeps the former state until an operator lets it go by removing [`NOTE`]. The node
+//! pins that state too, so that `restore` finds it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::SealedManifest;
+use hedgerow_sys::files::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+
+/// The name of the note, beside the states of the service.
+const NOTE: &str = "full-state";
+/// A state with so many files or bytes has something to lose.
+const FILES_MIN: u64 = 20;
+const BYTES_MIN: u64 = 16 << 20;
+/// Files that hold less than this together may come and go.
+const BYTES_OF_NOTE: u64 = 4096;
+
+/// How much a state holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Weight {
+    files: u64,
+    bytes: u64,
+}
+
+/// A full state, and what was left after it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FullState {
+    id: CheckpointId,
+    had: Weight,
+    left: Weight,
+}
+
+impl Weight {
+    pub(super) fn of(state: &SealedManifest) -> Self {
+        let add = |Self { files, bytes }, size| Self { files: files + 1, bytes: bytes + size };
+        state.files().map(|(_, body)| body.size).fold(Self { files: 0, bytes: 0 }, add)
+    }
+
+    pub(super) fn bytes(self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether a state holds about as much as another one, or more.
+    fn equals(self, other: Self) -> bool {
+        self.files * 10 >= other.files * 9 && self.bytes * 10 >= other.bytes * 9
+    }
+
+    /// Whether a state with this weight lost most of it, if `now` is left.
+    fn lost_most(self, now: Self) -> bool {
+        let files = self.files >= FILES_MIN && now.files * 10 < self.files;
+        let bytes = self.bytes >= BYTES_MIN && now.bytes * 10 < self.bytes;
+        files || bytes || (now.files == 0 && self.bytes >= BYTES_OF_NOTE)
+    }
+}
+
+impl StoreWorker {
+    /// A new state is complete. If most of the state before it is gone, that one is kept.
+    pub(super) fn weigh(&mut self, id: CheckpointId, now: Weight) {
+        if let Err(error) = self.compare(id, now) {
+            tracing::warn!(%error, "cannot tell whether a service has lost most of its files");
+        }
+    }
+
+    fn compare(&mut self, id: CheckpointId, now: Weight) -> Result<(), StoreWorkerError> {
+        let before = match self.weight.replace((id, now)) {
+            Some(before) => Some(before),
+            None => self.weight_before(id)?,
+        };
+        let path = self.folder().join(NOTE);
+        let failed = |source| StoreWorkerError::Io { path: path.clone(), source };
+        let mut kept = read(self.folder());
+        if kept.as_ref().is_some_and(|kept| now.equals(kept.had)) {
+            // The files are back.
+            fs::remove_file(&path).map_err(failed)?;
+            kept = None;
+        }
+        let Some((full, had)) = before.filter(|(_, had)| had.lost_most(now)) else { return Ok(()) };
+        // What a service writes after it has lost everything is no replacement for that.
+        if let Some(kept) = kept.filter(|kept| !had.equals(kept.had))
+            && self.complete()?.contains(&kept.id)
+        {
+            return Ok(());
+        }
+        let text = serde_json::to_vec(&FullState { id: full, had, left: now });
+        write_durably(&path, &text.map_err(|error| failed(error.into()))?).map_err(failed)?;
+        self.tell_full(full);
+        Ok(())
+    }
+
+    /// The newest state in the store that is older than `id`, after a restart.
+    fn weight_before(
+        &mut self,
+        id: CheckpointId,
+    ) -> Result<Option<(CheckpointId, Weight)>, StoreWorkerError> {
+        let before = self.complete()?.into_iter().rfind(|other| *other < id);
+        let Some(before) = before else { return Ok(None) };
+        let state = self.store()?.manifest(STATES, ckpt(before));
+        Ok(state.ok().map(|state| (before, Weight::of(&state))))
+    }
+
+    /// The state that is kept until an operator lets it go.
+    pub(super) fn full_state(&self) -> Option<CheckpointId> {
+        read(self.folder()).map(|kept| kept.id)
+    }
+}
+
+fn read(store: &Path) -> Option<FullState> {
+    serde_json::from_slice(&fs::read(store.join(NOTE)).ok()?).ok()
+}
+
+/// What to tell the operator about the service whose states are in `store`. `runs_here`: this board can restore it.
+pub(crate) fn told(store: &Path, service: &str, runs_here: bool) -> Option<String> {
+    let FullState { id, had, left } = read(store)?;
+    let amount =
+        |Weight { files, bytes }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
+    let state = format!("{}.{}", id.epoch.0, id.seq);
+    let back = match runs_here {
+        true => format!("`hedgerow restore {service} --at {state}` brings them back"),
+        false => "the board that runs the service can restore them".to_owned(),
+    };
+    let note: PathBuf = store.join(NOTE);
+    Some(format!(
+        "most of its files are gone: it had {}, and then {}. This board keeps the full state {state}: {back}. If the \
+         loss is right, remove {}",
+        amount(had),
+        amount(left),
+        note.display()
+    ))
+}

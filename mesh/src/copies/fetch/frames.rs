@@ -1,0 +1,81 @@
+//! Receives a delta frame by frame, and makes its state durable.
+
+use hedgerow_core::interface::io::Transferred;
+use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
+use hedgerow_replication::store::StoreError;
+
+use super::super::messages::{Request, Response, SILENCE_MAX, WireError};
+use super::super::store_worker::{Queue, STATES, StoreWorker, named};
+use super::{Channel, FetchError, Job, store_state};
+
+pub(super) async fn receive(
+    queue: &Queue,
+    job: &Job,
+    channel: &mut Channel,
+    head: &[u8],
+    all: bool,
+) -> Result<Transferred, FetchError> {
+    let head = Head::open(head)?;
+    if named(head.ckpt) != job.id {
+        return Err(FetchError::OtherState(named(head.ckpt)));
+    }
+    // The sender measures the link by this frame, so it is read before anything waits for the disk.
+    let only = if all { Some(next_frame(channel).await?) } else { None };
+    let mut receiver = queue.run(move |worker| open(worker, head)).await??;
+    if let Some(frame) = only {
+        receiver.rewind();
+        receiver = accept(queue, receiver, frame).await?;
+    } else {
+        channel.outgoing.send(&Request::Done(receiver.done())).await?;
+        while !receiver.is_complete() {
+            receiver = accept(queue, receiver, next_frame(channel).await?).await?;
+        }
+    }
+    let state_bytes = store_state(queue, move |worker| {
+        let finished = receiver.finish(worker.store()?);
+        if finished.as_ref().is_err_and(blames_old_state) {
+            worker.without_ancestor = true;
+            worker.check_newest();
+        }
+        Ok(finished?)
+    })
+    .await?;
+    Ok(Transferred { wire_bytes: channel.incoming.bytes, state_bytes, full: head.from.is_none() })
+}
+
+/// A damaged frame is fetched again, and a full disk has no room for the whole state either.
+fn blames_old_state(error: &DeltaError) -> bool {
+    match error {
+        DeltaError::Damaged { .. } => false,
+        DeltaError::Store(error) => {
+            error.is_loss() || matches!(error, StoreError::Incomplete { .. })
+        }
+        _ => true,
+    }
+}
+
+fn open(worker: &mut StoreWorker, head: Head) -> Result<DeltaReceiver, FetchError> {
+    let opened = DeltaReceiver::open(worker.store()?, STATES, head);
+    worker.without_ancestor |= matches!(opened, Err(DeltaError::AncestorMissing { .. }));
+    Ok(opened?)
+}
+
+async fn next_frame(channel: &mut Channel) -> Result<Vec<u8>, FetchError> {
+    match channel.answer(SILENCE_MAX).await? {
+        Response::Frame { bytes } if bytes as usize <= FRAME_BYTES_MAX => {
+            let frame = channel.take(bytes as usize).await?;
+            channel.credit().await?;
+            Ok(frame)
+        }
+        Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
+        _ => Err(WireError::Garbled("no frame, or a frame that is too long".to_owned()).into()),
+    }
+}
+
+async fn accept(
+    queue: &Queue,
+    mut receiver: DeltaReceiver,
+    frame: Vec<u8>,
+) -> Result<DeltaReceiver, FetchError> {
+    Ok(queue.run(move |_| receiver.accept(&frame).map(|()| receiver)).await??)
+}

@@ -1,0 +1,420 @@
+//! The state folder of a service, and the mark beside it that names its epoch.
+//!
+//! The mark is written when the folder is ready, and before the service runs. If the mark names an epoch, the
+//! content of the folder belongs to that epoch, even if this board crashed right after. If it does not, the
+//! folder is a leftover, and is prepared again from the store. So the next start repairs a crash at any step.
+//!
+//! The mark also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
+//! After a power cut, its folder may be older than the acknowledged writes, and the newest state in the store
+//! counts.
+//!
+//! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
+//! start while that disk is missing ([`identity`]).
+
+#[cfg(feature = "containers")]
+pub(crate) mod again;
+mod identity;
+mod seen;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::Begin;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
+use hedgerow_sys::clock;
+use hedgerow_sys::files::write_durably;
+
+pub(crate) use self::identity::forget_disk;
+use self::identity::{Fit, StateFolder, is_empty};
+pub(crate) use self::seen::{can_hold, fault};
+use super::snapshots::{NoSnapshot, is_own_link, plain_place};
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+
+/// The mark's name in the service's folder.
+const MARK: &str = ".hedgerow-epoch";
+/// The end of the name of a folder that a removed service left.
+const FORMER: &str = "~former";
+/// The note that the folder holds writes that were made in isolation.
+const SPLIT: &str = ".hedgerow-split";
+/// No valid mark is longer.
+const MARK_BYTES_MAX: usize = 512;
+
+/// The content of a mark.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Mark {
+    /// The epoch under which the state folder was prepared.
+    pub(crate) epoch: Epoch,
+    /// The state folder, relative to the service's folder.
+    pub(crate) state: String,
+    /// The boot of this board in which the service last ran in the folder; empty if that is unknown.
+    pub(crate) boot: String,
+}
+
+/// The result of preparing a state folder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Begun {
+    /// The folder and its mark are ready and durable.
+    Ready,
+    /// The folder should have been there, and is not.
+    Lost,
+    /// Another folder is there, or none, and the right one may come back with its disk. The reason is for users.
+    Missing(String),
+}
+
+/// Why a state folder could not be prepared.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum FolderError {
+    /// A file operation failed.
+    #[error("{path}: {source}")]
+    Io {
+        /// Which file.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The service file names another folder than the one that its state is in.
+    #[error(
+        "its state is in the folder `{old}`, and its service file now says `{new}`: change that back"
+    )]
+    Renamed {
+        /// Where the state is.
+        old: String,
+        /// What the service file says.
+        new: String,
+    },
+    /// The folder is not the one in which the service ran.
+    #[error("{0}")]
+    Missing(String),
+    /// A disk is mounted on the folder, so its files cannot be renamed.
+    #[error(
+        "{folder} has files of {whose}, and they cannot be set aside because a disk is mounted there: copy what you \
+         need to another place, and empty that folder. Or remove {note} {otherwise}",
+        folder = folder.display(), note = note.display()
+    )]
+    Occupied {
+        /// Where the files are.
+        folder: PathBuf,
+        /// The service that wrote them.
+        whose: &'static str,
+        /// The file that says so …
+        note: PathBuf,
+        /// … and what happens without it.
+        otherwise: &'static str,
+    },
+    /// The state is not in the store, or cannot be read.
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+    /// A snapshot is in the way.
+    #[error(transparent)]
+    Snapshot(#[from] NoSnapshot),
+    /// The state could not be put in place.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}
+
+/// Prepares `service`/`state` for `epoch`, as `begin` says. Blocks; call it on the store's thread.
+pub(crate) fn begin(
+    worker: &mut StoreWorker,
+    service: &Path,
+    state: &str,
+    epoch: Epoch,
+    begin: Begin,
+) -> Result<Begun, FolderError> {
+    let link = service.join(state);
+    let mark = Mark::read(service)?;
+    let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
+    if let Err(error) = worker.snapshots() {
+        if is_own_link(&link) && (begun.is_some() || matches!(begin, Begin::GoOn { .. })) {
+            return Ok(Begun::Missing(format!("its state folder cannot be mounted: {error}")));
+        }
+        tracing::error!(%error, "the snapshots of a service cannot be used: it begins without them");
+        worker.abandon_snapshots(&link)?;
+    }
+    worker.unlink_if_dangling(&link)?;
+    settle(&link).map_err(|source| FolderError::Io { path: link.clone(), source })?;
+    let found = StateFolder::find(service, state)?;
+    if let Some(mark) = begun.filter(|mark| mark.state != state) {
+        return Err(FolderError::Renamed { old: mark.state.clone(), new: state.to_owned() });
+    }
+    if !matches!(begin, Begin::Empty { .. }) {
+        match found.fit() {
+            Fit::Missing(why) | Fit::New(why)
+                if begun.is_some() || matches!(begin, Begin::GoOn { .. }) =>
+            {
+                return Ok(Begun::Missing(why));
+            }
+            // The state would fill the card, and be hidden when the disk is back.
+            Fit::Missing(why) => return Err(FolderError::Missing(why)),
+            Fit::Empty(why) if begun.is_some() && had_files(worker)? => {
+                return Ok(Begun::Missing(why));
+            }
+            Fit::Empty(_) | Fit::New(_) | Fit::Same => {}
+        }
+    }
+    keep_split(worker, &link, &found, epoch)?;
+    let found = StateFolder::find(service, state)?;
+    let folder = found.path();
+    let lost_power = begun.is_some_and(Mark::lost_power);
+    match (begin, begun.is_some(), folder.is_dir()) {
+        (Begin::GoOn { after_power_cut: Some(id) } | Begin::From(id), true, _) if lost_power => {
+            put_in_place(worker, id, &link, folder)?;
+        }
+        (Begin::GoOn { .. }, true, true) if lost_power => {}
+        (Begin::GoOn { .. } | Begin::From(_), true, true) => {
+            StateFolder::find(service, state)?.keep()?;
+            return Ok(Begun::Ready);
+        }
+        (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
+        (Begin::From(id), false, _) => {
+            let above = folder.parent().unwrap_or(service);
+            if above.starts_with(service) {
+                make(service, above)?;
+            }
+            put_in_place(worker, id, &link, folder)?;
+        }
+        (Begin::Empty { anew: true }, false, true) if mark.is_some() => {
+            // A removed service of that name left this folder. The new service must not find it, but it must
+            // not be deleted without an order.
+            let (whose, otherwise) = ("a removed service of that name", "to begin with them");
+            let note = service.join(MARK);
+            let occupied = |folder| FolderError::Occupied { folder, whose, note, otherwise };
+            match set_aside(worker, &link, &found, FORMER, occupied) {
+                // The service waits for the operator. On another board it would begin with older files.
+                Err(error @ FolderError::Occupied { .. }) => {
+                    return Ok(Begun::Missing(error.to_string()));
+                }
+                done => done?,
+            }
+            make_empty(worker, service, state)?;
+        }
+        (Begin::Empty { .. }, _, _) => make_empty(worker, service, state)?,
+    }
+    StateFolder::find(service, state)?.keep()?;
+    Mark { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
+    Ok(Begun::Ready)
+}
+
+/// The state folder that `mark` names, if it is still the one in which the service runs. Its disk may have been
+/// pulled out, or the program may have made the folder anew.
+pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError> {
+    let mut found = StateFolder::find(service, &mark.state)?;
+    if let Fit::Missing(why) | Fit::New(why) = found.fit() {
+        return Err(FolderError::Missing(why));
+    }
+    if let Some(why) = found.was_covered() {
+        return Err(FolderError::Missing(why));
+    }
+    found.keep()?;
+    Ok(found.path().to_owned())
+}
+
+/// Whether the newest state in the store has files.
+fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
+    let store = worker.store()?;
+    let Some(newest) = store.states(STATES).last().map(|state| state.ckpt) else {
+        return Ok(false);
+    };
+    Ok(store.manifest(STATES, newest).is_ok_and(|state| !state.entries.is_empty()))
+}
+
+/// Makes an empty state folder, unless there is one.
+fn make_empty(worker: &mut StoreWorker, service: &Path, state: &str) -> Result<(), FolderError> {
+    let link = service.join(state);
+    if let Some(above) = link.parent().filter(|_| !link.exists()) {
+        make(service, above)?;
+    }
+    match worker.begin_empty_with_snapshots(&link) {
+        true => Ok(()),
+        false => make(service, StateFolder::find(service, state)?.path()),
+    }
+}
+
+/// Replaces the folder, in one step, with a state from the store. `link` leads to the folder, or is the folder.
+fn put_in_place(
+    worker: &mut StoreWorker,
+    id: CheckpointId,
+    link: &Path,
+    folder: &Path,
+) -> Result<(), FolderError> {
+    // The files are about to be replaced.
+    worker.previous = None;
+    if worker.begin_from_snapshot(id, link) {
+        return Ok(());
+    }
+    let placed = match is_own_link(link) {
+        // What the service has written here stays until the state is whole.
+        true => {
+            let plain = plain_place(link)?;
+            restore_to(worker, id, &plain)
+                .and_then(|()| Ok(worker.replace_snapshots(link, &plain)?))
+        }
+        false => {
+            worker.free_snapshots();
+            restore_to(worker, id, folder)
+        }
+    };
+    if placed.as_ref().is_err_and(FolderError::is_loss) {
+        worker.condemn(id)?;
+    }
+    placed
+}
+
+fn restore_to(
+    worker: &mut StoreWorker,
+    id: CheckpointId,
+    folder: &Path,
+) -> Result<(), FolderError> {
+    let store = worker.store()?;
+    let state = store.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
+    // Without the privilege to change owners, all files belong to this process's user.
+    let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
+    match restore(&state, &store.chunks(STATES), folder, options) {
+        Err(error @ RestoreError::OldStays { .. }) => {
+            tracing::warn!(%error, "the state was put in place");
+            Ok(())
+        }
+        other => Ok(other?),
+    }
+}
+
+impl FolderError {
+    /// Whether the state cannot be read any more.
+    fn is_loss(&self) -> bool {
+        match self {
+            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
+            Self::Restore(RestoreError::Content { source, .. }) => source.is_loss(),
+            _ => false,
+        }
+    }
+}
+
+/// Notes that the content of the state folder was written under `epoch` without a lease. It is set aside
+/// before the service starts under another epoch, since it may still run until then.
+pub(crate) fn note_split(service: &Path, epoch: Epoch) -> io::Result<()> {
+    write_durably(&service.join(SPLIT), format!("{}\n", epoch.0).as_bytes())
+}
+
+/// Sets the state aside if it was written without a lease and another epoch begins.
+fn keep_split(
+    worker: &mut StoreWorker,
+    link: &Path,
+    found: &StateFolder,
+    epoch: Epoch,
+) -> Result<(), FolderError> {
+    let service = found.service();
+    let note = service.join(SPLIT);
+    let failed = |source| FolderError::Io { path: note.clone(), source };
+    let Ok(text) = fs::read_to_string(&note) else { return Ok(()) };
+    let of = text.trim();
+    if of == epoch.0.to_string() {
+        return Ok(());
+    }
+    let (whose, otherwise) = ("this service that it wrote in isolation", "to lose them");
+    let occupied = |folder| FolderError::Occupied { folder, whose, note: note.clone(), otherwise };
+    if found.path().is_dir() {
+        set_aside(worker, link, found, &format!("~split-{of}"), occupied)?;
+    }
+    fs::remove_file(&note).map_err(failed)
+}
+
+/// Renames a folder, and replaces one that was set aside under that name earlier. A mount point cannot be renamed,
+/// so it must be empty.
+fn set_aside(
+    worker: &mut StoreWorker,
+    link: &Path,
+    found: &StateFolder,
+    suffix: &str,
+    occupied: impl FnOnce(PathBuf) -> FolderError,
+) -> Result<(), FolderError> {
+    let folder = found.path();
+    if worker.set_live_aside(link, &with_suffix(link, suffix))? {
+        return Ok(());
+    }
+    if found.place.is_fixed() {
+        return if is_empty(folder) { Ok(()) } else { Err(occupied(folder.to_owned())) };
+    }
+    let aside = with_suffix(folder, suffix);
+    let failed = |source| FolderError::Io { path: aside.clone(), source };
+    match fs::remove_dir_all(&aside) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+        _ => {}
+    }
+    tracing::warn!(aside = %aside.display(), "what lay in a state folder was set aside");
+    fs::rename(folder, &aside).map_err(failed)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+/// Makes `folder` and its name durable. It is somewhere in `service`, or where a link leads to.
+fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
+    let failed = |path: &Path| {
+        let path = path.to_owned();
+        move |source| FolderError::Io { path, source }
+    };
+    let top = match folder.starts_with(service) {
+        true => {
+            fs::create_dir_all(folder).map_err(failed(folder))?;
+            service.parent().and_then(Path::parent).unwrap_or(service)
+        }
+        // If the folder above it is missing too, so is the disk.
+        false => {
+            if !folder.is_dir() {
+                fs::create_dir(folder).map_err(failed(folder))?;
+            }
+            folder.parent().unwrap_or(folder)
+        }
+    };
+    for path in folder.ancestors().skip(1).take_while(|path| path.starts_with(top)) {
+        File::open(path).and_then(|path| path.sync_all()).map_err(failed(path))?;
+    }
+    Ok(())
+}
+
+/// The name of this boot of the board.
+fn boot() -> String {
+    clock::boot_id().unwrap_or_default()
+}
+
+impl Mark {
+    /// Whether the board lost power since the folder was last prepared.
+    pub(crate) fn lost_power(&self) -> bool {
+        self.boot != boot()
+    }
+
+    /// Reads the mark in a service's folder. An invalid mark counts as none.
+    pub(crate) fn read(service: &Path) -> Result<Option<Self>, FolderError> {
+        let path = service.join(MARK);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(FolderError::Io { path, source }),
+        };
+        let text = std::str::from_utf8(&bytes).ok().filter(|text| text.len() <= MARK_BYTES_MAX);
+        let mark = text.and_then(|text| {
+            let (epoch, state) = text.strip_prefix("epoch ")?.split_once(" of ")?;
+            let (state, boot) = state.strip_suffix('\n')?.rsplit_once(" in boot ")?;
+            let (state, boot) =
+                (Some(state).filter(|s| !s.is_empty())?.to_owned(), boot.to_owned());
+            Some(Self { epoch: Epoch(epoch.parse().ok()?), state, boot })
+        });
+        if mark.is_none() {
+            tracing::error!(path = %path.display(), "this mark makes no sense: is the disk failing?");
+        }
+        Ok(mark)
+    }
+
+    fn write(&self, service: &Path) -> Result<(), FolderError> {
+        let path = service.join(MARK);
+        let Self { epoch, state, boot } = self;
+        let text = format!("epoch {} of {state} in boot {boot}\n", epoch.0);
+        write_durably(&path, text.as_bytes()).map_err(|source| FolderError::Io { path, source })
+    }
+}

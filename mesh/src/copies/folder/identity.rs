@@ -1,0 +1,213 @@
+//! Whether a state folder is still the one in which its service ran.
+//!
+//! After a power cut, the disk with the state may be missing. Its mount point is an empty folder then, and that
+//! must never replace the state. So the folder bears a mark, and a note beside it says which mark it had.
+//!
+//! The mark is an attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have it.
+//! It stays when a program replaces all files, and `mv` and `cp -a` take it along to another disk. A file in the
+//! folder would do neither, and would keep programs away that want to begin in an empty folder. The UUID of a
+//! file system is no replacement: a user may not be able to read it, and it changes when data moves to a new disk.
+//!
+//! Some file systems, such as exFAT, have no attributes. There it counts whether the folder is on another disk than
+//! the folder of the service, as it was, and whether it is empty.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use hedgerow_replication::place::{MARK, Place};
+use hedgerow_sys::files::write_durably;
+use hedgerow_sys::random_seed;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
+use serde::{Deserialize, Serialize};
+
+use super::FolderError;
+
+/// The name of the note in the service's folder.
+const NOTE: &str = ".hedgerow-disk";
+/// The folder that a file system has at its top.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// What is known about the folder in which the service ran last.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Note {
+    /// The first word of the folder's mark.
+    id: String,
+    /// The second word. It grows when the folder has got to another disk. So a copy that was left behind at the
+    /// mount point is too old.
+    number: u64,
+    /// Whether the file system took the mark.
+    marked: bool,
+    /// Whether the folder is on another disk than the service's folder.
+    elsewhere: bool,
+    /// The device number of its disk, which holds during one boot only.
+    device: u64,
+    boot: String,
+}
+
+/// A state folder, as it is found.
+#[derive(Debug)]
+pub(crate) struct StateFolder {
+    pub(crate) place: Place,
+    service: PathBuf,
+    note: Option<Note>,
+    /// Its device, if the folder is there.
+    device: Option<u64>,
+}
+
+/// Whether a folder is the one that the note describes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Fit {
+    /// As far as anybody can tell.
+    Same,
+    /// It is empty, on the right disk, and has no mark. That is wrong if it had files. The reason is for users.
+    Empty(String),
+    /// It is an empty folder on another disk, perhaps a new one. A state can be put there. The reason is for users.
+    New(String),
+    /// It is not. The reason is for users.
+    Missing(String),
+}
+
+impl StateFolder {
+    /// Looks for the folder `state` of the service in the folder `service`.
+    pub(crate) fn find(service: &Path, state: &str) -> Result<Self, FolderError> {
+        let path = service.join(state);
+        let place =
+            Place::find(&path).map_err(|source| FolderError::Io { path: path.clone(), source })?;
+        let note = match fs::read(service.join(NOTE)) {
+            // Without a note, any folder fits. Earlier releases wrote none, and an operator may remove it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(source) => return Err(FolderError::Io { path: service.join(NOTE), source }),
+            Ok(text) => serde_json::from_slice(&text).ok(),
+        };
+        let device = device_of(place.folder());
+        Ok(Self { place, service: service.to_owned(), note, device })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.place.folder()
+    }
+
+    pub(crate) fn service(&self) -> &Path {
+        &self.service
+    }
+
+    /// Whether the service ran in this folder last.
+    pub(crate) fn fit(&self) -> Fit {
+        let Some(note) = &self.note else { return Fit::Same };
+        if note.is_now(self.device) || self.bears(note) {
+            return Fit::Same;
+        }
+        let empty = is_empty(self.path());
+        let same_disk = self.device == device_of(&self.service);
+        let shown = self.path().display();
+        let advice = format!("; to go on without it, remove {}", self.service.join(NOTE).display());
+        match (note.elsewhere, self.device) {
+            (false, Some(_)) if empty => {
+                Fit::Empty(format!("its state folder {shown} is empty, and had files{advice}"))
+            }
+            (false, _) => Fit::Same,
+            (true, None) => {
+                Fit::Missing(format!("its disk is not mounted: {shown} is not there{advice}"))
+            }
+            (true, Some(_)) if empty && !same_disk => {
+                Fit::New(format!("the disk that is mounted at {shown} is empty{advice}"))
+            }
+            (true, Some(_)) if same_disk => {
+                Fit::Missing(format!("its disk is not mounted at {shown}{advice}"))
+            }
+            (true, Some(_)) if note.marked => {
+                Fit::Missing(format!("another disk is mounted at {shown}{advice}"))
+            }
+            (true, Some(_)) => Fit::Same,
+        }
+    }
+
+    /// Why this cannot be the folder of a service that has run since the last start: that does not get to another disk
+    /// by itself. For users.
+    pub(crate) fn was_covered(&self) -> Option<String> {
+        let note = self.note.as_ref()?;
+        let moved = self.device.is_some_and(|device| device != note.device);
+        (moved && note.boot == super::boot() && !self.bears(note)).then(|| {
+            format!(
+                "another disk was mounted at {} while it runs: stop the service, and copy its files there first",
+                self.path().display()
+            )
+        })
+    }
+
+    /// Marks the folder, and notes that the service runs in it from now on.
+    pub(crate) fn keep(&mut self) -> Result<(), FolderError> {
+        let folder = self.place.folder();
+        let failed = |source| FolderError::Io { path: folder.to_owned(), source };
+        self.device = device_of(folder);
+        let Some(device) = self.device else { return Ok(()) };
+        if let Some(note) = self.note.as_ref().filter(|note| note.is_now(self.device)) {
+            if note.marked && !self.bears(note) {
+                // The program has made the folder anew. The next note makes this mark durable.
+                let _ = set_mark(folder, note);
+            }
+            return Ok(());
+        }
+        let known = self.note.as_ref().map(|note| (note.id.clone(), note.number + 1));
+        let (id, number) = known.unwrap_or_else(|| (new_id(), 1));
+        let elsewhere = self.device != device_of(&self.service);
+        let mut note = Note { id, number, marked: true, elsewhere, device, boot: super::boot() };
+        note.marked = set_mark(folder, &note).is_ok();
+        if note.marked {
+            // The folder may be newer than the note, and never older.
+            File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+        }
+        let path = self.service.join(NOTE);
+        let text = serde_json::to_vec(&note).map_err(|error| failed(error.into()))?;
+        write_durably(&path, &text).map_err(|source| FolderError::Io { path, source })?;
+        self.note = Some(note);
+        Ok(())
+    }
+
+    /// Whether the folder has the mark of this note, or a newer one.
+    fn bears(&self, note: &Note) -> bool {
+        let mut mark = [0; 64];
+        let Ok(len) = getxattr(self.path(), MARK, mark.as_mut_slice()) else { return false };
+        let text = std::str::from_utf8(&mark[..len]).ok().and_then(|text| text.split_once(' '));
+        text.is_some_and(|(id, number)| {
+            id == note.id && number.parse::<u64>().is_ok_and(|number| number >= note.number)
+        })
+    }
+}
+
+impl Note {
+    /// Whether the folder is on the disk of the note, and that disk was there all the time.
+    fn is_now(&self, device: Option<u64>) -> bool {
+        device == Some(self.device) && self.boot == super::boot() && !self.boot.is_empty()
+    }
+}
+
+/// Forgets in which folder the service ran, so that any folder fits.
+pub(crate) fn forget_disk(service: &Path) -> io::Result<()> {
+    match fs::remove_file(service.join(NOTE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn set_mark(folder: &Path, note: &Note) -> rustix::io::Result<()> {
+    let mark = format!("{} {}", note.id, note.number);
+    setxattr(folder, MARK, mark.as_bytes(), XattrFlags::empty())
+}
+
+fn new_id() -> String {
+    random_seed()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn device_of(folder: &Path) -> Option<u64> {
+    fs::metadata(folder).ok().filter(fs::Metadata::is_dir).map(|meta| meta.dev())
+}
+
+/// Whether a folder has no files, or is not there.
+pub(super) fn is_empty(folder: &Path) -> bool {
+    let own = OsStr::new(LOST_AND_FOUND);
+    fs::read_dir(folder).map_or(true, |all| all.flatten().all(|entry| entry.file_name() == own))
+}

@@ -1,0 +1,77 @@
+//! What can be seen from outside about a state folder, for the operator: its disk is missing, or the service writes
+//! somewhere else.
+
+use std::fs;
+use std::path::Path;
+
+use super::identity::{Fit, StateFolder, is_empty};
+use super::{MARK, Mark};
+use crate::copies::snapshots::leads_here;
+
+/// How many files are named in a message.
+const NAMED_MAX: usize = 3;
+
+/// Whether a state can be put into the folder `state` of a service.
+///
+/// # Errors
+/// The folder is on another disk, which is missing. For users.
+pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), String> {
+    let found = StateFolder::find(service, state).map_err(|error| error.to_string())?;
+    match found.fit() {
+        // An image that is missing or broken is made anew.
+        Fit::Missing(_) if leads_here(found.path()) => Ok(()),
+        Fit::Missing(why) => Err(format!("its state cannot get to its place: {why}")),
+        Fit::Same | Fit::Empty(_) | Fit::New(_) => {
+            let folder = found.path();
+            let above = folder.parent().is_none_or(Path::is_dir);
+            // The service's own folder is made when it is needed.
+            if above || folder.starts_with(service) {
+                return Ok(());
+            }
+            Err(format!(
+                "its state folder is a link to {}, and its disk is missing",
+                folder.display()
+            ))
+        }
+    }
+}
+
+/// What is wrong with the state folder of the service in the folder `service`. None if all seems well, or if the
+/// service never ran here.
+pub(crate) fn fault(service: &Path) -> Option<String> {
+    let mark = Mark::read(service).ok()??;
+    let found = StateFolder::find(service, &mark.state).ok()?;
+    if let Fit::Missing(why) = found.fit() {
+        return Some(format!("on this board, {why}"));
+    }
+    if !is_empty(found.path()) {
+        return None;
+    }
+    let beside = written_beside(service, &mark.state)?;
+    Some(format!(
+        "its state folder `{}` is empty, so nothing is copied, but it writes beside it: {beside}. Let it write \
+         to that folder, or name another one in its service file",
+        mark.state
+    ))
+}
+
+/// The files in the service's folder that have changed since the service began to run here. Others may be its
+/// program.
+fn written_beside(service: &Path, state: &str) -> Option<String> {
+    let began = fs::metadata(service.join(MARK)).ok()?.modified().ok()?;
+    let top = state.split('/').find(|part| !matches!(*part, "" | "."))?;
+    let mut names: Vec<String> = fs::read_dir(service)
+        .ok()?
+        .flatten()
+        .filter(|entry| {
+            let changed = entry.metadata().and_then(|meta| meta.modified());
+            changed.is_ok_and(|changed| changed > began)
+        })
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        // Folders that were set aside have a `~` in their names.
+        .filter(|name| name != top && !name.starts_with('.') && !name.contains('~'))
+        .collect();
+    names.sort_unstable();
+    names.truncate(NAMED_MAX);
+    (!names.is_empty()).then(|| names.join(", "))
+}

@@ -1,0 +1,230 @@
+//! The messages between two boards on a bulk stream.
+//!
+//! ```text
+//! receiver                              sender
+//!   Want{instance, state, states it has} ──▶
+//!                                      ◀── Wait, Wait, …             while it packs
+//!                                      ◀── Refused{why}              the stream stays usable
+//!                                      ◀── Delta{head, all}
+//!   Done{chunks that it has} ──▶            unless `all`
+//!                                      ◀── Frame{bytes}, its bytes   again and again; or Wait, or Refused
+//!   Consumed{bytes} … ──▶                   credit, as it reads, and at the end of each frame
+//! ```
+//!
+//! Then the next `Want` may follow. An older board asks for version 1, and refuses version 2. Version 1 answers so:
+//!
+//! ```text
+//!                                      ◀── Begin{header_bytes, all}  then the header's bytes
+//!   Consumed{bytes} … ──▶
+//!   Missing{which segments} ──▶             unless `all`
+//!                                      ◀── those segments' bytes, in order, nothing between them
+//!   Consumed{bytes} … ──▶
+//! ```
+//!
+//! A message is a u32 LE length and a value in the node's own codec. The bytes of a transfer come raw, since
+//! a message or the header says how many there are. Every length is checked before memory is allocated for it.
+
+use std::io;
+use std::time::Duration;
+
+use futures::io::{ReadHalf, WriteHalf};
+use futures::{AsyncReadExt, AsyncWriteExt};
+use hedgerow_core::base::bounded::{Blob, List, Text};
+use hedgerow_core::base::codec::{self, CodecError};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_network::swarm::BulkStream;
+use hedgerow_replication::delta::HEAD_BYTES_MAX;
+use hedgerow_replication::transfer::SEGMENTS_MAX;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+/// The version of this protocol.
+pub(super) const VERSION: u16 = 2;
+/// The version that sends segments instead of frames.
+pub(super) const VERSION_OF_SEGMENTS: u16 = 1;
+/// Released boards that know only that version refuse another one with exactly these words.
+pub(super) const ONLY_SEGMENTS: &str = "this board speaks version 1 of the bulk protocol";
+/// How many states a receiver names as possible ancestors.
+pub(super) const HELD_MAX: usize = 16;
+/// The longest message, in bytes after the length: the list of missing segments, and some reserve.
+const MESSAGE_BYTES_MAX: usize = MISSING_BYTES_MAX + 256;
+/// One bit for each segment.
+pub(super) const MISSING_BYTES_MAX: usize = SEGMENTS_MAX / 8;
+/// A peer that is silent for so long during a transfer is gone.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// A message from the board that wants a state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks for this state.
+    Want(Box<Want>),
+    /// So many bytes of this transfer were consumed.
+    Consumed(u64),
+    /// The segments of the header's list that are to be sent: bit `n % 8` of byte `n / 8`.
+    Missing(Blob<MISSING_BYTES_MAX>),
+    /// The receiver has so many chunks of this delta from earlier attempts.
+    Done(u32),
+}
+
+/// The state that is wanted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Want {
+    /// The receiver's [`VERSION`].
+    pub(super) version: u16,
+    /// The instance.
+    pub(super) instance: Instance,
+    /// The state's name.
+    pub(super) id: CheckpointId,
+    /// Complete states that the receiver has, newest last.
+    pub(super) held: List<HeldState, HELD_MAX>,
+}
+
+/// A state by name and content.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct HeldState {
+    /// Its name.
+    pub(super) id: CheckpointId,
+    /// The hash of its manifest.
+    pub(super) hash: [u8; 32],
+}
+
+/// A message from the board that has the state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Response {
+    /// The state is being packed.
+    Wait,
+    /// The state is not sent, for this reason.
+    Refused(Text<256>),
+    /// A transfer of segments begins.
+    Begin {
+        /// Length of the header that follows.
+        header_bytes: u32,
+        /// Every segment follows right after the header, so the receiver need not ask.
+        all: bool,
+    },
+    /// The delta begins.
+    Delta {
+        /// The bytes of its head.
+        head: Blob<HEAD_BYTES_MAX>,
+        /// The delta has one frame, which follows at once.
+        all: bool,
+    },
+    /// A frame of the delta follows.
+    Frame {
+        /// Its length.
+        bytes: u32,
+    },
+}
+
+/// Why a stream cannot be used any more.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum WireError {
+    /// The stream broke, or the peer closed it.
+    #[error("the stream broke: {0}")]
+    Io(#[from] io::Error),
+    /// Nothing was received, or nothing could be sent, for too long.
+    #[error("the peer was silent for {SILENCE_MAX:?}")]
+    Silent,
+    /// The received bytes break a rule.
+    #[error("the peer broke a rule of the bulk protocol: {0}")]
+    Garbled(String),
+}
+
+impl From<CodecError> for WireError {
+    fn from(error: CodecError) -> Self {
+        Self::Garbled(error.to_string())
+    }
+}
+
+/// The receiving half.
+pub(crate) struct Incoming {
+    stream: ReadHalf<BulkStream>,
+    /// Bytes received since this was last reset.
+    pub(super) bytes: u64,
+}
+
+/// The sending half.
+pub(crate) struct Outgoing {
+    stream: WriteHalf<BulkStream>,
+}
+
+/// Both halves of a stream.
+pub(crate) fn halves(stream: BulkStream) -> (Incoming, Outgoing) {
+    let (reader, writer) = stream.split();
+    (Incoming { stream: reader, bytes: 0 }, Outgoing { stream: writer })
+}
+
+impl Incoming {
+    /// Receives the next message; `None` if the stream ends before it begins.
+    pub(crate) async fn receive<T: DeserializeOwned>(
+        &mut self,
+        patience: Duration,
+    ) -> Result<Option<T>, WireError> {
+        let mut length = [0; 4];
+        match timeout(patience, self.stream.read(&mut length)).await {
+            Err(_elapsed) => return Err(WireError::Silent),
+            Ok(Ok(0)) => return Ok(None),
+            Ok(Ok(count)) => self.fill(&mut length[count..]).await?,
+            Ok(Err(error)) => return Err(error.into()),
+        }
+        let length = u32::from_le_bytes(length) as usize;
+        if length > MESSAGE_BYTES_MAX {
+            let what = format!("{length} bytes announced, at most {MESSAGE_BYTES_MAX} allowed");
+            return Err(WireError::Garbled(what));
+        }
+        let mut body = vec![0; length];
+        self.fill(&mut body).await?;
+        self.bytes += 4 + length as u64;
+        Ok(Some(codec::decode(&body)?))
+    }
+
+    /// Receives some raw bytes, at most as many as fit.
+    pub(crate) async fn some(&mut self, into: &mut [u8]) -> Result<usize, WireError> {
+        match timeout(SILENCE_MAX, self.stream.read(into)).await {
+            Err(_elapsed) => Err(WireError::Silent),
+            Ok(Ok(0)) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            Ok(Ok(count)) => {
+                self.bytes += count as u64;
+                Ok(count)
+            }
+            Ok(Err(error)) => Err(error.into()),
+        }
+    }
+
+    async fn fill(&mut self, into: &mut [u8]) -> Result<(), WireError> {
+        match timeout(SILENCE_MAX, self.stream.read_exact(into)).await {
+            Err(_elapsed) => Err(WireError::Silent),
+            Ok(read) => Ok(read?),
+        }
+    }
+}
+
+impl Outgoing {
+    /// Sends a message.
+    pub(crate) async fn send<T: Serialize>(&mut self, message: &T) -> Result<(), WireError> {
+        let body = codec::encode(message)?;
+        let length = u32::try_from(body.len()).expect("the codec limits it to a frame");
+        self.raw(&[&length.to_le_bytes()[..], &body].concat()).await
+    }
+
+    /// Sends raw bytes.
+    pub(crate) async fn raw(&mut self, bytes: &[u8]) -> Result<(), WireError> {
+        let write = async {
+            self.stream.write_all(bytes).await?;
+            self.stream.flush().await
+        };
+        match timeout(SILENCE_MAX, write).await {
+            Err(_elapsed) => Err(WireError::Silent),
+            Ok(written) => Ok(written?),
+        }
+    }
+
+    /// Closes this half.
+    pub(crate) async fn close(&mut self) {
+        // A peer that does not read the end in time sees a reset.
+        let _closed_or_gone = timeout(SILENCE_MAX, self.stream.close()).await;
+    }
+}

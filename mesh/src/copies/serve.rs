@@ -1,0 +1,266 @@
+//! The side that has a state: one task for each bulk stream that a peer opens.
+//!
+//! The task checks who asks, packs the wanted state on the store's thread, and sends it as fast as the window
+//! allows ([`hedgerow_network::pace`]). After a refusal the stream stays usable. A peer that breaks a rule loses the
+//! stream.
+
+mod frames;
+mod segments;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::COPIES_MAX;
+use hedgerow_core::service::order::Instance;
+use hedgerow_network::pace::Pace;
+use hedgerow_network::swarm::BulkStream;
+use hedgerow_replication::delta::{DeltaError, Index};
+use hedgerow_replication::transfer::TransferError;
+use hedgerow_replication::{ManifestHash, SealedManifest, Store};
+use hedgerow_sys::clock;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::efforts::Efforts;
+use super::messages::{
+    Incoming, Outgoing, Request, Response, SILENCE_MAX, VERSION, VERSION_OF_SEGMENTS, Want,
+    WireError, halves,
+};
+use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
+
+/// Transfers that are packed or sent at the same time; others wait.
+pub(super) const SERVED_MAX: usize = 8;
+/// How long a stream may wait for the next request.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
+/// While a transfer is packed, the other side is told this often that this side is alive.
+const WAIT_EVERY: Duration = Duration::from_millis(500);
+/// Bytes written at once. A heartbeat may always have to wait for so many.
+const PIECE_BYTES: usize = 16 << 10;
+const NOT_ALLOWED: &str = "this board gives no states of that instance to you now";
+
+/// Why a state cannot be sent.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(super) enum PackError {
+    /// The store cannot be used, or does not have the state.
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+    /// The state cannot be packed.
+    #[error(transparent)]
+    Transfer(#[from] TransferError),
+    /// The delta cannot be made.
+    #[error(transparent)]
+    Delta(#[from] DeltaError),
+}
+
+impl PackError {
+    /// Whether the state is missing or damaged.
+    fn is_loss(&self) -> bool {
+        match self {
+            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
+            Self::Transfer(TransferError::Store(error)) => error.is_loss(),
+            Self::Delta(DeltaError::Store(error)) => error.is_loss(),
+            Self::StoreWorker(_) | Self::Transfer(_) | Self::Delta(_) => false,
+        }
+    }
+}
+
+/// What every such task needs.
+#[derive(Debug)]
+pub(super) struct Server {
+    store_workers: StoreWorkers,
+    /// The boards that may fetch each instance.
+    served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
+    turns: Semaphore,
+    pub(super) efforts: Efforts,
+}
+
+impl Server {
+    pub(super) fn new(store_workers: StoreWorkers) -> Self {
+        let turns = Semaphore::new(SERVED_MAX);
+        Self { store_workers, served: Mutex::default(), turns, efforts: Efforts::new() }
+    }
+
+    /// From now on, exactly these boards may fetch that instance.
+    pub(super) fn allow(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+        self.efforts.set_feeds(&instance, &to);
+        if to.is_empty()
+            && let Some(queue) = self.store_workers.known(&instance)
+        {
+            queue.put(|worker| worker.index = Index::default());
+        }
+        let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        match to.is_empty() {
+            true => drop(served.remove(&instance)),
+            false => drop(served.insert(instance, to)),
+        }
+    }
+
+    fn may(&self, instance: &Instance, peer: &NodeId) -> bool {
+        let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
+        served.get(instance).is_some_and(|to| to.contains(peer))
+    }
+
+    /// Answers one request after another until the peer closes the stream.
+    pub(super) async fn serve(&self, peer: NodeId, stream: BulkStream) -> Result<(), WireError> {
+        let (mut incoming, mut outgoing) = halves(stream);
+        let mut pace = Pace::new();
+        loop {
+            let want = match incoming.receive(IDLE_MAX).await {
+                Ok(Some(Request::Want(want))) => want,
+                Ok(Some(_)) => {
+                    return Err(WireError::Garbled("an answer to nothing".to_owned()));
+                }
+                Ok(None) | Err(WireError::Silent) => {
+                    outgoing.close().await;
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            };
+            match while_waiting(&mut outgoing, self.admit(peer, &want)).await? {
+                Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await?,
+                Err(why) => refuse(&mut outgoing, &why).await?,
+            }
+        }
+    }
+
+    /// Waits for the turn of a request, or says why it is refused.
+    async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, String> {
+        if want.version < VERSION_OF_SEGMENTS {
+            return Err(format!("this board speaks version {VERSION} of the bulk protocol"));
+        }
+        if !self.may(&want.instance, &peer) {
+            return Err(NOT_ALLOWED.to_owned());
+        }
+        let _turn = self.turns.acquire().await.map_err(|error| error.to_string())?;
+        let Some(queue) = self.store_workers.known(&want.instance) else {
+            return Err("there are no states of that instance here".to_owned());
+        };
+        Ok(Sending { server: self, peer, want, queue, _turn })
+    }
+}
+
+/// A state that is being sent.
+struct Sending<'a> {
+    server: &'a Server,
+    peer: NodeId,
+    want: &'a Want,
+    queue: Queue,
+    _turn: SemaphorePermit<'a>,
+}
+
+impl Sending<'_> {
+    /// Sends the state in the newest version that both boards know.
+    async fn run(
+        &self,
+        incoming: &mut Incoming,
+        outgoing: &mut Outgoing,
+        pace: &mut Pace,
+    ) -> Result<(), WireError> {
+        pace.begin();
+        let began = clock::now_ns();
+        match self.want.version {
+            VERSION_OF_SEGMENTS => self.segments(incoming, outgoing, pace).await?,
+            _ => self.frames(incoming, outgoing, pace).await?,
+        }
+        let (bytes, window, us) = (pace.sent(), pace.window(), (clock::now_ns() - began) / 1000);
+        tracing::debug!(
+            instance = %self.want.instance, seq = self.want.id.seq, to = %self.peer.short(),
+            bytes, window, us, "sent a state"
+        );
+        Ok(())
+    }
+
+    /// Runs `work` on the store's thread. If the wanted state cannot be read, the store forgets it.
+    async fn pack<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut StoreWorker) -> Result<T, PackError> + Send + 'static,
+    ) -> Result<T, String> {
+        let id = self.want.id;
+        let packed = self.queue.run(move |worker| {
+            let packed = work(worker);
+            if packed.as_ref().is_err_and(PackError::is_loss) {
+                worker.condemn(id)?;
+            }
+            packed
+        });
+        packed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+}
+
+/// The wanted state, and the newest other state that both boards have.
+pub(super) fn states_of(
+    store: &Store,
+    want: &Want,
+) -> Result<(SealedManifest, Option<SealedManifest>), StoreWorkerError> {
+    let new = store.manifest(STATES, ckpt(want.id))?;
+    let theirs = |hash: ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
+    let common = store.states(STATES).into_iter().rfind(|s| s.hash != new.hash() && theirs(s.hash));
+    Ok((new, common.and_then(|state| store.manifest(STATES, state.ckpt).ok())))
+}
+
+async fn refuse(outgoing: &mut Outgoing, why: &str) -> Result<(), WireError> {
+    outgoing.send(&Response::Refused(Text::capped(why))).await
+}
+
+/// Receives credit until the peer has consumed these bytes.
+pub(crate) async fn credited(
+    incoming: &mut Incoming,
+    pace: &Mutex<&mut Pace>,
+    credit: &Notify,
+    Range { start: mut consumed, end }: Range<u64>,
+) -> Result<(), WireError> {
+    while consumed < end {
+        consumed = match incoming.receive(SILENCE_MAX).await? {
+            // A message without progress is an error: otherwise it could keep this task busy for ever.
+            Some(Request::Consumed(total)) if total > consumed => total,
+            Some(_) => return Err(WireError::Garbled("not a credit".to_owned())),
+            None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        };
+        let known = locked(pace).on_consumed(consumed, clock::now_ns());
+        known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+        credit.notify_one();
+    }
+    Ok(())
+}
+
+/// Sends bytes piece by piece, each as soon as there is room for it.
+pub(crate) async fn paced(
+    outgoing: &mut Outgoing,
+    pace: &Mutex<&mut Pace>,
+    credit: &Notify,
+    bytes: &[u8],
+) -> Result<(), WireError> {
+    for piece in bytes.chunks(PIECE_BYTES) {
+        let length = piece.len() as u64;
+        while locked(pace).room() < length {
+            credit.notified().await;
+        }
+        locked(pace).on_sent(length, clock::now_ns());
+        outgoing.raw(piece).await?;
+    }
+    Ok(())
+}
+
+fn locked<'a, 'p>(pace: &'a Mutex<&'p mut Pace>) -> MutexGuard<'a, &'p mut Pace> {
+    pace.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Waits for `work`, and tells the peer so.
+async fn while_waiting<T>(
+    outgoing: &mut Outgoing,
+    work: impl Future<Output = T>,
+) -> Result<T, WireError> {
+    tokio::pin!(work);
+    loop {
+        match timeout(WAIT_EVERY, &mut work).await {
+            Ok(done) => return Ok(done),
+            Err(_elapsed) => outgoing.send(&Response::Wait).await?,
+        }
+    }
+}

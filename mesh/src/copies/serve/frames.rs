@@ -1,0 +1,181 @@
+//! Sends a delta while it is made. Each frame is one job on the store's thread, so captures go on between frames.
+//!
+//! ```text
+//! make ──frames──▶ write ──what is on its way──▶ confirm
+//!   ▲ effort                                        │ speed of the link
+//!   └──────────────────── Efforts ◀─────────────────┘
+//! ```
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::Blob;
+use hedgerow_network::pace::Pace;
+use hedgerow_replication::delta::Encoder;
+use rustix::thread::sched_getaffinity;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::sync::{Notify, mpsc};
+
+use super::super::efforts::{Efforts, Feed};
+use super::super::messages::{Incoming, Outgoing, Request, Response, SILENCE_MAX, Want, WireError};
+use super::super::store_worker::{STATES, StoreWorker};
+use super::{
+    NOT_ALLOWED, PackError, Sending, credited, locked, paced, refuse, states_of, while_waiting,
+};
+
+/// Frames that are sent and not confirmed. The window is the usual limit.
+const UNCONFIRMED_MAX: usize = 256;
+/// After a restart the index is empty. Each delta reads so many old bytes into it for each changed byte, so that a small
+/// commit never waits until a large state is read.
+const INDEXED_FOR_EACH_BYTE: u64 = 16;
+const INDEXED_BYTES_MIN: u64 = 1 << 20;
+const INDEXED_BYTES_MAX: u64 = 128 << 20;
+
+impl Sending<'_> {
+    pub(super) async fn frames(
+        &self,
+        incoming: &mut Incoming,
+        outgoing: &mut Outgoing,
+        pace: &mut Pace,
+    ) -> Result<(), WireError> {
+        let (want, efforts, feed) = (self.want.clone(), self.server.efforts.clone(), self.feed());
+        let begun = self.pack(move |worker| {
+            let encoder = begin(worker, &want)?;
+            next_frame(worker, encoder, &efforts, &feed, true)
+        });
+        let (mut encoder, mut first) = match while_waiting(outgoing, begun).await? {
+            Ok((encoder, frame)) => (encoder, Some(frame)),
+            Err(why) => return refuse(outgoing, &why).await,
+        };
+        let head = Blob::try_from(encoder.head().to_bytes()).expect("a head is within its limit");
+        outgoing.send(&Response::Delta { head, all: encoder.is_done() }).await?;
+        if !encoder.is_done() {
+            match incoming.receive(SILENCE_MAX).await? {
+                Some(Request::Done(0)) => {}
+                Some(Request::Done(done)) if done < encoder.head().chunks() => {
+                    encoder.resume_at(done);
+                    first = None;
+                }
+                Some(_) => return Err(WireError::Garbled("no place to go on from".to_owned())),
+                None => return Ok(()),
+            }
+        }
+        let (made, frames) = mpsc::channel(1);
+        let make = async {
+            self.make(encoder, first, made).await;
+            Ok(())
+        };
+        tokio::try_join!(make, self.send(frames, incoming, outgoing, pace)).map(drop)
+    }
+
+    /// Makes all further frames, or says why not.
+    async fn make(
+        &self,
+        mut encoder: Encoder,
+        first: Option<Vec<u8>>,
+        made: mpsc::Sender<Result<Vec<u8>, String>>,
+    ) {
+        // A send fails only if the stream broke. Then this future is dropped.
+        if let Some(first) = first {
+            let _ = made.send(Ok(first)).await;
+        }
+        while !encoder.is_done() {
+            let (efforts, feed) = (self.server.efforts.clone(), self.feed());
+            let next = match self.server.may(&self.want.instance, &self.peer) {
+                true => {
+                    self.pack(move |worker| next_frame(worker, encoder, &efforts, &feed, false))
+                        .await
+                }
+                false => Err(NOT_ALLOWED.to_owned()),
+            };
+            let frame;
+            (encoder, frame) = match next {
+                Ok(next) => next,
+                Err(why) => return drop(made.send(Err(why)).await),
+            };
+            let _ = made.send(Ok(frame)).await;
+        }
+    }
+
+    /// Sends frames, and measures the link. Returns when the peer has consumed all frames.
+    async fn send(
+        &self,
+        mut frames: mpsc::Receiver<Result<Vec<u8>, String>>,
+        incoming: &mut Incoming,
+        outgoing: &mut Outgoing,
+        pace: &mut Pace,
+    ) -> Result<(), WireError> {
+        let (pace, credit) = (&Mutex::new(pace), &Notify::new());
+        let (sent, mut unconfirmed) = mpsc::channel(UNCONFIRMED_MAX);
+        let write = async move {
+            while let Some(frame) = while_waiting(outgoing, frames.recv()).await? {
+                let frame = match frame {
+                    Ok(frame) => frame,
+                    Err(why) => return refuse(outgoing, &why).await,
+                };
+                let start = locked(pace).sent();
+                let _ = sent.send((start..start + frame.len() as u64, Instant::now())).await;
+                outgoing.send(&Response::Frame { bytes: frame.len() as u32 }).await?;
+                paced(outgoing, pace, credit, &frame).await?;
+            }
+            Ok(())
+        };
+        let confirm = async {
+            let mut free_since = Instant::now();
+            while let Some((span, began)) = unconfirmed.recv().await {
+                let bytes = span.end - span.start;
+                credited(incoming, pace, credit, span).await?;
+                let busy = began.max(free_since).elapsed();
+                free_since = Instant::now();
+                self.server.efforts.on_delivered(&self.feed(), bytes, busy);
+            }
+            Ok(())
+        };
+        tokio::try_join!(write, confirm).map(drop)
+    }
+
+    fn feed(&self) -> Feed {
+        (self.want.instance.clone(), self.peer)
+    }
+}
+
+fn begin(worker: &mut StoreWorker, want: &Want) -> Result<Encoder, PackError> {
+    let (store, index) = worker.store_and_index()?;
+    let (new, old) = states_of(store, want)?;
+    let encoder = Encoder::new(&new, old.as_ref());
+    let bytes = encoder.head().new_bytes * INDEXED_FOR_EACH_BYTE;
+    encoder.update_index(
+        index,
+        &store.chunks(STATES),
+        bytes.clamp(INDEXED_BYTES_MIN, INDEXED_BYTES_MAX),
+    );
+    Ok(encoder)
+}
+
+fn next_frame(
+    worker: &mut StoreWorker,
+    mut encoder: Encoder,
+    efforts: &Efforts,
+    feed: &Feed,
+    is_first: bool,
+) -> Result<(Encoder, Vec<u8>), PackError> {
+    let (store, index) = worker.store_and_index()?;
+    let (effort, cpu, began) = (efforts.choose(feed, is_first), thread_cpu(), Instant::now());
+    let frame = encoder.frame(index, &store.chunks(STATES), effort)?;
+    let cpu = thread_cpu().saturating_sub(cpu);
+    // The agent may have priority. Time that it takes from other programs is not spare.
+    let wall = began.elapsed().max(cpu.mul_f64(threads_per_core().unwrap_or(1.0)));
+    efforts.on_frame(feed, effort, frame.len(), cpu, wall);
+    Ok((encoder, frame))
+}
+
+/// The threads of all programs that want a core at this moment, for each core.
+fn threads_per_core() -> Option<f64> {
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let running: u32 = load.split([' ', '/']).nth(3)?.parse().ok()?;
+    Some(f64::from(running) / f64::from(sched_getaffinity(None).ok()?.count().max(1)))
+}
+
+fn thread_cpu() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}

@@ -1,0 +1,372 @@
+//! The state folder of a service as a btrfs subvolume, on a board that can have one.
+//!
+//! ```text
+//! SERVICE/.hedgerow-image          a btrfs of its own, if the disk has another file system
+//! SERVICE/.hedgerow-snapshots/     where that is mounted; an ordinary folder on btrfs
+//!         live                     what the service writes to
+//!         EPOCH.SEQ                a state from which the next delta or the next start begins
+//! SERVICE/state -> .hedgerow-snapshots/live
+//! ```
+//!
+//! A service then stands still for a snapshot only, whatever the size of its state, and a standby that takes over does
+//! not write the state again. The price is a second copy of the state on the disk of the standby, and more bytes
+//! written for each small change. So only a large state gets snapshots, unless its service file says otherwise.
+//!
+//! A folder is never converted. A board begins with snapshots when it gets a state from the store, or when the service
+//! has none yet ([`worker`]). The states in the store are the ones that count: without its snapshots, a standby starts
+//! from those.
+
+mod worker;
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::io;
+use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use hedgerow_core::service::spec::{Engine, ServiceSpec};
+use hedgerow_replication::btrfs::{
+    BtrfsError, Image, Room, SnapshotError, Snapshots, Support, Unsupported, subvolume, support,
+};
+use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_replication::{CkptId, SealedManifest, Store, place};
+
+pub(super) use self::worker::LongFill;
+use super::folder::{Mark, forget_disk};
+use super::store_worker::{STATES, StoreWorkerError};
+use crate::hosted;
+
+const IMAGE: &str = ".hedgerow-image";
+/// An image that could not be mounted.
+const BROKEN_IMAGE: &str = ".hedgerow-image~broken";
+const FOLDER: &str = ".hedgerow-snapshots";
+/// A link that is about to get its place; then what was there.
+const NEXT_LINK: &str = ".hedgerow-link";
+/// An ordinary folder that is about to take the place of the link.
+const PLAIN: &str = ".hedgerow-plain";
+/// The beginning of the names of folders that are being removed.
+const OLD: &str = ".hedgerow-old-";
+/// A program may become another user by itself, and must then pass. Only the service sees the folder.
+const OPEN: u32 = 0o755;
+
+/// An image has so much more room than its state needs, bytes.
+const ROOM_BYTES: u64 = 64 << 20;
+/// A service may write as much as its state has at once, before its image grows, but at least and at most so many bytes.
+/// Such an image is larger than the state, and disks may be small.
+const SPARE_BYTES: RangeInclusive<u64> = 128 << 20..=1 << 30;
+
+/// The snapshots of one service.
+#[derive(Debug)]
+pub(super) struct StateSnapshots {
+    service: PathBuf,
+    image: Option<Image>,
+    pub(super) all: Snapshots,
+    /// The newest state that is a snapshot here, and in the store.
+    pub(super) newest: Option<SealedManifest>,
+    /// What [`subvolume::changed_in`] said just before that.
+    pub(super) changed_in: Option<u64>,
+    /// Whether the log says that the disk has no room for a larger image.
+    told_full: bool,
+}
+
+/// Why a state is not held as a snapshot.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum NoSnapshot {
+    /// This board makes none.
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
+    /// Something with btrfs failed.
+    #[error(transparent)]
+    Btrfs(#[from] BtrfsError),
+    /// The snapshot could not be written or read.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The state is not in the store.
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+    /// A link or a folder could not be made.
+    #[error("{path}: {source}", path = path.display())]
+    Io {
+        /// Which.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+}
+
+/// How the state of this service is to be held.
+pub(crate) fn engine_of(spec: &ServiceSpec) -> Engine {
+    // A service inside the program replaces its whole state folder with each checkpoint.
+    let hosted = spec.command.first().is_some_and(|program| **program == *hosted::COMMAND);
+    if hosted { Engine::Folder } else { spec.later.engine }
+}
+
+/// Whether this path, or the target of a link, is in a folder with snapshots.
+pub(super) fn leads_here(path: &Path) -> bool {
+    path.components().any(|part| part.as_os_str() == FOLDER)
+}
+
+/// Whether a state folder is a link to a subvolume that this board has made.
+pub(super) fn is_own_link(link: &Path) -> bool {
+    fs::read_link(link).is_ok_and(|target| leads_here(&target))
+}
+
+/// A free place for an ordinary folder beside `link`.
+pub(super) fn plain_place(link: &Path) -> Result<PathBuf, NoSnapshot> {
+    let plain = link.with_file_name(PLAIN);
+    remove(&plain).map_err(failed(&plain))?;
+    Ok(plain)
+}
+
+impl StateSnapshots {
+    /// Finds the snapshots of a service, and mounts their image if the board has started since.
+    fn find(service: &Path) -> Result<Option<Self>, NoSnapshot> {
+        let (folder, file) = (service.join(FOLDER), service.join(IMAGE));
+        for entry in fs::read_dir(service).into_iter().flatten().flatten() {
+            if entry.file_name().as_bytes().starts_with(OLD.as_bytes()) {
+                remove_soon(entry.path());
+            }
+        }
+        let image = match file.exists() {
+            true => Some(Image::open(&file, &folder, 0)?),
+            false if !folder.is_dir() => return Ok(None),
+            false if matches!(support(service), Ok(Support::Native)) => None,
+            // Somebody has deleted the image.
+            false => {
+                Image::remove(&file, &folder)?;
+                return Ok(None);
+            }
+        };
+        Self::at(service, image).map(Some)
+    }
+
+    /// Finds the snapshots of a service, or makes room for some.
+    fn make(service: &Path) -> Result<Self, NoSnapshot> {
+        if let Some(found) = Self::find(service)? {
+            return Ok(found);
+        }
+        fs::create_dir_all(service).map_err(failed(service))?;
+        let folder = service.join(FOLDER);
+        let image = match support(service)? {
+            Support::Image => Some(Image::open(&service.join(IMAGE), &folder, 0)?),
+            Support::Native => {
+                fs::create_dir_all(&folder).map_err(failed(&folder))?;
+                None
+            }
+        };
+        Self::at(service, image)
+    }
+
+    fn at(service: &Path, image: Option<Image>) -> Result<Self, NoSnapshot> {
+        let folder = service.join(FOLDER);
+        let all = Snapshots::open(&folder)?;
+        fs::set_permissions(&folder, Permissions::from_mode(OPEN)).map_err(failed(&folder))?;
+        let service = service.to_owned();
+        Ok(Self { service, image, all, newest: None, changed_in: None, told_full: false })
+    }
+
+    /// Whether the state folder `link` leads to these snapshots.
+    pub(super) fn is_at(&self, link: &Path) -> bool {
+        let live = fs::canonicalize(self.all.live());
+        live.is_ok_and(|live| fs::canonicalize(link).is_ok_and(|folder| folder == live))
+    }
+
+    /// Finds out which state in the store is a snapshot, too, so that only the difference must be written or read.
+    fn compare_with(&mut self, store: &Store) -> Result<(), BtrfsError> {
+        let states = self.all.states()?;
+        self.newest = states.iter().rev().find_map(|id| store.manifest(STATES, *id).ok());
+        Ok(())
+    }
+
+    /// Makes a state a snapshot. Of these, only the newest stays.
+    fn put(&mut self, to: SealedManifest, chunks: &dyn ChunkSource) -> Result<(), NoSnapshot> {
+        if self.newest.as_ref().is_some_and(|newest| newest.ckpt == to.ckpt) {
+            return Ok(());
+        }
+        if self.newest.is_none() {
+            // Nothing can be told about these, and the state needs their space.
+            self.all.keep(&[])?;
+        }
+        if let Some(image) = &self.image {
+            let Room { total, free } = image.room()?;
+            let needed = new_bytes(self.newest.as_ref(), &to) + ROOM_BYTES;
+            image.grow(total + needed.saturating_sub(free))?;
+        }
+        self.all.put(self.newest.as_ref(), &to, chunks, RestoreOptions::default())?;
+        Ok(self.keep(to)?)
+    }
+
+    /// Keeps this state as the one that the next delta starts from, and deletes the others.
+    pub(super) fn keep(&mut self, state: SealedManifest) -> Result<(), BtrfsError> {
+        let id = state.ckpt;
+        self.newest = Some(state);
+        self.all.keep(&[id])
+    }
+
+    /// Deletes all states but the newest that is in the store.
+    pub(super) fn forget_others(&self) -> Result<(), BtrfsError> {
+        let newest: Vec<CkptId> = self.newest.iter().map(|state| state.ckpt).collect();
+        self.all.keep(&newest)
+    }
+
+    /// Deletes all states. The next capture reads everything.
+    pub(super) fn forget(&mut self) -> Result<(), BtrfsError> {
+        (self.newest, self.changed_in) = (None, None);
+        self.all.keep(&[])
+    }
+
+    /// Gives the service room to write. It is told "no space" when the image is full.
+    pub(super) fn keep_room(&mut self) {
+        let keep = |image: &Image| {
+            let Room { total, free } = image.room()?;
+            image.keep_room((total - free).clamp(*SPARE_BYTES.start(), *SPARE_BYTES.end()))
+        };
+        let kept = self.image.as_ref().map_or(Ok(()), keep);
+        match &kept {
+            Err(error) if !self.told_full => {
+                tracing::warn!(%error, "a state folder may soon be full");
+            }
+            _ => {}
+        }
+        self.told_full = kept.is_err();
+    }
+
+    /// Gives the service a folder that is a copy of this snapshot, and lets `link` lead to it.
+    fn begin_from(&mut self, id: CkptId, link: &Path) -> Result<(), NoSnapshot> {
+        // The copy has no mark, and a crash must not make it the folder of another disk.
+        forget_disk(&self.service).map_err(failed(&self.service))?;
+        self.all.begin_from(id)?;
+        self.changed_in = None;
+        self.keep_room();
+        self.point(link).map_err(failed(link))
+    }
+
+    /// Gives the service an empty folder, and lets `link` lead to it.
+    fn begin_empty(&mut self, link: &Path) -> Result<(), NoSnapshot> {
+        // What an earlier service has left, and its operator has removed the link to.
+        subvolume::delete(&self.all.live())?;
+        self.all.begin_empty()?;
+        self.keep_room();
+        self.point(link).map_err(failed(link))
+    }
+
+    /// Makes `link` lead to the folder in which the service writes.
+    fn point(&self, link: &Path) -> io::Result<()> {
+        if self.is_at(link) {
+            return Ok(());
+        }
+        let next = self.service.join(NEXT_LINK);
+        discard(&next)?;
+        let above =
+            link.strip_prefix(&self.service).map_or(0, |path| path.components().count() - 1);
+        let up: PathBuf = std::iter::repeat_n("..", above).collect();
+        symlink(up.join(FOLDER).join("live"), &next)?;
+        place::put(&next, link)?;
+        discard(&next)
+    }
+
+    /// Renames the folder in which the service writes, and lets `aside` lead to it.
+    fn set_aside(&mut self, link: &Path, aside: &Path) -> Result<(), NoSnapshot> {
+        let live = self.all.live();
+        let name = aside.file_name().unwrap_or_default();
+        let kept = live.with_file_name(name);
+        remove(aside).and_then(|()| remove(&kept)).map_err(failed(aside))?;
+        forget_disk(&self.service).map_err(failed(&self.service))?;
+        let target = fs::read_link(link).map_err(failed(link))?.with_file_name(name);
+        symlink(target, aside).map_err(failed(aside))?;
+        fs::rename(&live, &kept).map_err(failed(&kept))?;
+        fs::remove_file(link).map_err(failed(link))
+    }
+
+    /// Removes the snapshots, and the folder of the service unless `link` leads there. Returns whether nothing is left:
+    /// a folder that was set aside stays.
+    fn remove(&mut self, link: Option<&Path>) -> Result<bool, NoSnapshot> {
+        self.forget()?;
+        if link.is_none_or(|link| !self.is_at(link)) {
+            subvolume::delete(&self.all.live())?;
+        }
+        let (folder, file) = (self.service.join(FOLDER), self.service.join(IMAGE));
+        if !subvolume::list(&folder)?.is_empty() {
+            return Ok(false);
+        }
+        match self.image {
+            Some(_) => Image::remove(&file, &folder)?,
+            None => remove(&folder).map_err(failed(&folder))?,
+        }
+        Ok(true)
+    }
+}
+
+/// How this board holds the state of the service in the folder `service`, for its operator. None if it holds none.
+pub(crate) fn told(service: &Path) -> Option<String> {
+    let link = Mark::read(service).ok().flatten().map(|mark| service.join(mark.state));
+    if link.as_deref().is_some_and(is_own_link) {
+        return Some("this board holds its state as snapshots".to_owned());
+    }
+    if service.join(FOLDER).exists() {
+        return Some("this board has a snapshot of its state ready for a start".to_owned());
+    }
+    link.filter(|link| link.exists()).map(|_| {
+        let why = support(service).err().map(|why| format!(", and can make no snapshots: {why}"));
+        format!("this board holds its state in an ordinary folder{}", why.unwrap_or_default())
+    })
+}
+
+/// Unmounts the images of all services in the folder `services`. No service may run there.
+pub(crate) fn unmount_all(services: &Path) {
+    for service in fs::read_dir(services).into_iter().flatten().flatten() {
+        if let Err(error) = unmount_service(&service.path()) {
+            tracing::warn!(%error, "the image of a state folder stays mounted");
+        }
+    }
+}
+
+fn unmount_service(service: &Path) -> Result<(), BtrfsError> {
+    Image::close(&service.join(IMAGE), &service.join(FOLDER))
+}
+
+/// The bytes of `to` that are not in `from`, with something for each entry and each chunk.
+fn new_bytes(from: Option<&SealedManifest>, to: &SealedManifest) -> u64 {
+    const RECORD_BYTES: u64 = 512;
+    let known: BTreeSet<_> = from.iter().flat_map(|from| from.chunks()).map(|(id, _)| id).collect();
+    let new = to.chunks().filter(|(id, _)| !known.contains(id));
+    let entries = to.entries.len() as u64 * RECORD_BYTES;
+    new.map(|(_, len)| u64::from(len) + RECORD_BYTES).sum::<u64>() + entries
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> NoSnapshot {
+    move |source| NoSnapshot::Io { path: path.to_owned(), source }
+}
+
+/// Removes what was a state folder, if it is there. The service need not wait for that.
+fn discard(path: &Path) -> io::Result<()> {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+    let old = path.with_file_name(format!("{OLD}{now}"));
+    match fs::rename(path, &old) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        renamed => renamed.map(|()| remove_soon(old)),
+    }
+}
+
+/// If the board dies meanwhile, `find` removes the rest.
+fn remove_soon(path: PathBuf) {
+    std::thread::spawn(move || remove(&path));
+}
+
+/// Removes a file, a link, or a folder with everything in it.
+fn remove(path: &Path) -> io::Result<()> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) => Err(error),
+    };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,322 @@
+//! When the store of a service makes snapshots, and when the service starts from one.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::service::spec::{Engine, ServiceSpec};
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::btrfs::Image;
+use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_replication::place::{self, Place, mount_below};
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::{ChunkId, SealedManifest, Store};
+
+use super::super::capture::state_bytes;
+use super::super::folder::{Mark, forget_disk};
+use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, named};
+use super::{
+    BROKEN_IMAGE, FOLDER, IMAGE, NoSnapshot, StateSnapshots, engine_of, failed, is_own_link,
+    new_bytes, remove, unmount_service,
+};
+
+/// A state is large from this size on, bytes …
+const LARGE_BYTES: u64 = 64 << 20;
+/// … or from this number of entries on.
+const LARGE_ENTRIES: usize = 10_000;
+/// How often a standby brings its snapshot up to date. A takeover writes what is missing.
+const FILL_EVERY: Duration = Duration::from_secs(10);
+/// How long a board does without snapshots after it could not make one.
+const AGAIN_AFTER: Duration = Duration::from_secs(600);
+
+/// A snapshot with much that is new, such as the first one. A thread of its own writes it: on a slow disk that takes
+/// minutes, and the store must confirm states meanwhile.
+#[derive(Debug)]
+pub(crate) struct LongFill {
+    id: CheckpointId,
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<Result<StateSnapshots, NoSnapshot>>>,
+}
+
+impl Drop for LongFill {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Release);
+    }
+}
+
+/// Chunks that can be read until the thread is told to stop.
+struct UntilStopped<'a>(&'a dyn ChunkSource, &'a AtomicBool);
+
+impl ChunkSource for UntilStopped<'_> {
+    fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
+        if self.1.load(Ordering::Acquire) {
+            Err(StoreError::Stopped)
+        } else {
+            self.0.read_chunk(id)
+        }
+    }
+}
+
+impl StoreWorker {
+    /// The snapshots of this instance, if this board has some. Mounts their image after a restart. If one is
+    /// being written, waits for it: to write the state anew would take longer.
+    pub(in crate::copies) fn snapshots(
+        &mut self,
+    ) -> Result<Option<&mut StateSnapshots>, NoSnapshot> {
+        self.end_long_fill(false);
+        if self.snapshots.is_none() && self.service.join(FOLDER).exists() {
+            self.snapshots = StateSnapshots::find(&self.service)?;
+            self.store()?;
+            if let (Some(store), Some(snapshots)) = (&self.store, &mut self.snapshots) {
+                snapshots.compare_with(store)?;
+            }
+        }
+        Ok(self.snapshots.as_mut())
+    }
+
+    /// A state has arrived on this standby. Makes it a snapshot now and then, so that a takeover has little to write.
+    pub(crate) fn fill(&mut self, spec: &ServiceSpec) {
+        let Some(state) = &spec.state else { return };
+        let writes = |fill: &LongFill| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
+        if self.long_fill.as_ref().is_some_and(writes) {
+            return;
+        }
+        self.end_long_fill(false);
+        if self.fill_next.is_some_and(|at| Instant::now() < at) {
+            return;
+        }
+        // Memory changes in many places, and its states are seconds apart.
+        let has_memory = spec.containers().is_some_and(|all| all.memory);
+        self.fill_next = (!has_memory).then(|| Instant::now() + FILL_EVERY);
+        let link = self.service.join(&**state);
+        if let Err(error) = self.fill_now(&link, engine_of(spec)) {
+            self.do_without(&error);
+        }
+    }
+
+    fn fill_now(&mut self, link: &Path, engine: Engine) -> Result<(), NoSnapshot> {
+        let Some(id) = self.complete()?.last().copied() else { return Ok(()) };
+        let state = self.state(id)?;
+        if !self.wants_snapshots(&state, link, engine)? {
+            return Ok(());
+        }
+        let base = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest.as_ref());
+        if base.is_some() && new_bytes(base, &state) < LARGE_BYTES {
+            return self.put_snapshot(state);
+        }
+        let stop = Arc::new(AtomicBool::new(false));
+        let (stopped, snapshots) = (stop.clone(), self.snapshots.take());
+        let (service, folder) = (self.service.clone(), self.folder().to_owned());
+        let write = move || {
+            let mut snapshots = snapshots.map_or_else(|| StateSnapshots::make(&service), Ok)?;
+            // The store goes on changing meanwhile.
+            let store = Store::open_to_read(&folder).map_err(StoreWorkerError::from)?;
+            snapshots.put(state, &UntilStopped(&store.chunks(STATES), &stopped))?;
+            Ok(snapshots)
+        };
+        let name = "hedgerow-snapshot".to_owned();
+        let thread = std::thread::Builder::new().name(name).spawn(write).map_err(failed(link))?;
+        self.long_fill = Some(LongFill { id, stop, thread: Some(thread) });
+        Ok(())
+    }
+
+    /// Waits for the thread that writes the first snapshot. `stop`: it need not finish.
+    pub(in crate::copies) fn end_long_fill(&mut self, stop: bool) {
+        let Some(mut first) = self.long_fill.take() else { return };
+        first.stop.store(stop, Ordering::Release);
+        match first.thread.take().map(JoinHandle::join) {
+            Some(Ok(Ok(snapshots))) => self.snapshots = Some(snapshots),
+            Some(Ok(Err(error))) if !stop => self.do_without(&error),
+            // The panic was printed.
+            _ => {}
+        }
+    }
+
+    fn do_without(&mut self, error: &NoSnapshot) {
+        self.fill_next = Some(Instant::now() + AGAIN_AFTER);
+        match error {
+            NoSnapshot::Unsupported(why) => {
+                tracing::debug!(instance = %self.instance, %why, "no snapshots here");
+            }
+            error => tracing::warn!(
+                instance = %self.instance, %error, "no snapshot of the state: a start here takes longer"
+            ),
+        }
+    }
+
+    fn state(&mut self, id: CheckpointId) -> Result<SealedManifest, NoSnapshot> {
+        Ok(self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?)
+    }
+
+    fn put_snapshot(&mut self, state: SealedManifest) -> Result<(), NoSnapshot> {
+        self.store()?;
+        match (&self.store, &mut self.snapshots) {
+            (Some(store), Some(snapshots)) => snapshots.put(state, &store.chunks(STATES)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the state is to be held as a snapshot.
+    fn wants_snapshots(
+        &mut self,
+        state: &SealedManifest,
+        link: &Path,
+        engine: Engine,
+    ) -> Result<bool, NoSnapshot> {
+        let is_large = state_bytes(state) >= LARGE_BYTES || state.entries.len() >= LARGE_ENTRIES;
+        let wants = match engine {
+            Engine::Folder => false,
+            Engine::Snapshots => true,
+            Engine::Auto => is_large || self.snapshots()?.is_some(),
+        };
+        Ok(wants && self.may_replace(link))
+    }
+
+    /// Whether the state folder is one that this board has made. A user's disk or link stays what it is.
+    fn may_replace(&self, link: &Path) -> bool {
+        let on_the_way = link.parent().and_then(|above| above.strip_prefix(&self.service).ok());
+        let [service, above] = [Some(&*self.service), link.parent()]
+            .map(|path| path.and_then(|path| fs::canonicalize(path).ok()));
+        let is_inside = match (service, above, on_the_way) {
+            (Some(service), Some(above), Some(way)) => above == service.join(way),
+            // It is not there yet.
+            _ => true,
+        };
+        let is_plain = !link.is_symlink() && Place::find(link).is_ok_and(|place| !place.is_fixed());
+        is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
+    }
+
+    /// Gives the service a folder with this state of the store, as a copy of a snapshot. Returns false if the state
+    /// must be written to an ordinary folder.
+    pub(in crate::copies) fn begin_from_snapshot(&mut self, id: CheckpointId, link: &Path) -> bool {
+        let begun = self.state(id).and_then(|state| {
+            if !self.wants_snapshots(&state, link, self.engine)? {
+                return Ok(false);
+            }
+            if self.snapshots()?.is_none() {
+                self.snapshots = Some(StateSnapshots::make(&self.service)?);
+            }
+            self.put_snapshot(state)?;
+            let Some(snapshots) = &mut self.snapshots else { return Ok(false) };
+            snapshots.begin_from(ckpt(id), link).map(|()| true)
+        });
+        begun.unwrap_or_else(|error| {
+            self.do_without(&error);
+            false
+        })
+    }
+
+    /// Gives a service that has no state yet an empty folder of which there can be snapshots, if its service file asks
+    /// for that.
+    pub(in crate::copies) fn begin_empty_with_snapshots(&mut self, link: &Path) -> bool {
+        if self.engine != Engine::Snapshots || link.is_symlink() || link.exists() {
+            return false;
+        }
+        let made = self.snapshots().map(|found| found.is_some()).and_then(|found| {
+            if !found {
+                self.snapshots = Some(StateSnapshots::make(&self.service)?);
+            }
+            self.snapshots.as_mut().map_or(Ok(()), |snapshots| snapshots.begin_empty(link))
+        });
+        made.map(|()| true).unwrap_or_else(|error| {
+            self.do_without(&error);
+            false
+        })
+    }
+
+    /// Lets the ordinary folder `plain` take the place of `link`, which leads to a subvolume.
+    pub(in crate::copies) fn replace_snapshots(
+        &mut self,
+        link: &Path,
+        plain: &Path,
+    ) -> Result<(), NoSnapshot> {
+        // Otherwise an ordinary folder would be one on the wrong disk.
+        forget_disk(&self.service).map_err(failed(&self.service))?;
+        place::put(plain, link).and_then(|_| remove(plain)).map_err(failed(link))?;
+        self.free_snapshots();
+        Ok(())
+    }
+
+    /// Gives the space of snapshots back that no start uses.
+    pub(in crate::copies) fn free_snapshots(&mut self) {
+        if let Err(error) = self.remove_snapshots() {
+            tracing::warn!(instance = %self.instance, %error, "snapshots of no use stay");
+        }
+    }
+
+    /// Does without an image that cannot be used. It is kept under another name.
+    pub(in crate::copies) fn abandon_snapshots(&mut self, link: &Path) -> Result<(), NoSnapshot> {
+        if is_own_link(link) {
+            self.unlink(link)?;
+        }
+        let [file, kept, folder] =
+            [IMAGE, BROKEN_IMAGE, FOLDER].map(|name| self.service.join(name));
+        if file.exists() {
+            Image::close(&file, &folder)?;
+            fs::rename(&file, &kept).map_err(failed(&file))?;
+            tracing::warn!(
+                "the image is kept as {}: remove it if you do not need it",
+                kept.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes a link whose folder is gone, so that the service can get another one.
+    pub(in crate::copies) fn unlink_if_dangling(&self, link: &Path) -> Result<(), NoSnapshot> {
+        if is_own_link(link) && !link.exists() { self.unlink(link) } else { Ok(()) }
+    }
+
+    fn unlink(&self, link: &Path) -> Result<(), NoSnapshot> {
+        // Otherwise an ordinary folder would be one on the wrong disk.
+        forget_disk(&self.service).map_err(failed(&self.service))?;
+        fs::remove_file(link).map_err(failed(link))
+    }
+
+    /// Removes the snapshots, unless they hold the folder of a service, or one that was set aside.
+    pub(in crate::copies) fn remove_snapshots(&mut self) -> Result<(), NoSnapshot> {
+        self.end_long_fill(true);
+        let mark = Mark::read(&self.service).ok().flatten();
+        let link = mark.map(|mark| self.service.join(mark.state));
+        if let Some(snapshots) = self.snapshots()?
+            && snapshots.remove(link.as_deref())?
+        {
+            self.snapshots = None;
+        }
+        Ok(())
+    }
+
+    /// The service has left this board, and its processes have ended. Unmounts what it has left here, so that its user
+    /// can remove it.
+    pub(in crate::copies) fn unmount_unless_begun(&mut self) {
+        if self.has_begun || self.long_fill.is_some() {
+            return;
+        }
+        self.snapshots = None;
+        if let Err(error) = unmount_service(&self.service) {
+            tracing::warn!(instance = %self.instance, %error, "the image of a removed service stays mounted");
+        }
+    }
+
+    /// Sets the folder of the service aside, if it is a subvolume. Returns whether it was.
+    pub(in crate::copies) fn set_live_aside(
+        &mut self,
+        link: &Path,
+        aside: &Path,
+    ) -> Result<bool, NoSnapshot> {
+        match self.snapshots()?.filter(|snapshots| snapshots.is_at(link)) {
+            Some(snapshots) => snapshots.set_aside(link, aside).map(|()| true),
+            None => Ok(false),
+        }
+    }
+
+    /// The state from which the next snapshot is made. The store must keep it.
+    pub(in crate::copies) fn snapshot_state(&self) -> Option<CheckpointId> {
+        let newest = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest.as_ref());
+        let filling = self.long_fill.as_ref().map(|fill| fill.id);
+        newest.map(|state| named(state.ckpt)).or(filling)
+    }
+}

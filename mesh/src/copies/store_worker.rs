@@ -1,0 +1,533 @@
+//! The stores of this board: one for each instance, and each with its own thread.
+//!
+//! Only its own thread uses a store, for one job after another. So captures, packing, the end of a fetch and
+//! the removal of old states never meet. And a slow disk job delays neither another instance nor the driver.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Engine;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Name;
+use hedgerow_replication::delta::Index;
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_replication::{CkptId, Store, StoreConfig};
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::files::sync_folder;
+use rustix::fs::{FlockOperation, flock, statvfs};
+use tokio::sync::{mpsc, oneshot};
+
+use super::capture::Tracked;
+use super::emptied::Weight;
+use super::snapshots::{LongFill, StateSnapshots};
+use crate::board::home::{COPIES, SERVICES};
+
+/// The name of the one instance in each store.
+pub(crate) const STATES: &str = "states";
+/// Jobs that wait for one store.
+const JOBS_MAX: usize = 64;
+/// How long the threads of a node that was just dropped may take to end.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+/// A disk with less free space is nearly full, bytes. `status` warns at the same limit …
+const FREE_BYTES_MIN: u64 = 100 << 20;
+/// … but on a small disk, only this part of it must be free.
+const FREE_PART_MIN: u64 = 10;
+/// How often the node is told that the disk is still nearly full.
+const ROOM_AGAIN: Duration = Duration::from_secs(5);
+
+type Job = Box<dyn FnOnce(&mut StoreWorker) + Send>;
+
+/// A store cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum StoreWorkerError {
+    /// A folder could not be created, read or moved.
+    #[error("{path}: {source}; check the disk")]
+    Io {
+        /// Which.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The store reports an error.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The store's thread has too many jobs, or is gone.
+    #[error("the store of {0} does not keep up: is its disk failing?")]
+    Stuck(Instance),
+}
+
+/// All stores. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreWorkers {
+    root: PathBuf,
+    /// The folder with one folder for each service.
+    services: PathBuf,
+    queues: Arc<Mutex<BTreeMap<Instance, Queue>>>,
+    /// Only one process, and one node in it, uses these stores at a time.
+    lock: Arc<File>,
+    tells: Tells,
+}
+
+/// The channel on which the node is told about unreadable states, once there is one.
+type Tells = Arc<OnceLock<mpsc::WeakSender<Input>>>;
+
+/// The queue of jobs for one store.
+#[derive(Clone, Debug)]
+pub(crate) struct Queue {
+    instance: Instance,
+    jobs: mpsc::Sender<Job>,
+}
+
+/// A store, as its jobs see it.
+#[derive(Debug)]
+pub(crate) struct StoreWorker {
+    pub(super) instance: Instance,
+    folder: PathBuf,
+    pub(super) store: Option<Store>,
+    /// The folder of the service.
+    pub(super) service: PathBuf,
+    /// How the state of the service is to be held.
+    pub(crate) engine: Engine,
+    /// Whether the service has begun here since it last left this board.
+    pub(crate) has_begun: bool,
+    pub(super) snapshots: Option<StateSnapshots>,
+    pub(super) long_fill: Option<LongFill>,
+    /// When the next snapshot of an arriving state is due.
+    pub(super) fill_next: Option<Instant>,
+    /// What the last capture has learned about the state folder.
+    pub(super) previous: Option<Tracked>,
+    /// Finds moved content for the deltas that this board sends.
+    pub(super) index: Index,
+    /// The newest state, and how much it holds.
+    pub(super) weight: Option<(CheckpointId, Weight)>,
+    /// A transfer did not fit its ancestor, so whole states are fetched until one is stored.
+    pub(super) without_ancestor: bool,
+    /// When the node was last told that the disk is nearly full.
+    told_full: Option<Instant>,
+    tells: Tells,
+}
+
+impl StoreWorkers {
+    /// From now on the node is told about unreadable states.
+    pub(super) fn tell(&self, inputs: &mpsc::Sender<Input>) {
+        let _ = self.tells.set(inputs.downgrade());
+    }
+
+    /// Opens every store below `home`, and lists its complete states. Blocks.
+    pub(crate) fn open(home: &Path) -> Result<(Self, Held), StoreWorkerError> {
+        let root = home.join(COPIES);
+        let failed = |path: &Path| {
+            let path = path.to_owned();
+            move |source| StoreWorkerError::Io { path, source }
+        };
+        own_folder(&root).map_err(failed(&root))?;
+        let path = root.join(".lock");
+        let lock = File::create(&path).and_then(lock_soon).map_err(failed(&path))?;
+        let (queues, tells) = (Arc::default(), Tells::default());
+        let services = home.join(SERVICES);
+        let store_workers =
+            Self { root: root.clone(), services, queues, lock: Arc::new(lock), tells };
+        let mut held = Held::new();
+        for entry in fs::read_dir(&root).map_err(failed(&root))? {
+            let name = entry.map_err(failed(&root))?.file_name();
+            let Some(instance) = name.to_str().and_then(instance_of) else { continue };
+            let mut worker = store_workers.worker(&instance);
+            match worker.complete() {
+                Ok(states) if states.is_empty() => {}
+                Ok(states) => drop(held.insert(instance.clone(), states.into_iter().collect())),
+                Err(error) => tracing::error!(%instance, %error, "a store cannot be used"),
+            }
+            let queue = store_workers.start(&mut store_workers.all(), worker)?;
+            // After a reboot, their image must be mounted before anybody looks for the state folder.
+            queue.put(|worker| {
+                if let Err(error) = worker.snapshots() {
+                    tracing::error!(instance = %worker.instance, %error, "its snapshots cannot be used");
+                }
+            });
+        }
+        Ok((store_workers, held))
+    }
+
+    /// When the states in the stores came there, for the node. Blocks.
+    pub(crate) fn dates(&self) -> Vec<Input> {
+        let queues: Vec<Queue> = self.all().values().cloned().collect();
+        let dates = queues.into_iter().filter_map(|queue| {
+            let states = queue.wait(StoreWorker::dates).ok()?;
+            let (instance, states) = (queue.instance, List::capped(states.into_iter().rev()));
+            (!states.is_empty()).then_some(Input::Dated { instance, states })
+        });
+        dates.collect()
+    }
+
+    /// The queue of an instance's store; the store is made when it is first used.
+    pub(crate) fn of(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
+        let mut all = self.all();
+        match all.get(instance) {
+            Some(queue) => Ok(queue.clone()),
+            None => self.start(&mut all, self.worker(instance)),
+        }
+    }
+
+    /// The queue of an instance's store, if there is one.
+    pub(crate) fn known(&self, instance: &Instance) -> Option<Queue> {
+        self.all().get(instance).cloned()
+    }
+
+    fn worker(&self, instance: &Instance) -> StoreWorker {
+        StoreWorker {
+            instance: instance.clone(),
+            folder: self.root.join(format!("{}.{}", instance.service, instance.ordinal)),
+            store: None,
+            service: self.services.join(instance.to_string()),
+            engine: Engine::Auto,
+            has_begun: false,
+            snapshots: None,
+            long_fill: None,
+            fill_next: None,
+            previous: None,
+            index: Index::default(),
+            weight: None,
+            without_ancestor: false,
+            told_full: None,
+            tells: self.tells.clone(),
+        }
+    }
+
+    fn start(
+        &self,
+        all: &mut BTreeMap<Instance, Queue>,
+        mut worker: StoreWorker,
+    ) -> Result<Queue, StoreWorkerError> {
+        let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
+        let instance = worker.instance.clone();
+        let path = worker.folder.clone();
+        let lock = self.lock.clone();
+        let serve = move || {
+            while let Some(job) = queue.blocking_recv() {
+                if catch_unwind(AssertUnwindSafe(|| job(&mut worker))).is_err() {
+                    // The panic was printed. The data in memory may be wrong, so the store is opened again
+                    // from the disk.
+                    (worker.store, worker.previous, worker.snapshots) = (None, None, None);
+                }
+            }
+            drop((worker, lock));
+        };
+        std::thread::Builder::new()
+            .name("hedgerow-copies".to_owned())
+            .spawn(serve)
+            .map_err(|source| StoreWorkerError::Io { path, source })?;
+        let queue = Queue { instance: instance.clone(), jobs };
+        all.insert(instance, queue.clone());
+        Ok(queue)
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Instance, Queue>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    /// Gives the store's thread a job, if there is room. Does not wait for it.
+    pub(crate) fn put(&self, job: impl FnOnce(&mut StoreWorker) + Send + 'static) -> bool {
+        self.jobs.try_send(Box::new(job)).is_ok()
+    }
+
+    /// Gives the store's thread a job, and waits for the result.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut StoreWorker) -> T + Send + 'static,
+    ) -> Result<T, StoreWorkerError> {
+        let (answer, outcome) = oneshot::channel();
+        // The caller may have gone away meanwhile.
+        let job: Job = Box::new(move |worker| drop(answer.send(work(worker))));
+        self.jobs.send(job).await.map_err(|_| self.stuck())?;
+        outcome.await.map_err(|_| self.stuck())
+    }
+
+    /// Like `run`, for a thread that may block.
+    pub(crate) fn wait<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut StoreWorker) -> T + Send + 'static,
+    ) -> Result<T, StoreWorkerError> {
+        let (answer, outcome) = oneshot::channel();
+        let job: Job = Box::new(move |worker| drop(answer.send(work(worker))));
+        self.jobs.blocking_send(job).map_err(|_| self.stuck())?;
+        outcome.blocking_recv().map_err(|_| self.stuck())
+    }
+
+    fn stuck(&self) -> StoreWorkerError {
+        StoreWorkerError::Stuck(self.instance.clone())
+    }
+}
+
+impl StoreWorker {
+    /// The store. It is opened if necessary. A store that cannot be read is moved aside, and a new one is
+    /// created.
+    pub(super) fn store(&mut self) -> Result<&mut Store, StoreWorkerError> {
+        if self.store.is_none() {
+            self.store = Some(self.open()?);
+        }
+        self.store.as_mut().ok_or_else(|| StoreWorkerError::Stuck(self.instance.clone()))
+    }
+
+    /// The store and the last capture, borrowed separately.
+    pub(super) fn parts(&mut self) -> Result<(&mut Store, &mut Option<Tracked>), StoreWorkerError> {
+        self.store()?;
+        let Self { store: Some(store), previous, instance: _, .. } = self else {
+            return Err(StoreWorkerError::Stuck(self.instance.clone()));
+        };
+        Ok((store, previous))
+    }
+
+    /// The store and the index of moved content, borrowed separately.
+    pub(super) fn store_and_index(&mut self) -> Result<(&Store, &mut Index), StoreWorkerError> {
+        self.store()?;
+        let stuck = || StoreWorkerError::Stuck(self.instance.clone());
+        Ok((self.store.as_ref().ok_or_else(stuck)?, &mut self.index))
+    }
+
+    /// The complete states, oldest first.
+    pub(super) fn complete(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
+        Ok(self.store()?.states(STATES).iter().map(|state| named(state.ckpt)).collect())
+    }
+
+    /// When the complete states came here by the clock of that time, unix seconds, rounded up; oldest state first.
+    fn dates(&mut self) -> Vec<(CheckpointId, u64)> {
+        let states = self.complete().unwrap_or_default().into_iter();
+        let Some(store) = &self.store else { return Vec::new() };
+        let date = |id: CheckpointId| {
+            let since = store.arrived(STATES, ckpt(id))?.duration_since(UNIX_EPOCH).ok()?;
+            Some((id, since.as_secs() + u64::from(since.subsec_nanos() > 0)))
+        };
+        states.filter_map(date).collect()
+    }
+
+    /// Tells the node if the disk is nearly full, so that it removes what it needs least. Not more often than the
+    /// node's answer may take.
+    pub(super) fn watch_room(&mut self) {
+        let told = self.told_full.is_some_and(|at| at.elapsed() < ROOM_AGAIN);
+        // A takeover without a snapshot writes the whole state once more.
+        let next = self.weight.filter(|_| self.snapshots.is_none());
+        let next = next.map_or(0, |(_, weight)| weight.bytes());
+        if told || !(is_nearly_full(&self.folder) || has_less(&self.folder, next)) {
+            return;
+        }
+        self.told_full = Some(Instant::now());
+        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(Input::DiskNearlyFull);
+        }
+    }
+
+    /// Removes all states but these, and those that the store keeps anyway.
+    pub(super) fn keep(&mut self, states: &[CheckpointId]) -> Result<(), StoreWorkerError> {
+        if !states.is_empty() {
+            let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
+            let pinned: Vec<CkptId> = kept.map(ckpt).collect();
+            let full = is_nearly_full(&self.folder);
+            self.store()?.save_room(full);
+            let report = match self.store()?.gc(STATES, &pinned) {
+                Err(error) if error.is_loss() => return self.condemn_unreadable(),
+                done => done?,
+            };
+            for id in &report.rotten {
+                tracing::error!(instance = %self.instance, chunk = %id, "a stored chunk is rotten: suspect the disk");
+            }
+            return Ok(());
+        }
+        (self.previous, self.weight, self.has_begun) = (None, None, false);
+        if let Err(error) = self.remove_snapshots() {
+            tracing::warn!(instance = %self.instance, %error, "the snapshots of a service stay");
+        }
+        self.store()?.forget(STATES)?;
+        self.store = None;
+        match fs::remove_dir_all(&self.folder) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                Err(StoreWorkerError::Io { path: self.folder.clone(), source })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Handles the states whose lists of files cannot be read. Otherwise nothing could be removed any more.
+    fn condemn_unreadable(&mut self) -> Result<(), StoreWorkerError> {
+        for id in self.complete()? {
+            let read = self.store()?.manifest(STATES, ckpt(id));
+            if read.is_err_and(|error| error.is_loss()) {
+                self.condemn(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the newest state, and [condemns](Self::condemn) it if it is damaged.
+    pub(crate) fn check_newest(&mut self) {
+        let newest = self.complete().map(|mut all| all.pop());
+        if let Err(error) = newest.and_then(|id| id.map_or(Ok(()), |id| self.condemn(id))) {
+            tracing::error!(instance = %self.instance, %error, "its newest state cannot be checked");
+        }
+    }
+
+    /// Handles a state that cannot be read. The lost states are removed from the index, and the node is told.
+    /// Otherwise it would go on offering them or starting from them. Blocks.
+    pub(super) fn condemn(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
+        // Files that are unchanged since the last capture must be read again.
+        self.previous = None;
+        let was_there = self.complete()?.contains(&id);
+        let lost: Vec<CheckpointId> =
+            self.store()?.condemn(STATES, ckpt(id))?.into_iter().map(named).collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        // A late caller may ask for a state that was removed long ago.
+        if was_there {
+            tracing::error!(instance = %self.instance, ?lost, "states here cannot be read: suspect the disk");
+        }
+        // If there are too many, the newest ones matter.
+        let states = List::capped(lost.into_iter().rev());
+        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(Input::Spoilt { instance: self.instance.clone(), states });
+        }
+        Ok(())
+    }
+
+    /// Tells the node to keep this state, since most of its files are gone.
+    pub(super) fn tell_full(&self, state: CheckpointId) {
+        if let Some(inputs) = self.tells.get().and_then(mpsc::WeakSender::upgrade) {
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(Input::Emptied { instance: self.instance.clone(), state });
+        }
+    }
+
+    /// The folder for temporary files of transfers.
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    fn open(&self) -> Result<Store, StoreWorkerError> {
+        let folder = &self.folder;
+        let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
+        let open = || -> Result<Store, StoreWorkerError> {
+            own_folder(folder).map_err(failed)?;
+            let disk = OsVfs::new(folder).map_err(failed)?;
+            Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
+        };
+        let store = match open() {
+            Err(StoreWorkerError::Store(error)) => {
+                let aside = folder.with_file_name(format!(
+                    "{}.{}~broken-{}",
+                    self.instance.service,
+                    self.instance.ordinal,
+                    unix_now()
+                ));
+                tracing::error!(
+                    instance = %self.instance, %error, aside = %aside.display(),
+                    "the copies of this instance cannot be read: they were moved aside and count as \
+                     lost here; check the disk"
+                );
+                fs::rename(folder, &aside).map_err(failed)?;
+                open()?
+            }
+            other => other?,
+        };
+        for place in &store.report().damaged {
+            tracing::error!(instance = %self.instance, place, "a part of the copies is rotten: suspect the disk");
+        }
+        Ok(store)
+    }
+}
+
+/// Creates a folder, if necessary, and makes its name durable. An empty folder is created anew: an earlier
+/// process may have failed to sync its name, and the next sync would still report success. Files are only put
+/// into a folder whose sync succeeded, so the name of any other folder is durable.
+fn own_folder(folder: &Path) -> io::Result<()> {
+    // An error means that the folder is not empty, or does not exist.
+    let _ = fs::remove_dir(folder);
+    match fs::create_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        made => made.and_then(|()| sync_folder(folder)),
+    }
+}
+
+/// The store's name for a state.
+pub(crate) fn ckpt(id: CheckpointId) -> CkptId {
+    CkptId { epoch: id.epoch.0, seq: id.seq }
+}
+
+/// The node's name for a state.
+pub(crate) fn named(ckpt: CkptId) -> CheckpointId {
+    CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
+}
+
+/// Parses `NAME.ORDINAL`. Other entries of the folder are not stores.
+fn instance_of(name: &str) -> Option<Instance> {
+    let (service, ordinal) = name.rsplit_once('.')?;
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
+    let good =
+        service.starts_with(|c: char| c.is_ascii_alphanumeric()) && service.chars().all(plain);
+    let instance = Instance { service: Name::capped(service), ordinal: ordinal.parse().ok()? };
+    (good && name == format!("{}.{}", instance.service, instance.ordinal)).then_some(instance)
+}
+
+/// Whether the disk with this folder has less room than that. False if that cannot be found out.
+fn has_less(folder: &Path, bytes: u64) -> bool {
+    statvfs(folder).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < bytes)
+}
+
+/// Whether the disk with this folder has hardly any room left. False if that cannot be found out.
+fn is_nearly_full(folder: &Path) -> bool {
+    statvfs(folder).is_ok_and(|disk| {
+        let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+        free < FREE_BYTES_MIN.min(all / FREE_PART_MIN)
+    })
+}
+
+fn lock_soon(file: File) -> io::Result<File> {
+    const STEP: Duration = Duration::from_millis(20);
+    let mut waited = Duration::ZERO;
+    loop {
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(file),
+            Err(rustix::io::Errno::WOULDBLOCK) if waited < LOCK_WAIT => {
+                std::thread::sleep(STEP);
+                waited += STEP;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn the_name_of_an_empty_folder_is_not_trusted_and_no_other_is_touched() {
+        let name = format!("hedgerow-own-folder-{}", std::process::id());
+        let folder = std::env::temp_dir().join(name);
+        own_folder(&folder).unwrap();
+        // As long as the folder is open, its inode number is not used again.
+        let found = File::open(&folder).unwrap();
+        own_folder(&folder).unwrap();
+        assert_ne!(found.metadata().unwrap().ino(), fs::metadata(&folder).unwrap().ino());
+        fs::write(folder.join("pack"), "a state").unwrap();
+        own_folder(&folder).unwrap();
+        assert_eq!(fs::read_to_string(folder.join("pack")).unwrap(), "a state");
+        fs::remove_dir_all(folder).unwrap();
+    }
+}

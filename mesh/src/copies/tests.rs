@@ -1,0 +1,122 @@
+//! Two boards, each with real stores and a real swarm on the loopback interface.
+
+mod bulk;
+mod captures;
+mod deltas;
+mod folders;
+mod older;
+mod snapshots;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::{Begin, Capture};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Name;
+use hedgerow_replication::capture::OpenFiles;
+
+use super::capture::{CaptureFailure, Freezer, Frozen, capture_as};
+use super::folder::{self, Begun};
+use super::store_worker::{Queue, StoreWorker, StoreWorkers};
+
+/// The first start of a service.
+const ANEW: Begin = Begin::Empty { anew: true };
+/// The restart of a service that syncs its files itself.
+const GO_ON: Begin = Begin::GoOn { after_power_cut: None };
+
+/// A data folder that is deleted after the test.
+struct Home(PathBuf);
+
+impl Home {
+    fn new() -> Self {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("hedgerow-copies-{}-{number}", std::process::id());
+        let path = std::env::temp_dir().join(name);
+        fs::create_dir_all(&path).unwrap();
+        Self(path)
+    }
+
+    fn service(&self) -> PathBuf {
+        self.0.join("services/shop")
+    }
+
+    fn state(&self) -> PathBuf {
+        self.service().join("state")
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+fn shop() -> Instance {
+    Instance { service: Name::capped("shop"), ordinal: 0 }
+}
+
+fn id(epoch: u64, seq: u64) -> CheckpointId {
+    CheckpointId { epoch: Epoch(epoch), seq }
+}
+
+/// A service that does not run.
+struct NothingRuns;
+
+impl Freezer for NothingRuns {
+    fn open_files(&self) -> OpenFiles {
+        OpenFiles::none()
+    }
+
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String> {
+        Ok(None)
+    }
+}
+
+/// Runs a job on the thread of a store.
+async fn on<T: Send + 'static>(
+    queue: &Queue,
+    work: impl FnOnce(&mut StoreWorker) -> T + Send + 'static,
+) -> T {
+    queue.run(work).await.unwrap()
+}
+
+async fn begin(queue: &Queue, service: &Path, epoch: u64, how: Begin) -> Begun {
+    let service = service.to_owned();
+    fs::create_dir_all(&service).unwrap();
+    on(queue, move |worker| folder::begin(worker, &service, "state", Epoch(epoch), how))
+        .await
+        .unwrap()
+}
+
+async fn captured(
+    queue: &Queue,
+    service: &Path,
+    id: CheckpointId,
+) -> Result<Capture, CaptureFailure> {
+    let service = service.to_owned();
+    on(queue, move |worker| capture_as(worker, &service, (id, None), false, &NothingRuns)).await
+}
+
+async fn complete(queue: &Queue) -> Vec<CheckpointId> {
+    on(queue, |worker| worker.complete().unwrap()).await
+}
+
+/// A board without a network.
+fn stores(home: &Home) -> (StoreWorkers, Queue) {
+    let (store_workers, _held) = StoreWorkers::open(&home.0).unwrap();
+    let queue = store_workers.of(&shop()).unwrap();
+    (store_workers, queue)
+}
+
+/// Bytes that do not compress.
+fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&seed.to_le_bytes());
+    let mut out = vec![0; bytes];
+    hasher.finalize_xof().fill(&mut out);
+    out
+}

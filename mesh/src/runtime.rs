@@ -1,0 +1,312 @@
+//! The instances on this board: a small thread for each one, between its shim and the driver.
+//!
+//! The node decides. This module carries out `Start`, `Extend`, `Thaw`, `Stop` and `Commit`, and reports the
+//! results. A thread ([`worker`]) sleeps until its shim or the driver has something for it. It decides
+//! nothing: the shim keeps the deadline, even if this thread or the whole agent is gone.
+
+mod backend;
+mod checks;
+#[cfg(feature = "containers")]
+mod containers;
+mod drills;
+pub(crate) mod everywhere;
+mod freezer;
+mod gate;
+mod health;
+pub(crate) mod hosts;
+mod in_process;
+mod inspect;
+mod locked_out;
+#[cfg(not(feature = "containers"))]
+mod no_containers;
+mod ownership;
+mod processes;
+mod shims;
+mod state;
+mod worker;
+mod workers;
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{Begin, CommitOutcome, Report};
+use hedgerow_core::parts::failover::active::Found;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_core::trust::record::Name;
+use hedgerow_network::swarm::Swarm;
+use hedgerow_shim::instance::DataFolder;
+use hedgerow_shim::process::{ProcessRuntime, Runtime as _, RuntimeError};
+use hedgerow_shim::{instance, process, run_folder};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use self::backend::{Backend, Backends, Job, Run};
+use self::checks::Checks;
+#[cfg(feature = "containers")]
+pub(crate) use self::containers::images::Images;
+use self::drills::Drills;
+use self::everywhere::Everywhere;
+use self::gate::Gate;
+use self::hosts::Hosts;
+#[cfg(not(feature = "containers"))]
+pub(crate) use self::no_containers::Images;
+use self::shims::{Shims, ports_of};
+use self::state::State;
+use self::workers::Order;
+pub(crate) use self::workers::Workers;
+use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
+use crate::copies::store_worker::StoreWorkers;
+
+const NO_KEY: &str = "no board that is up has the key for its secrets: start the board on which it was ordered, or `hedgerow run` its file again";
+pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
+/// Reports that wait for the driver.
+pub(crate) const REPORTS_MAX: usize = 256;
+
+/// A report about an instance.
+pub(crate) type Reported = (Instance, Report);
+
+/// The instances that run here, or are being started or stopped.
+#[derive(Debug)]
+pub(crate) struct Workloads {
+    backends: Backends,
+    /// The folder with one folder for each service.
+    services: PathBuf,
+    store_workers: StoreWorkers,
+    workers: Workers,
+    checks: Checks,
+    pub(super) everywhere: Everywhere,
+    drills: Arc<Drills>,
+}
+
+/// The parameters of a start.
+pub(crate) struct Start {
+    pub(crate) instance: Instance,
+    pub(crate) epoch: Epoch,
+    pub(crate) until: Time,
+    pub(crate) kill_bound: Duration,
+    /// The digest of the specification in the order.
+    pub(crate) digest: Digest16,
+    /// The specification with its secrets. None: this board lacks their key.
+    pub(crate) spec: Option<ServiceSpec>,
+    pub(crate) begin: Begin,
+    /// Whether this is a new version that must show that it works.
+    pub(crate) on_trial: bool,
+    /// Whether the former active has failed.
+    pub(crate) taken_over: bool,
+}
+
+impl Workloads {
+    /// Finds the instances that an earlier agent left running, goes on with them, and reports them.
+    pub(crate) fn open(
+        shim: &Path,
+        home: &Path,
+        node: NodeId,
+        store_workers: StoreWorkers,
+        hosts: Hosts,
+    ) -> Result<(Self, mpsc::Receiver<Reported>), RuntimeError> {
+        let disk = home.join(RUN);
+        let folder = run_folder::open(home, &node.to_string()).unwrap_or_else(|why| {
+            tracing::warn!(
+                "the sockets and leases of services are on the disk, in {}, because there is no tmpfs for \
+                 them ({why}): if the disk stalls, a service may run on for that long after its lease",
+                disk.display()
+            );
+            disk.clone()
+        });
+        let mut own = FOLDERS.map(str::to_owned).to_vec();
+        own.push(folder.display().to_string());
+        let launcher = ProcessRuntime::new(shim, &folder)?
+            .with_disk(&disk)
+            .hiding(DataFolder { path: home.to_owned(), own });
+        point_to(&folder, &disk);
+        let (reports, reported) = mpsc::channel(REPORTS_MAX);
+        let (services, workers) = (home.join(SERVICES), Workers::new(reports));
+        let backends = Backends {
+            shims: Shims { launcher, disk, node, tasks: Handle::current() },
+            has_shim: !shim.as_os_str().is_empty(),
+            hosts,
+            images: Images::at(home, node),
+        };
+        let drills = Drills::new(home, &backends, workers.clone());
+        let everywhere = Everywhere::start(backends.clone(), services.clone());
+        let workloads = Self {
+            backends,
+            everywhere,
+            services,
+            store_workers,
+            workers,
+            checks: Checks::default(),
+            drills,
+        };
+        for found in workloads.backends.shims.launcher.adopt()? {
+            workloads.go_on(found);
+        }
+        Ok((workloads, reported))
+    }
+
+    /// The handle for other parts that deal with running instances.
+    pub(crate) fn workers(&self) -> Workers {
+        self.workers.clone()
+    }
+
+    /// The images of this board.
+    pub(crate) fn images(&self) -> Option<Arc<Images>> {
+        self.backends.images.clone()
+    }
+
+    /// The folder of an instance.
+    pub(crate) fn folder(&self, instance: &Instance) -> PathBuf {
+        self.services.join(instance.to_string())
+    }
+
+    fn go_on(&self, found: process::Found) {
+        match found {
+            process::Found::Running(mut handle) => {
+                let Ok(what) = instance::Instance::load(handle.files()) else {
+                    tracing::warn!(
+                        "a shim without a readable instance file: it ends with its lease"
+                    );
+                    return;
+                };
+                let key = Instance { service: Name::capped(&what.service), ordinal: what.ordinal };
+                let epoch = Epoch(what.epoch);
+                let spec = Digest16::parse(&what.spec);
+                let found = Found { epoch, spec, ports: ports_of(&what) };
+                let is_everywhere = everywhere::ORDINALS.contains(&key.ordinal);
+                let workers = if is_everywhere { &self.everywhere.workers } else { &self.workers };
+                // The driver reads only after all were found. An instance without room in the queue is not
+                // reported.
+                if workers.report(&key, Report::Found(found)) {
+                    let _ = handle.status();
+                    let backend = self.backends.of_shim(&what);
+                    workers.spawn((key, epoch), true, move |thread| {
+                        Ok(backend.adopt(thread, &what, *handle))
+                    });
+                }
+            }
+            process::Found::Unclear { error, .. } => tracing::warn!(%error, "an unclear shim"),
+            // The instance has ended or died.
+            _ => {}
+        }
+    }
+
+    /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
+    pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
+        self.drills.cancel();
+        let Start { instance, epoch, until, kill_bound, digest, spec, begin, on_trial, taken_over } =
+            start;
+        let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin, taken_over };
+        let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
+        let workers = self.workers.clone();
+        self.workers.spawn((instance, epoch), false, move |thread| {
+            let (backend, job) = job?;
+            let _gate = (on_trial && !job.spec.later.health.is_given())
+                .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
+            backend.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state)
+        });
+    }
+
+    /// Checks whether an instance could be started here, and reports the result. There is no report if this
+    /// program has just started and may still register the service.
+    pub(crate) fn check(
+        &self,
+        instance: Instance,
+        order: SpecHash,
+        spec: Option<ServiceSpec>,
+        swarm: &Swarm,
+    ) {
+        let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
+        let drills = self.drills.clone();
+        if drills.take_doubt(&instance)
+            && let Some(store) = self.store_workers.known(&instance)
+        {
+            store.put(|worker| worker.check_newest());
+        }
+        self.checks.spawn(instance.clone(), move || {
+            let result = match &job {
+                Ok((backend, job)) => backend.check(job),
+                Err(why) => Some(Err(why.clone())),
+            };
+            let Some(result) = result else { return };
+            if let (Ok(()), Ok((_, job))) = (&result, &job) {
+                drills.stands_by(job, order);
+            }
+            workers.report(&instance, Report::Checked { order, result });
+        });
+    }
+
+    fn job(
+        &self,
+        instance: &Instance,
+        spec: Option<ServiceSpec>,
+        swarm: &Swarm,
+    ) -> Result<(Arc<dyn Backend>, Job), String> {
+        let (spec, folder) = (Box::new(spec.ok_or(NO_KEY)?), self.folder(instance));
+        Ok((
+            self.backends.of(&spec)?,
+            Job { instance: instance.clone(), spec, folder, swarm: swarm.clone() },
+        ))
+    }
+
+    /// Removes images that none of these containers needs, now and then.
+    pub(crate) fn tidy(&self, containers: Vec<String>) {
+        if let Some(images) = &self.backends.images {
+            images.tidy([containers, self.everywhere.containers()].concat());
+        }
+    }
+
+    /// Tells an instance that its lease was extended.
+    pub(crate) fn extend(&self, instance: &Instance, until: Time) {
+        self.workers.extend(instance, until);
+    }
+
+    /// Lets a frozen instance go on.
+    pub(crate) fn thaw(&self, instance: &Instance) {
+        self.workers.goes_on(instance);
+        self.workers.tell(instance, Order::Thaw);
+    }
+
+    /// Stops an instance. There is no report if it does not run.
+    pub(crate) fn stop(&self, instance: &Instance, kill: bool) {
+        if kill {
+            // A service that stands still for its last capture must not go on before it dies.
+            if !self.workers.tell(instance, Order::Kill) {
+                self.workers.goes_on(instance);
+            }
+        } else {
+            self.workers.goes_on(instance);
+            self.workers.tell(instance, Order::Stop);
+        }
+    }
+
+    /// Answers a service's commit.
+    pub(crate) fn commit(&self, instance: &Instance, ticket: u64, outcome: CommitOutcome) {
+        self.workers.tell(instance, Order::Commit { ticket, outcome });
+    }
+}
+
+impl Drop for Workloads {
+    fn drop(&mut self) {
+        self.drills.cancel();
+    }
+}
+
+/// Leaves a link to the folder on tmpfs, for people who look for it.
+fn point_to(folder: &Path, disk: &Path) {
+    let link = disk.join(LIVE);
+    if folder == disk || fs::read_link(&link).is_ok_and(|target| target == folder) {
+        return;
+    }
+    let _ = fs::create_dir_all(disk);
+    let _ = fs::remove_file(&link);
+    if let Err(error) = symlink(folder, &link) {
+        tracing::warn!(%error, "cannot make the link {}", link.display());
+    }
+}

@@ -1,0 +1,131 @@
+//! The seam between the agent and the ways to run a service: as a process, in containers, or inside this program.
+//!
+//! A further way implements [`Backend`], and gets a line in [`Backends::of`].
+
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::{Digest16, Epoch};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::Exit;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_network::swarm::Swarm;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance;
+use hedgerow_shim::view::RUNS_CONTAINERS;
+
+use super::in_process::{self, InProcess};
+use super::processes::Processes;
+use super::shims::Shims;
+use super::state::State;
+use super::worker::Thread;
+use super::{Images, NO_CONTAINERS};
+use crate::runtime::hosts::Hosts;
+
+const NO_SHIM: &str = "the program on this board runs no processes: it was started without a shim";
+/// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
+pub(super) const STEADY: Duration = Duration::from_secs(2);
+
+/// One way to run services. Each call has a thread of its own, and may block.
+pub(super) trait Backend: Debug + Send + Sync {
+    /// Finds out whether this board could start the service, and fetches what a start needs. None: that is not known yet.
+    fn check(&self, job: &Job) -> Option<Result<(), String>>;
+
+    /// Runs the service from its start to its end. It must be dead when its lease ends.
+    ///
+    /// The runtime prepares the state folder with [`State::prepare`], reports `Started`, and obeys the orders of `thread`.
+    /// [`Shims`] does the last two for a service that is a process.
+    fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun>;
+
+    /// Goes on with a service that an earlier agent has left running under this shim.
+    fn adopt(&self, _: &Thread, _: &instance::Instance, _: Handle) -> Exit {
+        Exit::Failed { why: "its backend has no shims".to_owned() }
+    }
+
+    /// Whether all parts of the service in this folder work, beyond the fact that it has `Started`.
+    fn works(&self, _folder: &Path) -> bool {
+        true
+    }
+}
+
+/// A service, and its place on this board.
+#[derive(Clone)]
+pub(super) struct Job {
+    pub(super) instance: Instance,
+    pub(super) spec: Box<ServiceSpec>,
+    pub(super) folder: PathBuf,
+    /// The other boards, which may have its images.
+    #[cfg_attr(not(feature = "containers"), expect(dead_code, reason = "only containers need it"))]
+    pub(super) swarm: Swarm,
+}
+
+/// The terms of one run.
+pub(super) struct Run {
+    pub(super) epoch: Epoch,
+    /// The end of the lease at the start.
+    pub(super) until: Time,
+    pub(super) kill_bound: Duration,
+    /// The digest of the specification in the order.
+    pub(super) digest: Digest16,
+}
+
+/// Why a service was not started.
+pub(super) enum NotRun {
+    /// The state with which it should continue is gone.
+    Lost,
+    /// The disk with its state is missing, and may come back. The text is for users.
+    Missing(String),
+    /// Any other reason, for users.
+    Failed(String),
+}
+
+impl From<String> for NotRun {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+/// The runtimes of this board.
+#[derive(Clone, Debug)]
+pub(super) struct Backends {
+    pub(super) shims: Shims,
+    /// Whether this program can start shims.
+    pub(super) has_shim: bool,
+    /// The services that this program hosts itself.
+    pub(super) hosts: Hosts,
+    /// None if this program is built without containers.
+    pub(super) images: Option<Arc<Images>>,
+}
+
+impl Backends {
+    /// The runtime of a service. The error says why this program has none.
+    pub(super) fn of(&self, spec: &ServiceSpec) -> Result<Arc<dyn Backend>, String> {
+        if in_process::is_meant(spec) {
+            let (hosts, tasks) = (self.hosts.clone(), self.shims.tasks.clone());
+            Ok(Arc::new(InProcess { hosts, tasks }))
+        } else if !self.has_shim {
+            Err(NO_SHIM.to_owned())
+        } else if spec.later.containers.is_empty() {
+            Ok(Arc::new(Processes(self.shims.clone())))
+        } else {
+            self.oci().ok_or_else(|| NO_CONTAINERS.to_owned())
+        }
+    }
+
+    /// The runtime that has started this shim.
+    pub(super) fn of_shim(&self, what: &instance::Instance) -> Arc<dyn Backend> {
+        let is_oci = what.command.get(1).is_some_and(|word| word == RUNS_CONTAINERS);
+        self.oci().filter(|_| is_oci).unwrap_or_else(|| Arc::new(Processes(self.shims.clone())))
+    }
+
+    fn oci(&self) -> Option<Arc<dyn Backend>> {
+        #[cfg(feature = "containers")]
+        if let Some(images) = self.images.clone() {
+            return Some(Arc::new(super::containers::Oci { shims: self.shims.clone(), images }));
+        }
+        None
+    }
+}

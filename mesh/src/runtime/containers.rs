@@ -1,0 +1,127 @@
+//! The runtime of services that are containers. Its program under the shim is the supervisor ([`hedgerow_containers`]).
+
+mod fallback;
+pub(super) mod images;
+mod parts;
+mod pause;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use hedgerow_containers::memory::probe::probe;
+use hedgerow_containers::news::{Failure, News};
+use hedgerow_containers::plan::Plan;
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::interface::io::Exit;
+use hedgerow_core::service::containers::{Containers, Source, stop_grace};
+use hedgerow_core::trust::record::Name;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance::Instance;
+
+use self::fallback::Fallback;
+use self::images::Images;
+use self::pause::WithMemory;
+use super::backend::{Backend, Job, NotRun, Run};
+use super::health::Target;
+use super::shims::{Shims, ports_of};
+use super::state::State;
+use super::worker::{Thread, Watched};
+
+#[derive(Debug)]
+pub(super) struct Oci {
+    pub(super) shims: Shims,
+    pub(super) images: Arc<Images>,
+}
+
+impl Backend for Oci {
+    fn check(&self, job: &Job) -> Option<Result<(), String>> {
+        Some(self.fitting(job).and_then(|all| self.images.get(&all, &job.swarm)).map(drop))
+    }
+
+    fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
+        let mut fallback = None;
+        if self.fitting(job)?.memory {
+            WithMemory::set(thread, &job.folder);
+            fallback = Fallback::new(job, &state)?;
+        }
+        state.prepare(job, None, thread.launch())?;
+        fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
+        let plan = || self.images.command(&job.spec, &job.folder, &job.swarm);
+        let what = self.shims.describe(job, run, plan()?).map_err(|error| error.to_string())?;
+        loop {
+            fallback::note_start(&job.folder, run);
+            let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
+                return Ok(Exit::Stopped);
+            };
+            let exit = self.adopt(thread, &what, handle);
+            match (&exit, News::of(&job.folder).failure(), &mut fallback) {
+                (Exit::Failed { .. }, Some(Failure::NotRestored(why)), Some(fallback)) => {
+                    fallback.step(thread, &why)?;
+                    plan()?;
+                }
+                _ => return Ok(exit),
+            }
+        }
+    }
+
+    fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
+        let plan = Plan::load(&what.folder).unwrap_or_default();
+        if plan.memory {
+            WithMemory::set(thread, &what.folder);
+        }
+        let containers = || plan.containers.iter().map(|planned| &planned.container);
+        // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
+        let inside = containers().take(1).flat_map(|container| &container.ports);
+        let news = News::of(&what.folder);
+        let target = Target {
+            ports: List::capped(inside.map(|port| (Name::capped(&port.name), port.number))),
+            hosts: Box::new(move || news.address().into_iter().map(Into::into).collect()),
+            command: Vec::new(),
+        };
+        let watched =
+            Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
+        let exit = thread.watch(handle, watched, &self.shims.tasks);
+        fallback::note_end(&what.folder, &exit);
+        plan.remove_secrets(&what.folder);
+        match (exit, News::of(&what.folder).failure()) {
+            (Exit::Code { .. }, Some(failure)) => exit_of(failure),
+            (exit, _) => exit,
+        }
+    }
+
+    fn works(&self, folder: &Path) -> bool {
+        News::of(folder).works()
+    }
+}
+
+impl Oci {
+    /// The containers of a service, if this board has the devices, the paths and the CRIU that they need.
+    fn fitting(&self, job: &Job) -> Result<Containers, String> {
+        let all = Containers::parse(&job.spec.later.containers).map_err(|it| it.to_string())?;
+        for container in &all.containers {
+            let devices = container.devices.iter().map(|device| &device.board);
+            let paths = container.mounts.iter().filter_map(|mount| match &mount.source {
+                Source::Board(path) => (!mount.source.is_optional()).then_some(path),
+                Source::Volume(_) | Source::Tmpfs(_) => None,
+            });
+            if let Some(path) = devices.chain(paths).find(|path| !Path::new(path).exists()) {
+                return Err(format!("container {}: this board has no {path}", container.name));
+            }
+        }
+        if all.memory {
+            probe(&self.shims.disk)?;
+        }
+        Ok(all)
+    }
+}
+
+fn exit_of(failure: Failure) -> Exit {
+    match failure {
+        Failure::NotStarted(why) => Exit::Failed { why },
+        Failure::NotRestored(why) => {
+            Exit::Failed { why: format!("its memory cannot be restored: {why}") }
+        }
+        Failure::Ended(why) => Exit::Error { why },
+        Failure::Unhealthy(why) => Exit::Unhealthy { why },
+    }
+}

@@ -1,0 +1,129 @@
+//! Chooses the memory with which containers start.
+//!
+//! A run that was cut off on this board continues from its last copy, as it would on the standby. If memory cannot be restored,
+//! the next try takes the state before, and then the newest state without its memory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_containers::memory;
+use hedgerow_containers::news::News;
+use hedgerow_containers::plan::FOLDER;
+use hedgerow_core::interface::io::{Begin, Exit};
+use hedgerow_core::service::containers::VOLUMES;
+use hedgerow_core::service::spec::Commit;
+use hedgerow_core::state::table::CheckpointId;
+
+use super::super::state::State;
+use super::super::worker::Thread;
+use crate::copies::folder::{Mark, again};
+use crate::copies::store_worker::{Queue, ckpt};
+use crate::runtime::backend::{Job, Run};
+
+pub(super) struct Fallback<'a> {
+    job: &'a Job,
+    /// The state that the node has chosen, and its store. None: the service goes on in its own folder.
+    newest: Option<(CheckpointId, Queue)>,
+    /// Whether the state before is still to be tried.
+    may_go_back: bool,
+    lost_power: bool,
+    /// The store, if the service goes on in its own folder and may lose its newest writes.
+    own_store: Option<Queue>,
+}
+
+impl<'a> Fallback<'a> {
+    /// Call it before the state is prepared. None for a drill, which must report a failure.
+    pub(super) fn new(job: &'a Job, state: &State) -> Result<Option<Self>, String> {
+        let State::Chosen { begin, taken_over, .. } = state else { return Ok(None) };
+        let newest = match begin {
+            Begin::From(id) => Some((*id, state.queue(job)?)),
+            Begin::GoOn { .. } | Begin::Empty { .. } => None,
+        };
+        let mark = Mark::read(&job.folder).ok().flatten();
+        let lost_power = newest.is_none() && mark.is_some_and(|mark| mark.lost_power());
+        // The state before lacks the newest writes. Only a crash may lose writes, and only those without a commit.
+        let may_lose = job.spec.replicate.commit != Commit::Standby;
+        let may_go_back = may_lose && *taken_over;
+        let goes_on = may_lose && matches!(begin, Begin::GoOn { .. });
+        let own_store = goes_on.then(|| state.queue(job)).transpose()?;
+        Ok(Some(Self { job, newest, may_go_back, lost_power, own_store }))
+    }
+
+    /// Call it when the state is prepared, and before the plan is written.
+    pub(super) fn choose_first(&mut self, thread: &Thread, run: &Run) -> Result<(), String> {
+        // Memory in the service's own folder is not synced. After a power cut it may be a mix of two moments.
+        if self.lost_power {
+            self.discard()?;
+        }
+        let Some(copy) = self.last_copy_of_cut_off(run) else { return Ok(()) };
+        thread
+            .remark(format!("it was cut off, and continues from its last copy, {}", ckpt(copy.0)));
+        self.newest = Some(copy);
+        self.put_newest()
+    }
+
+    fn last_copy_of_cut_off(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
+        let (queue, note) = (self.own_store.take()?, note_in(&self.job.folder));
+        let was_cut_off = fs::read_to_string(&note).ok()? == name_of(run)
+            && News::of(&self.job.folder).failure().is_none();
+        let began = note.metadata().ok().filter(|_| was_cut_off)?.modified().ok()?;
+        let id = queue.wait(move |worker| again::recent(worker, began)).ok()??;
+        (id.epoch == run.epoch).then_some((id, queue))
+    }
+
+    /// Prepares the state folder for the next try, and tells the operator.
+    pub(super) fn step(&mut self, thread: &Thread, why: &str) -> Result<(), String> {
+        let instead = match self.go_back() {
+            Some(before) => format!("it continues from the state before, {}", ckpt(before)),
+            None => {
+                self.put_newest()?;
+                self.discard()?;
+                "it was started with its newest files and without its memory".to_owned()
+            }
+        };
+        thread.remark(format!("its memory could not be restored ({why}), so {instead}"));
+        Ok(())
+    }
+
+    fn go_back(&mut self) -> Option<CheckpointId> {
+        let (newest, queue) =
+            self.newest.clone().filter(|_| std::mem::take(&mut self.may_go_back))?;
+        let folder = self.job.folder.clone();
+        let went = queue.wait(move |worker| {
+            let before = again::shortly_before(worker, newest)?;
+            again::begin_from(worker, &folder, VOLUMES, before).ok().map(|()| before)
+        });
+        went.ok().flatten()
+    }
+
+    fn put_newest(&self) -> Result<(), String> {
+        let Some((newest, queue)) = self.newest.clone() else { return Ok(()) };
+        let folder = self.job.folder.clone();
+        let put = queue.wait(move |worker| again::begin_from(worker, &folder, VOLUMES, newest));
+        put.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+
+    fn discard(&self) -> Result<(), String> {
+        memory::discard(&self.job.folder).map_err(|error| format!("its old memory: {error}"))
+    }
+}
+
+/// Without this note, the next start on this board has no memory.
+pub(super) fn note_start(service: &Path, run: &Run) {
+    let _ = fs::write(note_in(service), name_of(run));
+}
+
+/// A program that has crashed or hangs must not get its memory back.
+pub(super) fn note_end(service: &Path, exit: &Exit) {
+    if *exit != Exit::Fenced {
+        let _ = fs::remove_file(note_in(service));
+    }
+}
+
+fn note_in(service: &Path) -> PathBuf {
+    service.join(FOLDER).join("run")
+}
+
+fn name_of(run: &Run) -> String {
+    format!("{} {}", run.epoch.0, run.digest)
+}

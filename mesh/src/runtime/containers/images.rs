@@ -1,0 +1,288 @@
+//! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
+
+mod seeds;
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hedgerow_containers::memory::probe::installed;
+use hedgerow_containers::plan::{Defaults, FOLDER, Plan, Planned};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::containers::{
+    self, ContainerHealth, Containers, Logins, Seed, VOLUMES,
+};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_images::{Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Progress, Store};
+use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_shim::init::SELF;
+use hedgerow_shim::view::RUNS_CONTAINERS;
+use rustix::process::geteuid;
+use tokio::sync::Semaphore;
+
+use super::parts::fetch::{Seeker, Wanted};
+use super::parts::{self, Found};
+use crate::board::home::IMAGES;
+use crate::copies::messages::WireError;
+
+/// An image that nothing needs stays for up to this time: it may be wanted again.
+const TIDY_EVERY: Duration = Duration::from_secs(3600);
+/// Parts that nothing here needs stay for other boards as long as all images together have at most so many bytes.
+const IMAGES_BYTES_MAX: u64 = 4 << 30;
+/// Programs that a board needs for containers, with the packages that have them.
+const PROGRAMS: [(&str, &str); 2] = [("runc", "runc"), ("nft", "nftables")];
+
+/// The images of this board.
+pub(crate) struct Images {
+    me: NodeId,
+    folder: PathBuf,
+    /// Opened at the first use.
+    store: Mutex<Option<Store>>,
+    seeker: Seeker,
+    /// For the parts that are sent to other boards.
+    turns: Semaphore,
+    /// When images were removed last.
+    tidied: Mutex<Instant>,
+}
+
+/// The boards of a swarm, for the store. With a third field: only that board.
+struct Others<'a>(&'a Seeker, &'a Swarm, Option<NodeId>);
+
+impl Blobs for Others<'_> {
+    fn copy(&self, digest: &str, size: u64, to: &mut File) -> io::Result<bool> {
+        let Self(seeker, swarm, only) = *self;
+        seeker.copy(swarm, Wanted { digest, size, only }, to)
+    }
+}
+
+impl std::fmt::Debug for Images {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "images in {}", self.folder.display())
+    }
+}
+
+impl Images {
+    pub(crate) fn at(home: &Path, me: NodeId) -> Option<Arc<Self>> {
+        Some(Arc::new(Self {
+            me,
+            folder: home.join(IMAGES),
+            store: Mutex::default(),
+            seeker: Seeker::default(),
+            turns: Semaphore::new(parts::SENT_MAX),
+            tidied: Mutex::new(Instant::now()),
+        }))
+    }
+
+    /// Takes in the image in an archive or a folder, so that all boards can get it from here. Returns its digest. Blocks.
+    ///
+    /// # Errors
+    /// There is no image, or no room for it, for users.
+    pub(crate) fn import(&self, path: &Path) -> Result<String, String> {
+        let imported = self.store().and_then(|store| store.import(path));
+        self.put_off_tidying();
+        imported.map(|image| image.digest).map_err(|error| error.to_string())
+    }
+
+    /// Packs files of this board, so that all boards can get them from here. Blocks.
+    pub(crate) fn pack(&self, path: &Path) -> Result<Seed, String> {
+        let packed = self.store().and_then(|store| store.pack_files(path));
+        self.put_off_tidying();
+        packed
+            .map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
+            .map_err(|error| error.to_string())
+    }
+
+    /// Downloads an image, so that all boards can get it from here. `progress` gets the bytes that are here, and all bytes. Blocks.
+    pub(crate) fn pull(
+        &self,
+        image: &containers::Image,
+        logins: &Logins,
+        swarm: &Swarm,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<(), String> {
+        let progress = |step| {
+            if let Progress::Loading { bytes, of } = step {
+                progress(bytes, of);
+            }
+        };
+        let load = |store: Store| {
+            store.with_logins(logins).load(
+                &image.name,
+                &image.digest,
+                &Others(&self.seeker, swarm, None),
+                &progress,
+            )
+        };
+        self.store().and_then(load).map_err(|error| error.to_string())
+    }
+
+    /// Answers a peer that has opened a stream for a part of an image.
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        peer: NodeId,
+        stream: BulkStream,
+    ) -> Result<(), WireError> {
+        let images = self.clone();
+        parts::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
+    }
+
+    /// Looks for a part of an image for another board. Blocks.
+    fn find(&self, digest: &str, peer: &NodeId) -> Found {
+        if !self.folder.exists() {
+            return Found::Nothing;
+        }
+        let store = match self.store() {
+            Ok(store) => store,
+            Err(error) => {
+                tracing::warn!(%error, "cannot give other boards the images that are here");
+                return Found::Nothing;
+            }
+        };
+        if let Some(file) = store.blob(digest) {
+            return Found::All(file);
+        }
+        let promise = |downloaded| self.seeker.promise(digest, downloaded, self.me < *peer);
+        store.arriving(digest).map_or(Found::Nothing, promise)
+    }
+
+    /// This board is the only source of a new part, so other boards need time to fetch it.
+    fn put_off_tidying(&self) {
+        *self.tidied.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    fn store(&self) -> Result<Store, ImageError> {
+        let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*store {
+            Some(store) => Ok(store.clone()),
+            None => Ok(store.insert(Store::open(&self.folder)?).clone()),
+        }
+    }
+
+    /// Gets the images of a service, and writes down how its containers are to be run. Returns the command for its shim. Blocks
+    /// for as long as that takes.
+    ///
+    /// # Errors
+    /// This board cannot run them, for users.
+    pub(super) fn command(
+        &self,
+        spec: &ServiceSpec,
+        folder: &Path,
+        swarm: &Swarm,
+    ) -> Result<Vec<String>, String> {
+        let containers =
+            Containers::parse(&spec.later.containers).map_err(|error| error.to_string())?;
+        let images = self.get(&containers, swarm)?;
+        let store = self.store().map_err(|error| error.to_string())?;
+        seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
+            Others(&self.seeker, swarm, packer)
+        })?;
+        let planned = containers.in_order().into_iter().map(|container| {
+            let image = images.iter().find(|image| image.digest == container.image.digest)?;
+            // Docker stops no container for its check, so many images have one that fails with other settings.
+            let is_awaited = containers::is_awaited(&containers.containers, container);
+            let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
+            Some(Planned {
+                container: container.clone(),
+                root: image.root.clone(),
+                image: Defaults { health, ..defaults(&image.config) },
+            })
+        });
+        let plan = Plan {
+            service: spec.name.to_string(),
+            containers: planned.flatten().collect(),
+            files: containers.files.clone(),
+            memory: containers.memory,
+            disk: containers.disk,
+        };
+        plan.save(folder).map_err(|error| format!("{}: {error}", folder.join(FOLDER).display()))?;
+        Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
+    }
+
+    /// Removes images that none of these containers needs, if that was not done lately.
+    pub(crate) fn tidy(self: &Arc<Self>, containers: Vec<String>) {
+        let mut tidied = self.tidied.lock().unwrap_or_else(PoisonError::into_inner);
+        if tidied.elapsed() < TIDY_EVERY || !self.folder.exists() {
+            return;
+        }
+        *tidied = Instant::now();
+        let this = self.clone();
+        let tidy = move || {
+            let parsed = containers.iter().map(|text| Containers::parse(text));
+            // A description that cannot be read may need any image.
+            let Ok(all) = parsed.collect::<Result<Vec<_>, _>>() else { return };
+            let all = all.iter().flat_map(|containers| &containers.containers);
+            let digests: Vec<&str> = all.map(|container| &*container.image.digest).collect();
+            let removed =
+                this.store().and_then(|store| store.keep_only(&digests, IMAGES_BYTES_MAX));
+            match removed {
+                Ok(removed) if removed.bytes > 0 => {
+                    tracing::info!(
+                        images = removed.images,
+                        bytes = removed.bytes,
+                        "removed old images"
+                    );
+                }
+                Ok(_) => {}
+                Err(error) => tracing::warn!(%error, "cannot remove old images"),
+            }
+        };
+        // Without a thread, the next time will do.
+        let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(tidy);
+    }
+
+    /// Gets the images of these containers. Blocks.
+    pub(super) fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, String> {
+        if !geteuid().is_root() {
+            return Err("containers need an agent that runs as root".to_owned());
+        }
+        for (program, package) in PROGRAMS {
+            if installed(program).is_none() {
+                return Err(format!(
+                    "containers need the program `{program}`: install the package {package}"
+                ));
+            }
+        }
+        let store = self.store().map_err(|error| error.to_string())?;
+        let one = |container: &hedgerow_core::service::containers::Container| {
+            let image = &container.image;
+            if let Some(image) = store.get(&image.digest) {
+                return Ok(image);
+            }
+            tracing::info!(image = image.name, "fetching");
+            let progress = |progress: Progress| tracing::debug!(image = image.name, ?progress);
+            store
+                .with_logins(&containers.logins)
+                .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm, None), &progress)
+                .map_err(|error| error.to_string())
+        };
+        containers.containers.iter().map(one).collect()
+    }
+}
+
+fn defaults(config: &ImageConfiguration) -> Defaults {
+    let Some(config) = config.config() else { return Defaults::default() };
+    Defaults {
+        entrypoint: config.entrypoint().clone().unwrap_or_default(),
+        command: config.cmd().clone().unwrap_or_default(),
+        env: config.env().clone().unwrap_or_default(),
+        working_dir: config.working_dir().clone(),
+        user: config.user().clone(),
+        volumes: config.volumes().clone().unwrap_or_default(),
+        stop_signal: config.stop_signal().clone(),
+        health: None,
+    }
+}
+
+fn health_of(check: &HealthCheck) -> ContainerHealth {
+    let usual = ContainerHealth::default();
+    let ms = |time: Option<Duration>, usual| time.map_or(usual, |time| time.as_millis() as u64);
+    ContainerHealth {
+        command: check.command.clone(),
+        every_ms: ms(check.interval, usual.every_ms),
+        timeout_ms: ms(check.timeout, usual.timeout_ms),
+        retries: check.retries.unwrap_or(usual.retries),
+        start_ms: ms(check.start_period, 0).max(usual.start_ms),
+    }
+}

@@ -1,0 +1,131 @@
+//! Parts of container images, from board to board. A part is a layer, a manifest or a configuration, and its digest is its name.
+//!
+//! ```text
+//! board that wants a part                board that may have it
+//!   Has(digest) ──▶
+//!                                      ◀── No, Later(bytes) or Here(bytes)
+//!   Send ──▶                               to one of the boards that have it
+//!                                      ◀── the bytes
+//!   Consumed{bytes} … ──▶                  credit, as for a state
+//! ```
+//!
+//! Each question has a stream of its own. Only members can open one. The parts have the same pace as states, so heartbeats do not
+//! wait behind them. This module gives parts, and [`fetch`] gets them.
+
+pub(crate) mod fetch;
+mod promise;
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::io;
+use std::sync::Mutex;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_network::pace::Pace;
+use hedgerow_network::swarm::BulkStream;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::spawn_blocking;
+
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
+use crate::copies::serve::{credited, paced};
+
+/// Parts that are sent to other boards at the same time. The next board is told to ask again.
+pub(super) const SENT_MAX: usize = 4;
+/// In [`Answer::Later`]: the part is here, and other boards are served first.
+const BUSY: u64 = u64::MAX;
+/// Bytes read from the disk at once.
+const READ_BYTES: usize = 64 << 10;
+
+/// `sha256:` and 64 digits.
+type Digest = Text<71>;
+
+/// A message from the board that wants a part.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Question {
+    /// Asks for the part with this digest.
+    Has(Digest),
+    /// Wants the bytes of the part that is there.
+    Send,
+}
+
+/// The answer to [`Question::Has`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Answer {
+    /// The part is not here.
+    No,
+    /// The part is on its way here, and so many bytes have come. Ask again.
+    Later(u64),
+    /// The part is here, and has so many bytes.
+    Here(u64),
+}
+
+/// What this board has of a part.
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// Nothing.
+    Nothing,
+    /// So many bytes, and the others are on their way.
+    Some(u64),
+    /// All of it.
+    All(File),
+}
+
+/// Answers one question. `find` looks for the part, and may block.
+pub(super) async fn serve(
+    turns: &Semaphore,
+    stream: BulkStream,
+    find: impl FnOnce(&str) -> Found + Send + 'static,
+) -> Result<(), WireError> {
+    let (mut incoming, mut outgoing) = halves(stream);
+    let digest: Digest = match incoming.receive(SILENCE_MAX).await? {
+        Some(Question::Has(digest)) => digest,
+        Some(Question::Send) => return Err(WireError::Garbled("it asked for no part".to_owned())),
+        None => return Ok(()),
+    };
+    let found = spawn_blocking(move || find(&digest)).await.map_err(io::Error::from)?;
+    let (answer, file) = match (found, turns.try_acquire()) {
+        (Found::Nothing, _) => (Answer::No, None),
+        (Found::Some(bytes), _) => (Answer::Later(bytes), None),
+        (Found::All(_), Err(_)) => (Answer::Later(BUSY), None),
+        (Found::All(file), Ok(turn)) => (Answer::Here(file.metadata()?.len()), Some((file, turn))),
+    };
+    outgoing.send(&answer).await?;
+    if let (Answer::Here(bytes), Some((file, _turn))) = (answer, file) {
+        match incoming.receive(SILENCE_MAX).await {
+            Ok(Some(Question::Send)) => send(&mut incoming, &mut outgoing, file, bytes).await?,
+            Ok(Some(_)) => return Err(WireError::Garbled("a second question".to_owned())),
+            // Another board sends it.
+            Ok(None) | Err(WireError::Io(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+    outgoing.close().await;
+    Ok(())
+}
+
+async fn send(
+    incoming: &mut Incoming,
+    outgoing: &mut Outgoing,
+    file: File,
+    bytes: u64,
+) -> Result<(), WireError> {
+    let mut pace = Pace::new();
+    let (pace, credit) = (Mutex::new(&mut pace), Notify::new());
+    let write = async {
+        let mut file = tokio::fs::File::from_std(file).take(bytes);
+        let (mut piece, mut sent) = (vec![0; READ_BYTES], 0);
+        while sent < bytes {
+            let count = file.read(&mut piece).await?;
+            if count == 0 {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+            paced(outgoing, &pace, &credit, &piece[..count]).await?;
+            sent += count as u64;
+        }
+        Ok(())
+    };
+    tokio::try_join!(write, credited(incoming, &pace, &credit, 0..bytes)).map(drop)
+}

@@ -1,0 +1,299 @@
+//! Gets parts of images from other boards.
+//!
+//! The members with the cheapest paths are asked first, and one that has the part sends it. If a board is about to have it, that
+//! board is asked again, so that a registry or an uplink carries each part once.
+//!
+//! A board that is slow, dies, or sends something else costs a limited time, and then the next one is asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use futures::{StreamExt, stream};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::swarm::{BulkError, Swarm};
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::promise::Promise;
+use super::{Answer, BUSY, Digest, Found, Question, READ_BYTES};
+use crate::copies::fetch::Channel;
+use crate::copies::messages::{WireError, halves};
+
+/// The longest time for an answer. A board that needs more is not asked again for this part.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Boards that are asked at the same time.
+const ASKED_MAX: usize = 16;
+/// Searches and transfers at the same time. The other boards accept a few more streams.
+const TURNS: usize = 2;
+/// The pause before a board is asked again that is about to have the part.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A board that has broken a promise is not waited for during this time, whatever the part.
+const DOUBTED_FOR: Duration = Duration::from_secs(600);
+
+/// Looks for parts on other boards.
+#[derive(Debug)]
+pub(crate) struct Seeker {
+    turns: Semaphore,
+    /// The parts that are looked for now.
+    sought: Mutex<BTreeMap<String, Stage>>,
+    /// The boards that have broken a promise, and when.
+    doubted: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+/// How far the search for a part has come. Boards that wait for this board need to see progress.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// This board asks others, or waits for a board that has promised so many bytes.
+    Waits(u64),
+    /// A board sends the part. The count goes on from that of the wait, so it can reach twice the size.
+    Receives(u64),
+}
+
+/// A part that is looked for.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) digest: &'a str,
+    /// The most bytes that it can have.
+    pub(crate) size: u64,
+    /// No other board may hear the digest. None: all members are asked.
+    pub(crate) only: Option<NodeId>,
+}
+
+/// Why a board did not give a part.
+#[derive(Debug, thiserror::Error)]
+enum NoPart {
+    #[error(transparent)]
+    Open(#[from] BulkError),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+    #[error("it is too slow")]
+    Slow(#[from] tokio::time::error::Elapsed),
+    #[error("it sent something else")]
+    Damaged,
+    #[error("cannot write it here: {0}")]
+    Disk(#[from] io::Error),
+}
+
+impl Default for Seeker {
+    fn default() -> Self {
+        Self { turns: Semaphore::new(TURNS), sought: Mutex::default(), doubted: Mutex::default() }
+    }
+}
+
+impl Seeker {
+    /// The answer for a peer while this board is getting a part, of which a registry has sent `downloaded` bytes.
+    ///
+    /// Two boards that ask each other would wait for each other. So a board that waits makes a promise only if it `leads`.
+    pub(crate) fn promise(&self, digest: &str, downloaded: u64, leads: bool) -> Found {
+        match self.sought().get(digest) {
+            None => Found::Some(downloaded),
+            Some(Stage::Waits(_)) if !leads => Found::Nothing,
+            Some(Stage::Waits(bytes) | Stage::Receives(bytes)) => Found::Some(*bytes),
+        }
+    }
+
+    /// Writes the part to `to`. False: no board gives it. Blocks.
+    ///
+    /// # Errors
+    /// The system is out of resources.
+    pub(crate) fn copy(
+        &self,
+        swarm: &Swarm,
+        wanted: Wanted<'_>,
+        to: &mut File,
+    ) -> io::Result<bool> {
+        // The runtime of the board may end before this thread.
+        let backend = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        let found = backend.block_on(self.search(swarm, wanted, to));
+        self.sought().remove(wanted.digest);
+        Ok(found)
+    }
+
+    fn sought(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
+        self.sought.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The boards that have broken a promise lately.
+    fn doubted(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+        doubted.retain(|_, since| since.elapsed() < DOUBTED_FOR);
+        doubted
+    }
+
+    /// Whether to wait for a board that has promised a part.
+    fn waits_for(&self, peer: NodeId, promise: &Promise) -> bool {
+        let (now, mut doubted) = (Instant::now(), self.doubted());
+        if now >= promise.deadline() {
+            doubted.entry(peer).or_insert(now);
+        }
+        !doubted.contains_key(&peer)
+    }
+
+    async fn search(&self, swarm: &Swarm, wanted: Wanted<'_>, to: &mut File) -> bool {
+        let digest = wanted.digest;
+        // In a large mesh, that board may have no link to this one.
+        if let Some(peer) = wanted.only
+            && swarm.reach(peer).await.is_err()
+        {
+            return false;
+        }
+        let (useless, promises) = Default::default();
+        let mut search = Search { seeker: self, swarm, wanted, useless, promises };
+        let note = |stage| self.sought().insert(digest.to_owned(), stage);
+        let mut waited = 0;
+        note(Stage::Waits(waited));
+        loop {
+            let Ok(turn) = self.turns.acquire().await else { return false };
+            let (peer, channel, bytes) = match search.ask_all().await {
+                Offer::Here(peer, channel, bytes) => (peer, channel, bytes),
+                Offer::Nothing => return false,
+                Offer::Coming(bytes) => {
+                    note(Stage::Waits(bytes));
+                    if bytes != BUSY {
+                        waited = bytes.min(wanted.size);
+                    }
+                    drop(turn);
+                    sleep(ASK_AGAIN).await;
+                    continue;
+                }
+            };
+            let progress = |received| _ = note(Stage::Receives(waited + received));
+            let Err(error) = receive(*channel, digest, bytes, to, progress).await else {
+                tracing::debug!(peer = %peer.short(), digest, bytes, "a board gave a part of an image");
+                return true;
+            };
+            tracing::warn!(peer = %peer.short(), digest, %error, "a board does not give a part of an image");
+            search.useless.insert(peer);
+            self.doubted().insert(peer, Instant::now());
+            search.promises.clear();
+            note(Stage::Waits(waited));
+        }
+    }
+}
+
+/// The search for one part.
+struct Search<'a> {
+    seeker: &'a Seeker,
+    swarm: &'a Swarm,
+    wanted: Wanted<'a>,
+    /// These boards are not asked again.
+    useless: BTreeSet<NodeId>,
+    promises: BTreeMap<NodeId, Promise>,
+}
+
+/// The best answer of some boards.
+enum Offer {
+    /// This board has the part with so many bytes.
+    Here(NodeId, Box<Channel>, u64),
+    /// A board is about to have the part, and has promised so many bytes.
+    Coming(u64),
+    Nothing,
+}
+
+impl Search<'_> {
+    /// The members with a connection, in the order in which they are asked. The boards of one group are asked at once.
+    fn groups(&self) -> Vec<Vec<NodeId>> {
+        let doubted = self.seeker.doubted();
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for (peer, cost) in self.swarm.sources() {
+            if !self.useless.contains(&peer) && self.wanted.only.is_none_or(|only| only == peer) {
+                // A doubted board is the last choice, but it may be the only one with the part.
+                groups.entry((doubted.contains_key(&peer), cost)).or_default().push(peer);
+            }
+        }
+        groups.into_values().collect()
+    }
+
+    /// The offer of the cheapest group that has one.
+    async fn ask_all(&mut self) -> Offer {
+        for peers in self.groups() {
+            match self.ask_group(peers).await {
+                Offer::Nothing => {}
+                offer => return offer,
+            }
+        }
+        Offer::Nothing
+    }
+
+    async fn ask_group(&mut self, peers: Vec<NodeId>) -> Offer {
+        let (swarm, size) = (self.swarm, self.wanted.size);
+        let question = &Question::Has(Digest::capped(self.wanted.digest));
+        let ask = |peer| async move { (peer, ask(swarm, peer, question).await) };
+        let mut answers = stream::iter(peers).map(ask).buffer_unordered(ASKED_MAX);
+        let mut coming = None;
+        while let Some((peer, answer)) = answers.next().await {
+            match answer {
+                Ok((channel, Answer::Here(bytes))) if bytes <= size => {
+                    return Offer::Here(peer, Box::new(channel), bytes);
+                }
+                Ok((_, Answer::Later(bytes))) => {
+                    let now = Instant::now();
+                    let promise = self.promises.entry(peer).or_insert_with(|| Promise::new(now));
+                    match bytes {
+                        BUSY => promise.queued(now),
+                        _ => promise.reached(bytes.min(size.saturating_mul(2)), now),
+                    }
+                    if self.seeker.waits_for(peer, promise) {
+                        coming = coming.max(Some(bytes));
+                    }
+                }
+                Ok((_, Answer::No)) => {}
+                Ok((_, Answer::Here(_))) => drop(self.useless.insert(peer)),
+                Err(error) => {
+                    tracing::debug!(peer = %peer.short(), %error, "a board does not say which parts of images it has");
+                    self.useless.insert(peer);
+                }
+            }
+        }
+        coming.map_or(Offer::Nothing, Offer::Coming)
+    }
+}
+
+async fn ask(
+    swarm: &Swarm,
+    peer: NodeId,
+    question: &Question,
+) -> Result<(Channel, Answer), NoPart> {
+    let answer = async {
+        let mut channel = Channel::new(halves(swarm.open_parts(peer).await?));
+        channel.outgoing.send(question).await?;
+        let answer = channel.incoming.receive(ANSWER_MAX).await?;
+        let end = || WireError::Io(io::ErrorKind::UnexpectedEof.into());
+        Ok((channel, answer.ok_or_else(end)?))
+    };
+    timeout(ANSWER_MAX, answer).await?
+}
+
+async fn receive(
+    mut channel: Channel,
+    digest: &str,
+    bytes: u64,
+    to: &mut File,
+    progress: impl Fn(u64),
+) -> Result<(), NoPart> {
+    to.set_len(0)?;
+    to.rewind()?;
+    channel.outgoing.send(&Question::Send).await?;
+    let (mut promise, mut hash, mut received) = (Promise::new(Instant::now()), Sha256::new(), 0);
+    while received < bytes {
+        progress(received);
+        let length = (bytes - received).min(READ_BYTES as u64);
+        let piece = channel.take(length as usize);
+        let piece = timeout_at(promise.deadline(), piece).await??;
+        to.write_all(&piece)?;
+        hash.update(&piece);
+        received += length;
+        promise.reached(received, Instant::now());
+    }
+    // The part is complete, even if the other board does not hear that.
+    let _ = channel.credit().await;
+    match format!("sha256:{}", HEXLOWER.encode(&hash.finalize())) == digest {
+        true => Ok(()),
+        false => Err(NoPart::Damaged),
+    }
+}

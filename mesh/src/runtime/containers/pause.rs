@@ -1,0 +1,74 @@
+//! Holds containers still for a capture that includes their memory.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use hedgerow_containers::memory::still::Still;
+
+use super::super::freezer::Pause;
+use super::super::worker::Thread;
+use super::super::workers::locked;
+use crate::copies::capture::Frozen;
+
+#[derive(Debug)]
+pub(super) struct WithMemory {
+    /// The folder of the service.
+    folder: PathBuf,
+    /// Set as long as the containers stand still. After the last capture of a planned move, that is until they are killed.
+    still: Mutex<Option<Still>>,
+    /// Tells the health checks to wait.
+    stands_still: Arc<AtomicBool>,
+}
+
+impl WithMemory {
+    /// Makes each capture of the thread's service include its memory.
+    pub(super) fn set(thread: &Thread, folder: &Path) {
+        let (folder, stands_still) = (folder.to_owned(), thread.shared.stands_still.clone());
+        let new = Self { folder, still: Mutex::default(), stands_still };
+        let _first = thread.shared.pause.set(Arc::new(new));
+    }
+}
+
+impl Pause for WithMemory {
+    fn freeze(self: Arc<Self>, stays: Arc<AtomicBool>) -> Result<Option<Box<dyn Frozen>>, String> {
+        if !locked(&self.still).as_ref().is_some_and(Still::lasts) {
+            self.stands_still.store(true, Ordering::Release);
+            let still = Still::new(&self.folder).inspect_err(|_| self.release())?;
+            *locked(&self.still) = Some(still);
+        }
+        Ok(Some(Box::new(Held { pause: self, stays })))
+    }
+
+    fn release(&self) {
+        locked(&self.still).take();
+        self.stands_still.store(false, Ordering::Release);
+    }
+}
+
+struct Held {
+    pause: Arc<WithMemory>,
+    stays: Arc<AtomicBool>,
+}
+
+impl Frozen for Held {
+    fn still(&self) -> bool {
+        locked(&self.pause.still).as_ref().is_some_and(Still::lasts)
+    }
+
+    fn stays(&self) -> bool {
+        self.stays.load(Ordering::Acquire)
+    }
+
+    fn thaw(&self) {
+        self.pause.release();
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if !self.stays() {
+            self.thaw();
+        }
+    }
+}

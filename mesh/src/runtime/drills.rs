@@ -1,0 +1,139 @@
+//! When a standby holds a [drill](hedgerow_core::service::drill). A board holds one at a time, and ends it when a real service starts.
+
+mod run;
+mod sandbox;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::io::Report;
+use hedgerow_core::service::drill::Drill;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_sys::clock::unix_now;
+
+use self::run::Outcome;
+use super::backend::{Backends, Job};
+use super::workers::{Workers, locked};
+
+/// The folder of the drills' shims, among the folders of the other shims.
+const SHIMS: &str = "drill";
+/// The first drill waits for this time: a new service has little state yet.
+const FIRST_AFTER: Duration = Duration::from_secs(60);
+/// A drill that has failed is repeated after this time.
+const AGAIN_AFTER: Duration = Duration::from_secs(3600);
+/// If the node does not ask about an instance for this time, this board is not its standby.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+
+/// The drills of this board.
+#[derive(Debug)]
+pub(super) struct Drills {
+    home: PathBuf,
+    backends: Backends,
+    /// Takes the results to the node.
+    workers: Workers,
+    schedule: Mutex<Schedule>,
+    cancelled: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    all: BTreeMap<Instance, Entry>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    order: SpecHash,
+    asked: Instant,
+    due: Instant,
+    last: Option<Drill>,
+    /// Whether a drill has failed, and the store has not checked its copy since.
+    in_doubt: bool,
+}
+
+impl Drills {
+    pub(super) fn new(home: &Path, backends: &Backends, workers: Workers) -> Arc<Self> {
+        let mut backends = backends.clone();
+        // No agent adopts these shims. They end with their leases.
+        backends.shims.launcher = backends.shims.launcher.below(SHIMS);
+        let home = home.to_owned();
+        // An agent that was killed during a drill has left a whole state.
+        let left = Some(sandbox::scratch(&home)).filter(|left| left.exists());
+        let thread = left.and_then(|left| spawn(move || sandbox::remove(&left)));
+        let schedule = Mutex::new(Schedule { thread, ..Schedule::default() });
+        Arc::new(Self { home, backends, workers, schedule, cancelled: AtomicBool::new(false) })
+    }
+
+    /// This board stands by for a service and could start it. Reports the last drill, and begins the next one if it is due.
+    pub(super) fn stands_by(self: &Arc<Self>, job: &Job, order: SpecHash) {
+        let Some(every) = job.spec.drill_every() else { return };
+        let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
+        all.retain(|instance, entry| {
+            now < entry.asked + FORGOTTEN_AFTER
+                && (*instance != job.instance || entry.order == order)
+        });
+        let first = Entry {
+            order,
+            asked: now,
+            due: now + every.min(FIRST_AFTER),
+            last: None,
+            in_doubt: false,
+        };
+        let entry = all.entry(job.instance.clone()).or_insert(first);
+        entry.asked = now;
+        if let Some(last) = &entry.last {
+            self.workers.report(&job.instance, Report::Drilled(last.clone()));
+        }
+        if entry.due <= now && thread.as_ref().is_none_or(thread::JoinHandle::is_finished) {
+            self.cancelled.store(false, Ordering::Release);
+            let (this, job) = (self.clone(), job.clone());
+            *thread = spawn(move || this.hold(&job, order, every));
+        }
+    }
+
+    /// True once after each failed drill: the copy may be rotten.
+    pub(super) fn take_doubt(&self, instance: &Instance) -> bool {
+        let mut schedule = locked(&self.schedule);
+        schedule.all.get_mut(instance).is_some_and(|entry| std::mem::take(&mut entry.in_doubt))
+    }
+
+    /// Ends the drill that is under way. It is held again later.
+    pub(super) fn cancel(&self) {
+        self.cancelled.store(true, Ordering::Release);
+    }
+
+    fn hold(&self, job: &Job, order: SpecHash, every: Duration) {
+        let (began, instance) = (Instant::now(), &job.instance);
+        let outcome = run::drill(&self.home, self.backends.clone(), job, &self.cancelled);
+        let (ended, fault, pause) = match outcome {
+            _ if self.cancelled.load(Ordering::Acquire) => return,
+            Ok(Outcome::NoCopy) => return,
+            Ok(Outcome::Works(since)) => (since, String::new(), every),
+            Err(why) => (Instant::now(), why, every.min(AGAIN_AFTER)),
+        };
+        let took_ms = u32::try_from((ended - began).as_millis()).unwrap_or(u32::MAX);
+        match fault.is_empty() {
+            true => tracing::info!(%instance, took_ms, "its copy has passed a drill"),
+            false => tracing::warn!(%instance, "its copy did not work in a drill: {fault}"),
+        }
+        let (node, fault) = (self.backends.shims.node, Text::capped(&fault));
+        let drill = Drill { node, at: unix_now(), took_ms, fault };
+        let mut schedule = locked(&self.schedule);
+        if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
+            (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
+            entry.in_doubt = !drill.fault.is_empty();
+            self.workers.report(instance, Report::Drilled(drill));
+        }
+    }
+}
+
+/// Without a thread, the next time will do.
+fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>> {
+    thread::Builder::new().name("hedgerow-drill".to_owned()).spawn(work).ok()
+}

@@ -1,0 +1,122 @@
+//! One drill. The runtime starts the service as it does in a takeover. This module stands in for the node: it extends the lease
+//! and reads the reports.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{CommitOutcome, Report};
+use hedgerow_core::service::spec::OnIsolation;
+use hedgerow_shim::client::after;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::super::state::State;
+use super::super::workers::{Order, Workers};
+use super::super::{REPORTS_MAX, Reported};
+use super::sandbox::Room;
+use crate::board::facts::memory_bytes;
+use crate::runtime::backend::{Backend, Backends, Job, Run, STEADY};
+
+/// The copy outlives a dead agent by this time at most.
+const LEASE: Duration = Duration::from_secs(10);
+const KILL_BOUND: Duration = Duration::from_secs(1);
+const DRILL_MAX: Duration = Duration::from_secs(600);
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
+const MEMORY_RESERVE_PART: u64 = 10;
+const CANCELLED: &str = "it was cancelled";
+
+pub(super) enum Outcome {
+    /// The copy works since this moment.
+    Works(Instant),
+    /// This board has no copy yet.
+    NoCopy,
+}
+
+/// Holds a drill. The calling thread loses its network, so it must end afterwards. The error is for users.
+pub(super) fn drill(
+    home: &Path,
+    mut backends: Backends,
+    job: &Job,
+    cancelled: &AtomicBool,
+) -> Result<Outcome, String> {
+    let Some(_room) = Room::enter(home, job).map_err(|error| error.to_string())? else {
+        return Ok(Outcome::NoCopy);
+    };
+    if cancelled.load(Ordering::Acquire) {
+        return Err(CANCELLED.to_owned());
+    }
+    // The health checks must run on this thread, in the network of the drill.
+    let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let tasks = tasks.map_err(|error| error.to_string())?;
+    backends.shims.tasks = tasks.handle().clone();
+    let backend = backends.of(&job.spec)?;
+    let (reports, reported) = mpsc::channel(REPORTS_MAX);
+    let mut drill = Drill { job, backend: &*backend, workers: Workers::new(reports), reported };
+
+    let (starter, mut copy) = (backend.clone(), job.clone());
+    (copy.spec.later.addresses, copy.spec.on_isolation) = (List::new(), OnIsolation::Fence);
+    // No real run has the epoch 0.
+    let run = Run {
+        epoch: Epoch(0),
+        until: Time(after(LEASE)),
+        kill_bound: KILL_BOUND,
+        digest: job.spec.digest(),
+    };
+    drill.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
+        starter.run(thread, &copy, &run, State::InPlace)
+    });
+    tasks.block_on(async {
+        let watched = timeout(DRILL_MAX, drill.watch(cancelled)).await;
+        let _ = timeout(LEASE, drill.kill()).await;
+        watched.map_err(|_| format!("it did not work within {DRILL_MAX:?}"))?.map(Outcome::Works)
+    })
+}
+
+struct Drill<'a> {
+    job: &'a Job,
+    backend: &'a dyn Backend,
+    workers: Workers,
+    reported: mpsc::Receiver<Reported>,
+}
+
+impl Drill<'_> {
+    async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, String> {
+        let instance = &self.job.instance;
+        let (mut started, mut since) = (false, None);
+        let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
+        while !cancelled.load(Ordering::Acquire) {
+            if memory_bytes("MemAvailable") < reserve {
+                return Err("the standby has too little free memory for it".to_owned());
+            }
+            self.workers.extend(instance, Time(after(LEASE)));
+            match timeout(LOOK_AGAIN, self.reported.recv()).await.ok().flatten() {
+                Some((_, Report::Started { .. })) => started = true,
+                Some((_, Report::Ended { exit, .. })) => return Err(exit.to_string()),
+                // The copy has no client that could rely on the answer.
+                Some((_, Report::Commit { ticket })) => {
+                    self.workers
+                        .tell(instance, Order::Commit { ticket, outcome: CommitOutcome::Ok(0) });
+                }
+                _ => {}
+            }
+            let works = started && self.backend.works(&self.job.folder);
+            since = works.then(|| since.unwrap_or_else(Instant::now));
+            if let Some(since) = since.filter(|since| since.elapsed() >= STEADY) {
+                return Ok(since);
+            }
+        }
+        Err(CANCELLED.to_owned())
+    }
+
+    /// Returns when the copy is dead.
+    async fn kill(&mut self) {
+        if self.workers.tell(&self.job.instance, Order::Kill) {
+            while !matches!(self.reported.recv().await, None | Some((_, Report::Ended { .. }))) {}
+        }
+    }
+}

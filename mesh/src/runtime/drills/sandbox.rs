@@ -1,0 +1,92 @@
+//! The room of a drill: an isolated network namespace, and a scratch folder in the place of the service's folder. Only the thread of
+//! the drill is in this room, with the threads and processes that it starts.
+
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_replication::Store;
+use hedgerow_replication::restore::{RestoreOptions, restore};
+use hedgerow_shim::contain::unshare;
+use hedgerow_shim::{netlink, overlay};
+use rustix::fs::{XattrFlags, setxattr, statvfs};
+use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
+use rustix::thread::UnshareFlags;
+
+use crate::board::home::{Home, RUN};
+use crate::copies::store_worker::STATES;
+use crate::runtime::backend::Job;
+use crate::runtime::ownership;
+
+/// A drill leaves so much room on the disk for the real copies, bytes.
+const RESERVE_BYTES: u64 = 256 << 20;
+
+/// Everything that the service has written is removed when this is dropped.
+pub(super) struct Room(PathBuf);
+
+impl Room {
+    /// Takes this thread into a room with the newest copy of the service, for good. None: there is no copy yet.
+    pub(super) fn enter(home: &Path, job: &Job) -> Result<Option<Self>, Box<dyn Error>> {
+        unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
+            .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
+        mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+        netlink::loopback_up()?;
+        let room = Self(scratch(home));
+        remove(&room.0);
+        let [upper, work] = ["upper", "work"].map(|name| room.0.join(name));
+        [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
+        if let Some(state) = &job.spec.state {
+            let (store, state) =
+                (Home::at(home).store_of(&job.instance.to_string()), upper.join(&**state));
+            if !copy_newest(&store, &state)? {
+                return Ok(None);
+            }
+            // The service may have run on this board. The files of that run must not show through.
+            setxattr(&state, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
+        }
+        match job.spec.later.containers.is_empty() {
+            // The program and its settings may be in the folder of the service.
+            true => overlay::mount(&job.folder, &upper, &work, &job.folder)?,
+            // The writable layer of a container cannot be on an overlay.
+            false => mount_bind(&upper, &job.folder)?,
+        }
+        Ok(Some(room))
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        remove(&self.0);
+    }
+}
+
+pub(super) fn scratch(home: &Path) -> PathBuf {
+    home.join(RUN).join("drill-state")
+}
+
+pub(super) fn remove(scratch: &Path) {
+    if scratch.exists()
+        && let Err(error) = fs::remove_dir_all(scratch)
+    {
+        tracing::warn!(%error, "cannot remove {}", scratch.display());
+    }
+}
+
+/// Writes the newest state of a store to a folder, and checks each chunk. The store goes on taking states meanwhile.
+fn copy_newest(store: &Path, to: &Path) -> Result<bool, Box<dyn Error>> {
+    if !store.exists() {
+        return Ok(false);
+    }
+    let store = Store::open_to_read(store)?;
+    let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
+    let state = store.manifest(STATES, newest.ckpt)?;
+    fs::create_dir_all(to)?;
+    let (disk, bytes) = (statvfs(to)?, state.files().map(|(_, body)| body.size));
+    // A takeover during the drill needs room for the state, too.
+    let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+        return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
+    }
+    restore(&state, &store.chunks(STATES), to, RestoreOptions::default())?;
+    Ok(true)
+}

@@ -1,0 +1,198 @@
+//! Services that run on every board. They have no state, so they need no row in the table, no master and no standby.
+//!
+//! This is the handle; [`keeper`] starts and stops them. Their instances have ordinals of their own.
+
+mod keeper;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use hedgerow_core::base::id::{Digest16, NodeId};
+use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
+use hedgerow_core::interface::views::NO_EPOCH;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::trust::record::Name;
+use hedgerow_network::swarm::Swarm;
+use tokio::sync::{mpsc, watch};
+
+use super::backend::Backends;
+use super::shims::Ports;
+use super::workers::Order;
+use super::{REPORTS_MAX, Workers};
+
+/// An old and a new version may run side by side.
+pub(crate) const ORDINALS: [u16; 2] = [1000, 1001];
+
+/// A version of a service that shall run here.
+#[derive(Clone, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) spec: ServiceSpec,
+    /// It tells this version from others.
+    pub(crate) digest: Digest16,
+    /// The folder with its files. None: it gets an empty one.
+    pub(crate) folder: Option<PathBuf>,
+    /// The version that a rollback would start. Its images must stay.
+    pub(crate) spare: Option<ServiceSpec>,
+}
+
+/// The state of one service.
+#[derive(Clone, PartialEq, Debug)]
+struct Seen {
+    /// The version that gets the clients, and its ports.
+    serving: Option<(Digest16, Ports)>,
+    /// The wanted version, if it has ended, and how.
+    ended: Option<(Digest16, String)>,
+    wanted: Digest16,
+}
+
+#[derive(Clone, Default)]
+struct Wish {
+    services: BTreeMap<Name, Wanted>,
+    /// None until the wanted services are known. Until then, those of an earlier agent run on.
+    swarm: Option<Swarm>,
+}
+
+/// The handle. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Everywhere {
+    pub(super) workers: Workers,
+    node: NodeId,
+    wish: watch::Sender<Wish>,
+    seen: watch::Receiver<BTreeMap<Name, Seen>>,
+    keeper: tokio::task::AbortHandle,
+}
+
+impl std::fmt::Debug for Everywhere {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.seen.borrow().fmt(f)
+    }
+}
+
+impl Everywhere {
+    pub(super) fn start(backends: Backends, services: PathBuf) -> Self {
+        let (reports, reported) = mpsc::channel(REPORTS_MAX);
+        let (workers, node) = (Workers::new(reports), backends.shims.node);
+        let (wish, (tell, seen)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        let keeper = keeper::Keeper::new(backends, workers.clone(), services);
+        let keeper = tokio::spawn(keeper.run(wish.subscribe(), reported, tell)).abort_handle();
+        Self { workers, node, wish, seen, keeper }
+    }
+
+    /// These services shall run, and no others.
+    pub(crate) fn want(&self, services: BTreeMap<Name, Wanted>, swarm: Swarm) {
+        self.wish.send_replace(Wish { services, swarm: Some(swarm) });
+    }
+
+    /// Whether a version serves.
+    ///
+    /// # Errors
+    /// It has ended, and how.
+    pub(crate) fn works(&self, version: &Wanted) -> Result<bool, String> {
+        if self
+            .wish
+            .borrow()
+            .services
+            .get(&version.spec.name)
+            .is_none_or(|it| it.digest != version.digest)
+        {
+            return Err("it was stopped, replaced or drained during its trial".to_owned());
+        }
+        match self.seen.borrow().get(&version.spec.name) {
+            Some(Seen { ended: Some((digest, why)), .. }) if *digest == version.digest => {
+                Err(why.clone())
+            }
+            Some(Seen { serving: Some((digest, _)), .. }) => Ok(*digest == version.digest),
+            _ => Ok(false),
+        }
+    }
+
+    /// Waits for a change. False: there will be none.
+    pub(crate) async fn changed(&mut self) -> bool {
+        self.seen.changed().await.is_ok()
+    }
+
+    /// The published ports. Each leads to the instance on this board.
+    pub(crate) fn published(&self) -> Vec<PublishedView> {
+        let mut all = Vec::new();
+        for (Wanted { spec, .. }, seen) in self.all() {
+            let ports = seen.serving.map(|(_, ports)| ports).unwrap_or_default();
+            all.extend(spec.later.publish.iter().map(|publish| PublishedView {
+                service: spec.name.to_string(),
+                name: publish.name.to_string(),
+                port: publish.port,
+                target: ports.iter().find(|(name, _)| *name == publish.name).map(|(_, port)| {
+                    Target {
+                        node: self.node,
+                        epoch: NO_EPOCH,
+                        address: format!("127.0.0.1:{port}"),
+                        is_here: true,
+                        hosts: Vec::new(),
+                    }
+                }),
+                addresses: Vec::new(),
+            }));
+        }
+        all
+    }
+
+    /// The instances on this board, for `ps`.
+    pub(crate) fn instances(&self) -> impl Iterator<Item = InstanceView> {
+        self.all().into_iter().map(|(Wanted { spec, digest, .. }, Seen { serving, ended, .. })| {
+            let current = serving.as_ref().is_some_and(|it| it.0 == digest);
+            let ports = serving.iter().flat_map(|(_, ports)| ports.iter());
+            InstanceView {
+                instance: spec.name.to_string(),
+                state: if serving.is_some() { "running" } else { "starting" },
+                active: "everywhere".to_owned(),
+
+                epoch: NO_EPOCH,
+                endpoints: ports.map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect(),
+                spec: Some(spec.digest()),
+                current,
+                failing: ended.is_some() && !current,
+                why: ended.filter(|_| !current).map(|(_, why)| why).unwrap_or_default(),
+                about: spec.later.about.to_string(),
+                published: spec
+                    .later
+                    .publish
+                    .iter()
+                    .map(|it| format!("{}={}", it.name, it.port))
+                    .collect(),
+                ..InstanceView::default()
+            }
+        })
+    }
+
+    /// The containers whose images are needed.
+    pub(super) fn containers(&self) -> Vec<String> {
+        let wish = self.wish.borrow();
+        let specs = wish.services.values().flat_map(|it| it.spare.iter().chain([&it.spec]));
+        specs.map(|spec| spec.later.containers.to_string()).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// The agent stops. The services run on, for the next agent.
+    pub(crate) fn detach(&self) {
+        self.keeper.abort();
+        self.wish.send_modify(|wish| wish.swarm = None);
+    }
+
+    /// The board has left its mesh.
+    pub(crate) fn stop(&self) {
+        self.detach();
+        for service in self.wish.borrow().services.keys() {
+            for ordinal in ORDINALS {
+                self.workers.tell(&Instance { service: service.clone(), ordinal }, Order::Stop);
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<(Wanted, Seen)> {
+        let seen = self.seen.borrow().clone();
+        seen.into_iter()
+            .filter_map(|(name, seen)| {
+                Some((self.wish.borrow().services.get(&name)?.clone(), seen))
+            })
+            .collect()
+    }
+}

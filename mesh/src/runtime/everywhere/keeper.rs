@@ -1,0 +1,232 @@
+//! Starts the wanted services and stops all others.
+//!
+//! A new version starts beside the old one, and gets the clients when it is healthy. If it has a fixed port, the old one must
+//! stop first.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::{Digest16, Epoch};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::Report;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::words::plain::clean;
+use hedgerow_network::swarm::Swarm;
+use hedgerow_shim::instance::Files;
+use hedgerow_sys::clock;
+use tokio::sync::{mpsc, watch};
+
+use super::super::state::State;
+use super::super::{Reported, Workers};
+use super::{ORDINALS, Order, Ports, Seen, Wanted, Wish};
+use crate::runtime::backend::{Backends, Job, Run};
+
+/// The board gives the lease itself. So a service outlives a restart of the agent, and ends when the agent is gone for good.
+const LEASE: Duration = Duration::from_secs(120);
+const KILL_BOUND: Duration = Duration::from_secs(1);
+/// The time in which an old version finishes its requests.
+const DRAIN: Duration = Duration::from_secs(1);
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// The pause before a service is started again doubles up to this time.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The most bytes of the log that become a part of a reason.
+const TAIL_BYTES: usize = 120;
+
+pub(super) struct Keeper {
+    backends: Backends,
+    workers: Workers,
+    services: PathBuf,
+    running: BTreeMap<Instance, Running>,
+    ended: BTreeMap<Name, Ended>,
+}
+
+#[derive(Default)]
+struct Running {
+    digest: Option<Digest16>,
+    /// Set once it serves.
+    ports: Option<Ports>,
+    /// The ports with which an earlier agent has started it.
+    found: Option<Ports>,
+    stop_at: Option<Instant>,
+    is_stopping: bool,
+}
+
+struct Ended {
+    digest: Digest16,
+    why: String,
+    at: Instant,
+    pause: Duration,
+}
+
+impl Keeper {
+    pub(super) fn new(backends: Backends, workers: Workers, services: PathBuf) -> Self {
+        Self { backends, workers, services, running: BTreeMap::new(), ended: BTreeMap::new() }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        mut wish: watch::Receiver<Wish>,
+        mut reported: mpsc::Receiver<Reported>,
+        seen: watch::Sender<BTreeMap<Name, Seen>>,
+    ) {
+        loop {
+            tokio::select! {
+                biased;
+                Some((instance, report)) = reported.recv() => self.on_report(instance, report),
+                Ok(()) = wish.changed() => {}
+                () = tokio::time::sleep(LOOK_AGAIN), if self.running.len() + self.ended.len() > 0 => {}
+                else => return,
+            }
+            self.running.keys().for_each(|instance| self.workers.extend(instance, until()));
+            let Wish { services, swarm: Some(swarm) } = wish.borrow().clone() else { continue };
+            if reported.is_empty() {
+                self.ended.retain(|name, ended| {
+                    services.get(name).is_some_and(|it| it.digest == ended.digest)
+                });
+                self.stop_others(&services);
+                services.values().for_each(|wanted| self.start(wanted, &swarm));
+                let now: BTreeMap<_, _> =
+                    services.iter().map(|(name, it)| (name.clone(), self.seen(it))).collect();
+                seen.send_if_modified(|known| std::mem::replace(known, now) != *known);
+            }
+        }
+    }
+
+    fn on_report(&mut self, instance: Instance, report: Report) {
+        match report {
+            Report::Found(found) => {
+                self.running.insert(
+                    instance,
+                    Running { digest: found.spec, found: Some(found.ports), ..Running::default() },
+                );
+            }
+            Report::Started { ports, .. } => {
+                drop(self.running.entry(instance).and_modify(|it| it.ports = Some(ports)))
+            }
+            Report::Ended { exit, .. } => {
+                let Some(Running { digest: Some(digest), is_stopping: false, .. }) =
+                    self.running.remove(&instance)
+                else {
+                    return;
+                };
+                let recent =
+                    self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * PAUSE_MAX);
+                let pause = recent.map_or(LOOK_AGAIN / 2, |it| (it.pause * 2).min(PAUSE_MAX));
+                // `logs` shows the instance that wrote last, and that may be the old version.
+                let log = self.backends.shims.disk.join(instance.to_string()).join(Files::LOG);
+                let why = match last_line(&log) {
+                    Some(line) => format!("{exit}; its log ends with: {line}"),
+                    None => exit.to_string(),
+                };
+                tracing::warn!("service {}: {why}", instance.service);
+                self.ended
+                    .insert(instance.service, Ended { digest, why, at: Instant::now(), pause });
+            }
+            Report::Commit { ticket } => {
+                let outcome = hedgerow_core::interface::io::CommitOutcome::Unprotected;
+                self.workers.tell(&instance, Order::Commit { ticket, outcome });
+            }
+            _ => {}
+        }
+    }
+
+    fn stop_others(&mut self, services: &BTreeMap<Name, Wanted>) {
+        let (now, serves) = (Instant::now(), |it: &&Wanted| {
+            self.seen(it).serving.is_some_and(|(digest, _)| digest == it.digest)
+        });
+        let replaced: Vec<&Name> =
+            services.values().filter(serves).map(|it| &it.spec.name).collect();
+        // Two old versions leave no ordinal for a third one.
+        let mut kept = None;
+        for (instance, running) in self.running.iter_mut().filter(|(_, it)| !it.is_stopping) {
+            let wanted = services.get(&instance.service);
+            let is_wanted = wanted.is_some_and(|it| Some(it.digest) == running.digest);
+            // A version on trial must pass its health check, also after a restart of the agent.
+            if !(is_wanted && wanted.is_some_and(|it| it.spec.later.health.is_given())) {
+                running.ports = running.ports.take().or(running.found.take());
+            }
+            let may_stay = running.ports.is_some() && wanted.is_some_and(|it| !has_fixed_port(it));
+            running.stop_at = if is_wanted {
+                None
+            } else if !may_stay || kept.replace(&instance.service) == Some(&instance.service) {
+                Some(now)
+            } else {
+                replaced
+                    .contains(&&instance.service)
+                    .then(|| running.stop_at.unwrap_or(now + DRAIN))
+            };
+            running.is_stopping = running.stop_at.is_some_and(|at| at <= now)
+                && self.workers.tell(instance, Order::Stop);
+        }
+    }
+
+    fn start(&mut self, wanted: &Wanted, swarm: &Swarm) {
+        let Wanted { spec, digest, folder, .. } = wanted.clone();
+        let is_in_the_way = |it: &Running| it.digest == Some(digest) || has_fixed_port(wanted);
+        if self.of(&spec.name).any(is_in_the_way)
+            || self.ended.get(&spec.name).is_some_and(|it| it.at.elapsed() < it.pause)
+        {
+            return;
+        }
+        let instances = ORDINALS.map(|ordinal| Instance { service: spec.name.clone(), ordinal });
+        let Some(instance) = instances.into_iter().find(|it| !self.running.contains_key(it)) else {
+            return;
+        };
+        let folder = folder.unwrap_or_else(|| self.services.join(instance.to_string()));
+        let (backend, run) = (
+            self.backends.of(&spec),
+            Run { epoch: Epoch(1), until: until(), kill_bound: KILL_BOUND, digest },
+        );
+        let job =
+            Job { instance: instance.clone(), spec: spec.into(), folder, swarm: swarm.clone() };
+        self.running
+            .insert(instance.clone(), Running { digest: Some(digest), ..Running::default() });
+        self.workers.spawn((instance, run.epoch), false, move |thread| {
+            // Containers need a folder for their volumes, although nothing copies it.
+            if let Some(state) = &job.spec.state {
+                let folder = job.folder.join(&**state);
+                std::fs::create_dir_all(&folder)
+                    .map_err(|error| format!("{}: {error}", folder.display()))?;
+            }
+            backend?.run(thread, &job, &run, State::InPlace)
+        });
+    }
+
+    fn seen(&self, wanted: &Wanted) -> Seen {
+        let serving = self
+            .of(&wanted.spec.name)
+            .filter(|it| !it.is_stopping)
+            .filter_map(|it| it.digest.zip(it.ports.clone()));
+        Seen {
+            serving: serving.max_by_key(|(digest, _)| *digest == wanted.digest),
+            ended: self.ended.get(&wanted.spec.name).map(|it| (it.digest, it.why.clone())),
+            wanted: wanted.digest,
+        }
+    }
+
+    fn of(&self, service: &Name) -> impl Iterator<Item = &Running> {
+        self.running
+            .iter()
+            .filter(move |(instance, _)| instance.service == *service)
+            .map(|(_, it)| it)
+    }
+}
+
+fn has_fixed_port(wanted: &Wanted) -> bool {
+    wanted.spec.ports.iter().any(|port| port.port != 0)
+}
+
+fn last_line(log: &Path) -> Option<String> {
+    let (file, mut tail) = (File::open(log).ok()?, [0; TAIL_BYTES]);
+    let start = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES as u64);
+    let read = file.read_at(&mut tail, start).ok()?;
+    String::from_utf8_lossy(&tail[..read]).trim().lines().last().map(clean)
+}
+
+fn until() -> Time {
+    Time(clock::now_ns()) + LEASE
+}

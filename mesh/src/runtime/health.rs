@@ -1,0 +1,249 @@
+//! The health checks of the services that are processes.
+//!
+//! A task asks the service again and again, and tells the thread of the service what to know: that it was reached
+//! for the first time, or that it does not work any more. Nothing else waits for the answers. While the service
+//! stands still for a capture, its time to answer does not run.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::OwnedFd;
+use std::pin::pin;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc as sync};
+use std::time::Duration;
+
+use hedgerow_core::service::health::{Check, Health, LocalPort};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::shims::Ports;
+
+/// Until it is reached for the first time, a service is asked at least this often: clients may wait for it.
+const FIRST_EVERY: Duration = Duration::from_millis(500);
+/// The steps in which the time for an answer is counted.
+const STEP: Duration = Duration::from_millis(100);
+/// The longest first line of an answer, bytes.
+const STATUS_BYTES_MAX: u64 = 1024;
+/// So much of the rest of an answer is read, so that the service can finish it, bytes.
+const REST_BYTES_MAX: u64 = 64 * 1024;
+/// The time limit for that rest.
+const REST_WAIT: Duration = Duration::from_millis(500);
+/// The part of an unexpected answer that is shown, characters.
+const SHOWN_MAX: usize = 40;
+
+/// What the task has found out.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The service works. This is said once.
+    Works,
+    /// The service does not work: the last error. This is the last verdict.
+    Fails(String),
+}
+
+/// How the checks reach a service.
+pub(super) struct Target {
+    /// The ports on which it listens.
+    pub(super) ports: Ports,
+    /// Gives the addresses on which it may listen.
+    pub(super) hosts: Box<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
+    /// The program and arguments that run its health command, and print the error.
+    pub(super) command: Vec<OsString>,
+}
+
+impl Target {
+    /// A service in the network of this board. It may listen on one kind of address only.
+    pub(super) fn on_board(ports: Ports) -> Self {
+        let hosts = || vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        Self { ports, hosts: Box::new(hosts), command: Vec::new() }
+    }
+}
+
+/// The checks of one run of a service. They end when this is dropped.
+#[derive(Debug)]
+pub(super) struct Checks {
+    verdicts: sync::Receiver<Verdict>,
+    task: AbortHandle,
+}
+
+/// The task's part.
+struct Task {
+    health: Health,
+    target: Target,
+    /// The port that is asked. None: the check is a command.
+    port: Option<u16>,
+    stands_still: Arc<AtomicBool>,
+    verdicts: sync::SyncSender<Verdict>,
+    /// Wakes the thread of the service.
+    wake: Arc<OwnedFd>,
+}
+
+impl Checks {
+    /// Begins to check a service. `None`: it has no health check. `stands_still` is true
+    /// while the service is frozen.
+    pub(super) fn start(
+        backend: &Handle,
+        health: &Health,
+        target: Target,
+        stands_still: Arc<AtomicBool>,
+        wake: Arc<OwnedFd>,
+    ) -> Option<Self> {
+        let port = match &health.check {
+            Check::None => return None,
+            Check::Command(_) => None,
+            Check::Tcp(port) | Check::Http { port, .. } => Some(match port {
+                LocalPort::Number(number) => *number,
+                // The specification was checked: there is such a port.
+                LocalPort::Named(name) => target.ports.iter().find(|(own, _)| own == name)?.1,
+            }),
+        };
+        // There are two verdicts at most.
+        let (told, verdicts) = sync::sync_channel(2);
+        let task =
+            Task { health: health.clone(), target, port, stands_still, verdicts: told, wake };
+        Some(Self { verdicts, task: backend.spawn(task.run()).abort_handle() })
+    }
+
+    /// The next verdict, if there is a new one.
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        self.verdicts.try_recv().ok()
+    }
+}
+
+impl Drop for Checks {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Task {
+    async fn run(self) {
+        let every = Duration::from_millis(self.health.every_ms.into());
+        let grace = Duration::from_millis(self.health.grace_ms.into());
+        let (began, mut worked, mut failures) = (Instant::now(), false, 0);
+        loop {
+            let starts = !worked && began.elapsed() < grace;
+            sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
+            let counts = worked || began.elapsed() >= grace;
+            match self.ask().await {
+                Ok(()) => {
+                    failures = 0;
+                    if !worked {
+                        worked = true;
+                        self.tell(Verdict::Works);
+                    }
+                }
+                Err(_) if !counts => {}
+                Err(why) => {
+                    failures += 1;
+                    if failures >= self.health.fail_after {
+                        return self.tell(Verdict::Fails(why));
+                    }
+                }
+            }
+        }
+    }
+
+    fn tell(&self, verdict: Verdict) {
+        // An error means that the service has ended.
+        let _ = self.verdicts.try_send(verdict);
+        let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
+    }
+
+    /// Asks the service once, and waits as long as it may take.
+    async fn ask(&self) -> Result<(), String> {
+        let longest = Duration::from_millis(self.health.timeout_ms.into());
+        let mut left = longest;
+        let mut answer = pin!(self.answer());
+        loop {
+            let step = left.min(STEP);
+            tokio::select! {
+                answer = &mut answer => return answer,
+                () = sleep(step) => {}
+            }
+            if !self.stands_still.load(Ordering::Acquire) {
+                left -= step;
+            }
+            if left.is_zero() {
+                return Err(match self.port {
+                    Some(port) => format!("port {port} did not answer within {longest:?}"),
+                    None => format!("the command did not end within {longest:?}"),
+                });
+            }
+        }
+    }
+
+    async fn answer(&self) -> Result<(), String> {
+        let Some(port) = self.port else { return run(&self.target.command).await };
+        let refused = |error| format!("port {port} does not accept connections: {error}");
+        let mut stream = connect((self.target.hosts)(), port).await.map_err(refused)?;
+        let Check::Http { path, .. } = &self.health.check else { return Ok(()) };
+        let broken = |error| format!("http://127.0.0.1:{port}{}: {error}", &**path);
+        let request = format!(
+            "GET {} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nUser-Agent: hedgerow\r\nAccept: */*\r\nConnection: close\r\n\r\n",
+            &**path
+        );
+        stream.write_all(request.as_bytes()).await.map_err(|error| broken(error.to_string()))?;
+        let line = first_line(&mut stream).await.map_err(|error| broken(error.to_string()))?;
+        let status = status_of(&line);
+        if !status.is_some_and(|status| (200..400).contains(&status)) {
+            let shown: String = line.trim().chars().take(SHOWN_MAX).collect();
+            let told = match (status, shown.is_empty()) {
+                (Some(status), _) => format!("the answer has status {status}"),
+                (None, true) => "the connection ended without an answer".to_owned(),
+                (None, false) => format!("the answer is not HTTP: {}", shown.escape_debug()),
+            };
+            return Err(broken(told));
+        }
+        let mut rest = stream.take(REST_BYTES_MAX);
+        let _ = timeout(REST_WAIT, copy(&mut rest, &mut sink())).await;
+        Ok(())
+    }
+}
+
+/// Runs the health command. If this future is dropped, the standard input is closed, which kills the command.
+async fn run(command: &[OsString]) -> Result<(), String> {
+    let (program, words) = command.split_first().ok_or("this service cannot run a command")?;
+    let mut command = tokio::process::Command::new(program);
+    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let failed = |error| format!("cannot run the command: {error}");
+    let mut child = command.spawn().map_err(failed)?;
+    let _open = child.stdin.take();
+    let output = child.wait_with_output().await.map_err(failed)?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+    }
+}
+
+/// Connects to the first host that accepts. The error is that of the first host.
+async fn connect(hosts: Vec<IpAddr>, port: u16) -> std::io::Result<TcpStream> {
+    let mut first = None;
+    for host in hosts {
+        match TcpStream::connect((host, port)).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => first = first.or(Some(error)),
+        }
+    }
+    Err(first.unwrap_or_else(|| std::io::ErrorKind::NetworkDown.into()))
+}
+
+async fn first_line(stream: &mut TcpStream) -> std::io::Result<String> {
+    let (mut line, mut limited) = (Vec::new(), stream.take(STATUS_BYTES_MAX));
+    while !line.contains(&b'\n') && limited.read_buf(&mut line).await? > 0 {}
+    let line = line.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    Ok(String::from_utf8_lossy(line).into_owned())
+}
+
+/// The status in the first line of an answer, such as `HTTP/1.1 200 OK`.
+fn status_of(line: &str) -> Option<u16> {
+    let (version, rest) = line.split_once(' ')?;
+    let status = rest.split_whitespace().next()?;
+    status.parse().ok().filter(|_| version.starts_with("HTTP/"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! The task with services that answer well, badly, late and not at all.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::thread;
+
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::trust::record::Name;
+use rustix::event::{EventfdFlags, eventfd};
+
+use super::*;
+
+/// More time than any check here needs on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn health(check: Check) -> Health {
+    Health { check, every_ms: 100, timeout_ms: 200, fail_after: 2, grace_ms: 0 }
+}
+
+fn http(port: u16) -> Check {
+    Check::Http { port: LocalPort::Number(port), path: Text::capped("/healthz?deep=1") }
+}
+
+/// The next verdict about a service.
+fn verdict(checks: &Checks) -> Verdict {
+    checks.verdicts.recv_timeout(PATIENCE).expect("a verdict")
+}
+
+fn start(health: &Health, stands_still: &Arc<AtomicBool>) -> Checks {
+    let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK).unwrap());
+    let ports = List::capped([(Name::capped("web"), 1)]);
+    Checks::start(&Handle::current(), health, Target::on_board(ports), stands_still.clone(), wake)
+        .expect("a check")
+}
+
+/// A service that gives these answers, one for each connection, and ends.
+fn answers(all: &'static [&'static str]) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        for answer in all {
+            let (mut client, _) = listener.accept().unwrap();
+            let (mut asked, mut bytes) = (Vec::new(), [0; 512]);
+            while !asked.ends_with(b"\r\n\r\n") {
+                let count = client.read(&mut bytes).unwrap();
+                assert!(count > 0, "the request is whole");
+                asked.extend_from_slice(&bytes[..count]);
+            }
+            assert!(asked.starts_with(b"GET /healthz?deep=1 HTTP/1.1\r\n"), "{asked:?}");
+            client.write_all(answer.as_bytes()).unwrap();
+        }
+    });
+    port
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_works_until_it_has_failed_several_times_in_a_row() {
+    let (well, ill) = ("HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 503 Overloaded\r\n\r\n");
+    let port = answers(Box::leak(Box::new([ill, well, ill, well, ill, ill])));
+    let checks = start(&health(http(port)), &Arc::default());
+    assert_eq!(verdict(&checks), Verdict::Works);
+    let Verdict::Fails(why) = verdict(&checks) else { panic!("it works") };
+    assert_eq!(why, format!("http://127.0.0.1:{port}/healthz?deep=1: the answer has status 503"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_way_to_fail_is_told() {
+    let told = |port| async move {
+        match verdict(&start(&health(http(port)), &Arc::default())) {
+            Verdict::Fails(why) => why,
+            Verdict::Works => panic!("it works"),
+        }
+    };
+    assert!(told(answers(&["", ""])).await.ends_with(": the connection ended without an answer"));
+    let other = told(answers(&["SSH-2.0-x\r\n", "SSH-2.0-x\r\n"])).await;
+    assert!(other.ends_with(": the answer is not HTTP: SSH-2.0-x"), "{other}");
+    // It listens, and never answers.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = silent.local_addr().unwrap().port();
+    assert_eq!(told(port).await, format!("port {port} did not answer within 200ms"));
+    drop(silent);
+    let closed = told(port).await;
+    assert!(closed.starts_with(&format!("port {port} does not accept connections")), "{closed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_accepts_connections_is_enough_for_tcp() {
+    let listener = TcpListener::bind("[::1]:0").unwrap();
+    let port = LocalPort::Number(listener.local_addr().unwrap().port());
+    let checks = start(&health(Check::Tcp(port)), &Arc::default());
+    assert_eq!(verdict(&checks), Verdict::Works);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_of_a_service_that_stands_still_does_not_run() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let still = Arc::new(AtomicBool::new(true));
+    let checks = start(&Health { fail_after: 1, ..health(http(port)) }, &still);
+    let (_client, _) = listener.accept().unwrap();
+    // Without the rule, the verdict would come after 0.2 s.
+    let early = checks.verdicts.recv_timeout(Duration::from_secs(1));
+    assert!(early.is_err(), "{early:?}");
+    still.store(false, Ordering::Release);
+    assert!(matches!(verdict(&checks), Verdict::Fails(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_do_not_count_while_a_service_starts() {
+    let port = answers(&["x\n", "x\n", "x\n", "x\n", "HTTP/1.0 200 OK\r\n\r\n"]);
+    let patient = Health { grace_ms: u32::MAX, ..health(http(port)) };
+    let checks = start(&patient, &Arc::default());
+    assert_eq!(verdict(&checks), Verdict::Works);
+    // After the first good answer, they do.
+    assert!(matches!(verdict(&checks), Verdict::Fails(_)));
+}

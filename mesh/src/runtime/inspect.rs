@@ -1,0 +1,56 @@
+//! What the data folder shows about the services of this board, also while no agent runs.
+
+use std::fs;
+use std::time::SystemTime;
+
+use hedgerow_shim::run_folder;
+
+use crate::board::home::{Home, LIVE, RUN, SERVICES};
+use crate::copies::store_worker::STATES;
+use crate::copies::{emptied, folder, snapshots};
+
+impl Home {
+    /// When the newest state of a service came into this board's store.
+    pub fn newest_state(&self, service: &str) -> Option<SystemTime> {
+        let store = self.store_of(service).join(STATES);
+        let files = fs::read_dir(store).ok()?.flatten();
+        let states = files.filter(|file| file.path().extension().is_some_and(|end| end == "pack"));
+        states.filter_map(|file| file.metadata().ok()?.modified().ok()).max()
+    }
+
+    /// What is wrong with the state folder of a service on this board, for its operator: its disk is missing, or it
+    /// is empty while the service writes beside it.
+    pub fn fault_of_state(&self, service: &str) -> Option<String> {
+        folder::fault(&self.path().join(SERVICES).join(service))
+    }
+
+    /// The containers of a service here that need long for their first health check, for its operator.
+    #[cfg(feature = "containers")]
+    pub(crate) fn late_containers(&self, service: &str) -> Vec<String> {
+        hedgerow_containers::news::News::of(&self.path().join(SERVICES).join(service)).late()
+    }
+
+    /// How this board holds the state of a service, for its operator.
+    pub fn engine_of_state(&self, service: &str) -> Option<String> {
+        snapshots::told(&self.path().join(SERVICES).join(service))
+    }
+
+    /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders,
+    /// and the folder with the sockets of services. Call it when the board has ended for good. Returns false, and does
+    /// nothing, while a service still runs.
+    pub fn release(&self) -> bool {
+        let run = self.path().join(RUN);
+        if run_folder::is_used(&run) || run_folder::is_used(&run.join(LIVE)) {
+            return false;
+        }
+        snapshots::unmount_all(&self.path().join(SERVICES));
+        run_folder::remove(&run.join(LIVE));
+        true
+    }
+
+    /// What happened if a service has lost most of its files, and what its operator can do. `runs_here`: this board
+    /// runs it.
+    pub fn emptied_state(&self, service: &str, runs_here: bool) -> Option<String> {
+        emptied::told(&self.store_of(service), service, runs_here)
+    }
+}

@@ -1,0 +1,143 @@
+//! Finds services that cannot write their state, because they started as root and changed their user themselves.
+//!
+//! Mosquitto and many others do that. They report the error in their own log, if at all, and run on
+//! without keeping anything.
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::words::shell;
+use hedgerow_shim::{owner, tree};
+use rustix::fs::lgetxattr;
+use rustix::process::{Pid, geteuid};
+
+use crate::copies::folder::Mark;
+
+const WRITE: u32 = 0o2;
+const ENTER: u32 = 0o1;
+/// The bit of `CAP_DAC_OVERRIDE`: modes do not hold for this process.
+const OVERRIDES: u64 = 1 << 1;
+const ACCESS_LIST: &str = "system.posix_acl_access";
+
+/// The rights of a process.
+#[derive(Debug, PartialEq, Eq)]
+struct Rights {
+    uid: u32,
+    groups: Vec<u32>,
+    everywhere: bool,
+}
+
+/// Why no process of a service can write its state, and what to do. `None` if one can, or if that is unknown.
+/// `shim` is the service's shim, `service` its folder, and `hidden` the data folder if services see only their own
+/// part of it.
+pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<String> {
+    if !geteuid().is_root() {
+        return None;
+    }
+    let state = service.join(Mark::read(service).ok()??.state);
+    // The first one is the init, which is no part of the service.
+    let processes =
+        tree::below(shim).ok()?.into_iter().skip(1).filter(|process| !process.is_dead());
+    let all: Vec<Rights> = processes.filter_map(|process| Rights::of(process.pid)).collect();
+    // The way through the data folder is made anew for each service, and open.
+    let is_new = |folder: &Path| {
+        hidden.is_some_and(|hidden| folder.starts_with(hidden) && service.starts_with(folder))
+    };
+    let mut way: Vec<&Path> = state.ancestors().skip(1).filter(|folder| !is_new(folder)).collect();
+    way.reverse();
+    let barriers: Vec<(PathBuf, u32)> =
+        all.iter().map(|rights| rights.barrier(&way, &state)).collect::<Option<_>>()?;
+    let ((barrier, right), rights) = barriers.into_iter().zip(&all).next()?;
+    let user = owner::name_of(rights.uid);
+    Some(match right {
+        WRITE => format!(
+            "it has changed to user `{user}`, which may not write into its state folder: add `user = \
+             \"{user}\"` to its service file, and `run` it again"
+        ),
+        _ => format!(
+            "it has changed to user `{user}`, which cannot reach its state folder, because {} is closed to \
+             it: open it with `chmod o+x {}`",
+            barrier.display(),
+            shell::quoted(&barrier)
+        ),
+    })
+}
+
+impl Rights {
+    fn of(process: Pid) -> Option<Self> {
+        let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero()));
+        Self::parse(&status.ok()?)
+    }
+
+    fn parse(status: &str) -> Option<Self> {
+        let words = |name: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name));
+            line.map(str::split_ascii_whitespace)
+        };
+        let number = |word: &str| word.parse::<u32>().ok();
+        // Of the four numbers, the last one counts for files.
+        let gid = words("Gid:")?.next_back().and_then(number)?;
+        let capabilities = u64::from_str_radix(words("CapEff:")?.next()?, 16).ok()?;
+        Some(Self {
+            uid: words("Uid:")?.next_back().and_then(number)?,
+            groups: words("Groups:")?.filter_map(number).chain([gid]).collect(),
+            everywhere: capabilities & OVERRIDES != 0,
+        })
+    }
+
+    /// The first folder on the way to `state` that is closed to this process, and the right that it lacks there.
+    fn barrier(&self, way: &[&Path], state: &Path) -> Option<(PathBuf, u32)> {
+        let steps = way.iter().map(|folder| (*folder, ENTER));
+        let all = steps.chain([(state, ENTER), (state, WRITE)]);
+        all.map(|(folder, right)| (folder.to_owned(), right)).find(|(folder, right)| {
+            fs::metadata(folder).is_ok_and(|meta| !self.has(*right, folder, &meta))
+        })
+    }
+
+    fn has(&self, right: u32, folder: &Path, meta: &Metadata) -> bool {
+        let mode = meta.permissions().mode();
+        let class = match meta.uid() == self.uid {
+            true => mode >> 6,
+            false if self.groups.contains(&meta.gid()) => mode >> 3,
+            false => mode,
+        };
+        // A list may give the right to single users.
+        self.everywhere || class & right != 0 || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::Permissions;
+
+    use super::*;
+
+    const STATUS: &str = "Name:\tmosquitto\nUid:\t102\t102\t102\t102\nGid:\t106\t106\t106\t106\n\
+                          Groups:\t4 106 \nCapEff:\t0000000000000000\n";
+
+    #[test]
+    fn the_first_closed_folder_is_found() {
+        let rights = Rights::parse(STATUS).unwrap();
+        assert_eq!(rights, Rights { uid: 102, groups: vec![4, 106, 106], everywhere: false });
+        let root = Rights::parse(&STATUS.replace("0000\n", "01ff\n")).unwrap();
+        let home = std::env::temp_dir().join(format!("hedgerow-locked-out-{}", std::process::id()));
+        let state = home.join("services/mqtt/state");
+        fs::create_dir_all(&state).unwrap();
+        let set = |folder: &Path, mode| {
+            fs::set_permissions(folder, Permissions::from_mode(mode)).unwrap();
+        };
+        for folder in state.ancestors().take_while(|folder| folder.starts_with(&home)) {
+            set(folder, 0o755);
+        }
+        let barrier = || rights.barrier(&[&home], &state);
+        assert_eq!(barrier(), Some((state.clone(), WRITE)));
+        assert_eq!(root.barrier(&[&home], &state), None);
+        set(&home, 0o700);
+        assert_eq!(barrier(), Some((home.clone(), ENTER)));
+        set(&home, 0o711);
+        set(&state, 0o777);
+        assert_eq!(barrier(), None);
+        fs::remove_dir_all(home).unwrap();
+    }
+}

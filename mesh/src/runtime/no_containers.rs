@@ -1,0 +1,46 @@
+//! A program without the feature `containers`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::containers::{Image, Logins, Seed};
+use hedgerow_network::swarm::{BulkStream, Swarm};
+
+use crate::copies::messages::WireError;
+
+/// There are none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Images {}
+
+impl Images {
+    pub(super) fn at(_: &Path, _: NodeId) -> Option<Arc<Self>> {
+        None
+    }
+
+    pub(super) fn tidy(&self, _: Vec<String>) {
+        match *self {}
+    }
+
+    pub(crate) async fn serve(self: Arc<Self>, _: NodeId, _: BulkStream) -> Result<(), WireError> {
+        match *self {}
+    }
+
+    pub(crate) fn pack(&self, _: &Path) -> Result<Seed, String> {
+        match *self {}
+    }
+
+    pub(crate) fn pull(
+        &self,
+        _: &Image,
+        _: &Logins,
+        _: &Swarm,
+        _: &dyn Fn(u64, u64),
+    ) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn import(&self, _: &Path) -> Result<String, String> {
+        match *self {}
+    }
+}

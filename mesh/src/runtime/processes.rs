@@ -1,0 +1,60 @@
+//! The runtime of services that are a program of the board.
+
+use std::fs;
+use std::time::Duration;
+
+use hedgerow_core::interface::io::Exit;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance::Instance;
+use hedgerow_shim::owner::Owner;
+use hedgerow_shim::program::Sought;
+use hedgerow_shim::view::CONTAINERS;
+
+use super::backend::{Backend, Job, NotRun, Run};
+use super::health::Target;
+use super::ownership;
+use super::shims::{Shims, ports_of};
+use super::state::State;
+use super::worker::{Thread, Watched};
+use crate::copies::folder;
+
+#[derive(Debug)]
+pub(super) struct Processes(pub(super) Shims);
+
+impl Backend for Processes {
+    fn check(&self, Job { instance, spec, folder, .. }: &Job) -> Option<Result<(), String>> {
+        let path = spec.env.iter().find(|(name, _)| **name == *"PATH");
+        let sought = Sought {
+            program: spec.command.first().map(ToString::to_string).unwrap_or_default(),
+            folder: folder.clone(),
+            state: spec.state.as_ref().map(ToString::to_string),
+            path: path.map(|(_, path)| path.to_string()),
+        };
+        Some(Owner::find(&spec.later.user, &spec.later.group).and_then(|owner| {
+            // Without a tmpfs, the path of a socket may be too long.
+            let files = self.0.launcher.files(&instance.service, instance.ordinal);
+            let files = files.map_err(|error| error.to_string())?;
+            ownership::open_old(folder);
+            self.0.launcher.clone().owned_by(owner).check(sought, &files)?;
+            spec.state.as_ref().map_or(Ok(()), |state| folder::can_hold(folder, state))
+        }))
+    }
+
+    fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
+        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group)?;
+        state.prepare(job, owner.clone(), thread.launch())?;
+        // A service with containers may have had this name.
+        let _ = fs::remove_dir_all(job.folder.join(CONTAINERS));
+        let command = job.spec.command.iter().map(ToString::to_string).collect();
+        let what = self.0.describe(job, run, command).map_err(|error| error.to_string())?;
+        let started = self.0.start(thread, (job, run), &what, owner)?;
+        Ok(started.map_or(Exit::Stopped, |handle| self.adopt(thread, &what, handle)))
+    }
+
+    fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
+        let ports = ports_of(what);
+        let command = self.0.launcher.health_command(&handle);
+        let target = Target { command, ..Target::on_board(ports.clone()) };
+        thread.watch(handle, Watched { ports, target, stop_grace: Duration::ZERO }, &self.0.tasks)
+    }
+}

@@ -1,0 +1,111 @@
+//! Starts a program under a shim, for the runtimes whose services are processes.
+
+use std::io;
+use std::path::PathBuf;
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Report;
+use hedgerow_core::service::spec::{OnIsolation, PORTS_MAX};
+use hedgerow_core::trust::record::Name;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance::{Limits, Mode};
+use hedgerow_shim::owner::Owner;
+use hedgerow_shim::process::{ProcessRuntime, Runtime as _, RuntimeError};
+use hedgerow_shim::{instance, process};
+
+use super::backend::{Job, Run};
+use super::worker::Thread;
+
+/// The ports of a service by name.
+pub(super) type Ports = List<(Name, u16), PORTS_MAX>;
+
+/// The shims of this board.
+#[derive(Clone, Debug)]
+pub(super) struct Shims {
+    pub(super) launcher: ProcessRuntime,
+    /// The folder with the logs.
+    pub(super) disk: PathBuf,
+    pub(super) node: NodeId,
+    /// Runs the health checks.
+    pub(super) tasks: tokio::runtime::Handle,
+}
+
+impl Shims {
+    /// The description of an instance for its shim. It gets free ports.
+    pub(super) fn describe(
+        &self,
+        job: &Job,
+        run: &Run,
+        command: Vec<String>,
+    ) -> Result<instance::Instance, RuntimeError> {
+        let fixed = job.spec.ports.iter().filter(|port| port.port != 0);
+        for port in fixed {
+            if process::is_taken(port.port) {
+                return Err(RuntimeError::PortTaken {
+                    name: port.name.to_string(),
+                    port: port.port,
+                });
+            }
+        }
+        let free = job.spec.ports.iter().filter(|port| port.port == 0).count();
+        let free = process::free_ports(free)
+            .map_err(|source: io::Error| RuntimeError::Io { path: job.folder.clone(), source })?;
+        let mut free = free.into_iter();
+        let ports = job.spec.ports.iter().map(|port| {
+            let number = if port.port == 0 { free.next().unwrap_or_default() } else { port.port };
+            (port.name.to_string(), number)
+        });
+        Ok(instance::Instance {
+            service: job.instance.service.to_string(),
+            ordinal: job.instance.ordinal,
+            epoch: run.epoch.0,
+            spec: run.digest.to_string(),
+            node: self.node.to_string(),
+            command,
+            env: job.spec.env.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
+            ports: ports.collect(),
+            folder: job.folder.clone(),
+            kill_bound_ms: u32::try_from(run.kill_bound.as_millis()).unwrap_or(u32::MAX),
+            mode: match job.spec.on_isolation {
+                OnIsolation::Fence => Mode::Fence,
+                OnIsolation::KeepRunning => Mode::KeepRunning,
+            },
+            limits: Limits {
+                memory_bytes: (job.spec.limits.memory_bytes > 0)
+                    .then_some(job.spec.limits.memory_bytes),
+                pids: (job.spec.limits.pids > 0).then_some(job.spec.limits.pids),
+            },
+            isolate_pids: true,
+        })
+    }
+
+    /// Starts an instance and reports that. None: it was stopped while it was being prepared.
+    pub(super) fn start(
+        &self,
+        thread: &Thread,
+        (job, run): (&Job, &Run),
+        what: &instance::Instance,
+        owner: Option<Owner>,
+    ) -> Result<Option<Handle>, String> {
+        if thread.was_stopped() {
+            return Ok(None);
+        }
+        let (later, epoch) = (&job.spec.later, run.epoch);
+        let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
+        let launcher = launcher.with_addresses(later.addresses.clone().into_vec());
+        // The preparation may have taken a while. By now the lease may be longer, or over.
+        let until = run.until.0.max(thread.until());
+        let handle = launcher.start(what, until).map_err(|error| error.to_string())?;
+        thread.report(match later.health.is_given() {
+            // Clients are led to it once it has passed its first check.
+            true => Report::Prepares { epoch },
+            false => Report::Started { epoch, ports: ports_of(what) },
+        });
+        Ok(Some(handle))
+    }
+}
+
+pub(super) fn ports_of(what: &instance::Instance) -> Ports {
+    List::capped(what.ports.iter().map(|(name, port)| (Name::capped(name), *port)))
+}

@@ -1,0 +1,69 @@
+//! Puts the state of a service into its folder, before the service starts.
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::Begin;
+use hedgerow_shim::owner::Owner;
+
+use super::backend::{Job, NotRun};
+use super::ownership;
+use crate::copies::folder::{self, Begun};
+use crate::copies::snapshots::engine_of;
+use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
+
+/// The state with which a run begins.
+pub(super) enum State {
+    /// The node has chosen it. The stores must not stay open while a service runs, so this is used up at the start.
+    Chosen {
+        stores: StoreWorkers,
+        epoch: Epoch,
+        begin: Begin,
+        #[cfg_attr(
+            not(feature = "containers"),
+            expect(dead_code, reason = "only containers need it")
+        )]
+        taken_over: bool,
+    },
+    /// It is in the folder already, and no store knows about the run.
+    InPlace,
+}
+
+impl State {
+    /// The queue to the store of the service.
+    pub(super) fn queue(&self, job: &Job) -> Result<Queue, String> {
+        match self {
+            Self::Chosen { stores, .. } => stores.of(&job.instance).map_err(|it| it.to_string()),
+            Self::InPlace => Err("this run has no store".to_owned()),
+        }
+    }
+
+    /// Prepares the folder of the service, puts the state in it, and gives both to the owner. `then` is called before any
+    /// capture can see the folder.
+    pub(super) fn prepare(
+        self,
+        job: &Job,
+        owner: Option<Owner>,
+        then: impl FnOnce() + Send + 'static,
+    ) -> Result<(), NotRun> {
+        let folder = job.folder.clone();
+        ownership::make(&folder, owner.as_ref())?;
+        let Some(state) = job.spec.state.as_ref().map(ToString::to_string) else { return Ok(()) };
+        let Self::Chosen { epoch, begin, .. } = self else {
+            return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
+        };
+        let engine = engine_of(&job.spec);
+        // This runs on the store's thread, so that the folder is not captured while it is being prepared.
+        let work = move |worker: &mut StoreWorker| {
+            (worker.engine, worker.has_begun) = (engine, true);
+            let begun = folder::begin(worker, &folder, &state, epoch, begin);
+            then();
+            match begun.map_err(|error| error.to_string())? {
+                Begun::Ready => Ok(ownership::hand_over(&folder, &state, owner.as_ref())?),
+                Begun::Lost => Err(NotRun::Lost),
+                Begun::Missing(why) => Err(NotRun::Missing(why)),
+            }
+        };
+        let queue = self.queue(job)?;
+        drop(self);
+        queue.wait(work).map_err(|error| error.to_string())?
+    }
+}

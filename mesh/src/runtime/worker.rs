@@ -1,0 +1,349 @@
+//! The thread between one shim and the parts of the agent that use it.
+//!
+//! It never waits for a disk, nor for an answer of the shim. It sends each request at once, and takes the
+//! answers as they come. So it passes on an extension of the lease while the service is being frozen or
+//! captured, or waits for its commits.
+
+use std::cell::Cell;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc as sync};
+use std::time::Duration;
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
+use hedgerow_core::interface::report::BEING_STARTED;
+use hedgerow_core::service::order::Instance;
+use hedgerow_shim::client::ClientError;
+use hedgerow_shim::handle::Handle;
+use hedgerow_shim::instance::Beside;
+use hedgerow_shim::wire::{Cause, CommitResult, How, Message, Notice, Reply, Request};
+use rustix::event::{PollFd, PollFlags, poll};
+use tokio::sync::{mpsc, oneshot};
+
+use super::Reported;
+use super::health::{Checks, Target, Verdict};
+use super::shims::Ports;
+use super::workers::{Order, Shared, Stands};
+
+/// How long a service may take to end by itself after `SIGTERM`.
+const STOP_GRACE: Duration = Duration::from_secs(5);
+/// The low bits of a ticket are the shim's own number of a commit.
+const TICKET_BITS: u32 = 32;
+
+/// The thread's side of the queues.
+pub(super) struct Thread {
+    pub(super) instance: Instance,
+    pub(super) epoch: Epoch,
+    pub(super) run_id: u32,
+    pub(super) orders: sync::Receiver<Order>,
+    pub(super) shared: Arc<Shared>,
+    /// Takes the report `Started` in place of the driver, see [`super::gate`].
+    pub(super) gate: Cell<Option<oneshot::Sender<Report>>>,
+    pub(super) wake: Arc<OwnedFd>,
+    pub(super) reports: mpsc::Sender<Reported>,
+}
+
+/// What this thread has asked of its shim.
+#[derive(Default)]
+struct Asked {
+    /// The end of the lease that was last told to the shim.
+    until: u64,
+    /// The request to freeze the service, and the caller that waits for the answer.
+    freeze: Option<(u64, sync::SyncSender<Stands>)>,
+    /// True as long as the service is frozen; shared with the caller that froze it.
+    still: Option<Arc<AtomicBool>>,
+    /// The same for the health checks.
+    stands_still: Arc<AtomicBool>,
+    /// The health checks, until the service is told to end.
+    checks: Option<Checks>,
+    /// The error of the health check because of which the service is being killed.
+    unhealthy: Option<String>,
+    /// The time that the service gets to end by itself.
+    stop_grace: Duration,
+}
+
+/// The facts about a running service that only its runtime knows.
+pub(super) struct Watched {
+    /// The ports for clients.
+    pub(super) ports: Ports,
+    pub(super) target: Target,
+    /// The time that it needs to end by itself, if that is more than [`STOP_GRACE`].
+    pub(super) stop_grace: Duration,
+}
+
+impl Thread {
+    /// Reports to the driver, and waits until there is room in the queue.
+    pub(super) fn report(&self, mut report: Report) {
+        if let Report::Started { epoch, .. } = report
+            && let Some(gate) = self.gate.take()
+        {
+            let _ = gate.send(std::mem::replace(&mut report, Report::Prepares { epoch }));
+        }
+        // An error means that the driver is gone; the shim goes on without it.
+        let _ = self.reports.blocking_send((self.instance.clone(), report));
+    }
+
+    /// Reports why a floating address does not lead to the service. Empty: each one does.
+    pub(super) fn report_address(&self, why: &str) {
+        report_address(&self.reports, &self.instance, self.epoch, why.to_owned());
+    }
+
+    /// The end of the lease, as far as it was extended since this thread began.
+    pub(super) fn until(&self) -> u64 {
+        self.shared.until.load(Ordering::Relaxed)
+    }
+
+    /// To be called once the service may be running.
+    pub(super) fn launch(&self) -> impl FnOnce() + Send + 'static {
+        let shared = self.shared.clone();
+        move || shared.launched.store(true, Ordering::Release)
+    }
+
+    /// Tells the operator something about this start, in the log and in `ps`.
+    #[cfg(feature = "containers")]
+    pub(super) fn remark(&self, text: String) {
+        tracing::warn!("service {}: {text}", self.instance);
+        *super::workers::locked(&self.shared.remark) = Some(text);
+    }
+
+    /// Whether the service was stopped before it was started. All earlier orders are void then.
+    pub(super) fn was_stopped(&self) -> bool {
+        let mut stopped = false;
+        for order in self.orders.try_iter() {
+            match order {
+                Order::Stop | Order::Kill | Order::Unhealthy(_) => stopped = true,
+                Order::Freeze(answer) => {
+                    let _ = answer.try_send(Err(BEING_STARTED.to_owned()));
+                }
+                Order::Thaw | Order::Commit { .. } => {}
+            }
+        }
+        stopped
+    }
+
+    /// Passes orders and reports on, until the shim has ended.
+    pub(super) fn watch(
+        &self,
+        mut handle: Handle,
+        watched: Watched,
+        tasks: &tokio::runtime::Handle,
+    ) -> Exit {
+        let Watched { ports, target, stop_grace } = watched;
+        let health = Beside::load(handle.files()).unwrap_or_default().health;
+        let stands_still = self.shared.stands_still.clone();
+        let checks = Checks::start(tasks, &health, target, stands_still.clone(), self.wake.clone());
+        let stop_grace = stop_grace.max(STOP_GRACE);
+        let mut asked = Asked { checks, stands_still, stop_grace, ..Asked::default() };
+        self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
+        // The answer says what this service can reach. If there is none, the shim is gone.
+        let _ = handle.connection().send(Request::Status);
+        loop {
+            if let Err(error) = self.pass_on(&mut handle, &mut asked) {
+                // If the shim is gone, the next report says so.
+                tracing::debug!(instance = %self.instance, %error, "the shim cannot be asked");
+            }
+            match asked.checks.as_ref().and_then(Checks::verdict) {
+                Some(Verdict::Works) => {
+                    self.report(Report::Started { epoch: self.epoch, ports: ports.clone() });
+                }
+                Some(Verdict::Fails(why)) => {
+                    asked.unhealthy = Some(why);
+                    let _ = handle.connection().send(Request::Kill);
+                }
+                None => {}
+            }
+            match handle.connection().receive() {
+                Ok(Some(Message::Notice(Notice::Exited(exit)))) => {
+                    return match asked.unhealthy {
+                        Some(why) if exit.cause == Cause::Killed => Exit::Unhealthy { why },
+                        _ => exit_of(&exit.how, exit.cause),
+                    };
+                }
+                Ok(Some(Message::Notice(notice))) => {
+                    self.note(&notice);
+                    continue;
+                }
+                Ok(Some(Message::Reply { id, reply })) => {
+                    if self.on_reply(&mut asked, id, &reply) {
+                        asked.goes_on();
+                        let _ = handle.connection().send(Request::Thaw);
+                    }
+                    continue;
+                }
+                Ok(None) => {}
+                Err(error) => return Exit::Failed { why: format!("its shim is gone: {error}") },
+            }
+            let connection = handle.connection();
+            let mut flags = PollFlags::IN;
+            flags.set(PollFlags::OUT, connection.wants_write());
+            let mut fds = [PollFd::new(connection, flags), PollFd::new(&self.wake, PollFlags::IN)];
+            let _ = poll(&mut fds, None);
+            let mut count = [0; 8];
+            let _ = rustix::io::read(&self.wake, &mut count);
+        }
+    }
+
+    /// Sends all new requests to the shim. The lease comes first.
+    fn pass_on(&self, handle: &mut Handle, asked: &mut Asked) -> Result<(), ClientError> {
+        let connection = handle.connection();
+        connection.flush()?;
+        let until = self.until();
+        if until > asked.until {
+            connection.send(Request::Extend { until })?;
+            asked.until = until;
+        }
+        while let Ok(order) = self.orders.try_recv() {
+            match order {
+                Order::Freeze(answer) => match connection.send(Request::Freeze) {
+                    Ok(call) => asked.freeze = Some((call, answer)),
+                    Err(error) => drop(answer.try_send(Err(error.to_string()))),
+                },
+                Order::Thaw => {
+                    asked.goes_on();
+                    connection.send(Request::Thaw)?;
+                }
+                Order::Stop => {
+                    asked.goes_on();
+                    // A service that is about to end need not answer.
+                    asked.checks = None;
+                    let grace_ms = u32::try_from(asked.stop_grace.as_millis()).unwrap_or(u32::MAX);
+                    connection.send(Request::Stop { grace_ms })?;
+                }
+                Order::Kill => drop(connection.send(Request::Kill)?),
+                Order::Unhealthy(why) => {
+                    asked.unhealthy = Some(why);
+                    connection.send(Request::Kill)?;
+                }
+                Order::Commit { ticket, outcome } => {
+                    if let Some(id) = commit_of(ticket, self.run_id) {
+                        let result = result_of(outcome);
+                        connection.send(Request::Committed { id, result })?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the service is frozen now, but no caller waits for that any more.
+    fn on_reply(&self, asked: &mut Asked, id: u64, reply: &Reply) -> bool {
+        if let Reply::Refused(refusal) = reply {
+            tracing::debug!(instance = %self.instance, %refusal, "the shim refused");
+        }
+        if let Reply::Status(status) = reply {
+            if !status.address_fault.is_empty() {
+                self.report_address(&status.address_fault);
+            }
+            let exposed = (status.containment.exposure(), &self.shared.exposed);
+            for (why, told) in [exposed, (status.unlimited(), &self.shared.unlimited)] {
+                if let Some(why) = why {
+                    tracing::warn!("service {}: {why}", self.instance);
+                    let _ = told.set(why);
+                }
+            }
+        }
+        let Some((_, answer)) = asked.freeze.take_if(|(call, _)| *call == id) else {
+            return false;
+        };
+        let stands = match reply {
+            Reply::Ok => {
+                let still = Arc::new(AtomicBool::new(true));
+                asked.still = Some(still.clone());
+                asked.stands_still.store(true, Ordering::Release);
+                Ok(still)
+            }
+            other => Err(match other {
+                Reply::Refused(refusal) => refusal.to_string(),
+                other => format!("its shim answered {other:?}"),
+            }),
+        };
+        let frozen = stands.is_ok();
+        // The caller may not wait any more.
+        answer.try_send(stands).is_err() && frozen
+    }
+
+    fn note(&self, notice: &Notice) {
+        let instance = &self.instance;
+        match notice {
+            Notice::CommitRequested { id } => match ticket_of(*id, self.run_id) {
+                Some(ticket) => self.report(Report::Commit { ticket }),
+                None => tracing::warn!(%instance, id, "a commit number that no shim gives"),
+            },
+            Notice::AddressFault { why } => self.report_address(why),
+            Notice::BoundBroken { by_ns } => {
+                tracing::error!(%instance, by_ns, "bound broken: a kill was not confirmed in time");
+            }
+            Notice::Late { by_ns } => tracing::warn!(%instance, by_ns, "this board stalls"),
+            other => tracing::debug!(%instance, ?other, "shim"),
+        }
+    }
+}
+
+/// Reports why a floating address does not lead to an instance.
+pub(super) fn report_address(
+    reports: &mpsc::Sender<Reported>,
+    instance: &Instance,
+    epoch: Epoch,
+    why: String,
+) {
+    if !why.is_empty() {
+        tracing::warn!(%instance, "{why}");
+    }
+    // An error means that the driver is gone.
+    let _ = reports.blocking_send((instance.clone(), Report::Address { epoch, why }));
+}
+
+impl Asked {
+    /// The service is not frozen from now on, even if a caller relied on it.
+    fn goes_on(&mut self) {
+        if let Some(still) = self.still.take() {
+            still.store(false, Ordering::Release);
+        }
+        self.stands_still.store(false, Ordering::Release);
+    }
+}
+
+/// The node's number for the commit that this thread's shim calls `id`.
+fn ticket_of(id: u64, run_id: u32) -> Option<u64> {
+    let id = u32::try_from(id).ok()?;
+    Some(u64::from(run_id) << TICKET_BITS | u64::from(id))
+}
+
+/// The number that this thread's shim gave the commit. `None` for a commit of an earlier shim: its answer
+/// must not go to another commit with the same number.
+fn commit_of(ticket: u64, run_id: u32) -> Option<u64> {
+    (ticket >> TICKET_BITS == u64::from(run_id)).then_some(ticket & u64::from(u32::MAX))
+}
+
+fn result_of(outcome: CommitOutcome) -> CommitResult {
+    match outcome {
+        CommitOutcome::Ok(checkpoint) => CommitResult::Ok { checkpoint },
+        CommitOutcome::Unprotected => CommitResult::Unprotected,
+        CommitOutcome::Unknown => CommitResult::Unknown,
+        CommitOutcome::Fenced => CommitResult::Fenced,
+    }
+}
+
+fn exit_of(how: &How, cause: Cause) -> Exit {
+    match (cause, how) {
+        (Cause::Fenced, _) => Exit::Fenced,
+        (Cause::Stopped | Cause::Killed, _) => Exit::Stopped,
+        (_, How::Code(code)) => Exit::Code { code: *code },
+        (_, How::Signal(signal)) => Exit::Signal { signal: *signal },
+        (_, How::NotStarted(why)) => Exit::Failed { why: why.clone() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_to_a_commit_of_an_earlier_shim_is_not_one_to_the_next_shims() {
+        let ticket = ticket_of(1, 7).unwrap();
+        assert_eq!(commit_of(ticket, 7), Some(1));
+        assert_eq!(commit_of(ticket, 8), None);
+        assert_eq!(ticket_of(1 << 32, 7), None);
+    }
+}

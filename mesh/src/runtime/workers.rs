@@ -1,0 +1,262 @@
+//! The handle of the threads of [`super::worker`]: which instances run, and how to send them orders.
+//!
+//! Nothing here waits.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc as sync};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
+use hedgerow_core::service::order::Instance;
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::process::Pid;
+use tokio::sync::mpsc;
+
+use super::backend::NotRun;
+use super::freezer::{OneFreezer, Pause};
+use super::worker::Thread;
+use super::{Reported, locked_out};
+use crate::board::home::SERVICES;
+use crate::copies::capture::Freezer;
+
+/// Orders that may wait for one instance: every commit that may wait, and a few more.
+const ORDERS_MAX: usize = 64;
+
+/// The threads of all instances. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Workers {
+    all: Arc<Mutex<BTreeMap<Instance, Worker>>>,
+    reports: mpsc::Sender<Reported>,
+    /// Shims number their commits from one. With this number in front, no two commits of one agent are alike.
+    run_ids: Arc<AtomicU32>,
+    /// Services that stay frozen after their last capture, until they are told to go on.
+    last: Arc<Mutex<BTreeMap<Instance, Arc<AtomicBool>>>>,
+}
+
+/// The handle of one thread.
+#[derive(Clone, Debug)]
+pub(super) struct Worker {
+    run_id: u32,
+    orders: sync::SyncSender<Order>,
+    pub(super) shared: Arc<Shared>,
+    wake: Arc<OwnedFd>,
+}
+
+/// The facts that a thread and its handle share.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    /// The newest end of the lease. It is no order, since an order could be lost in a full queue.
+    pub(super) until: AtomicU64,
+    /// Whether the service may be running: from then on it can be frozen.
+    pub(super) launched: AtomicBool,
+    /// Set if the runtime freezes the service itself.
+    pub(super) pause: OnceLock<Arc<dyn Pause>>,
+    /// True while the service is frozen, for its health checks.
+    pub(super) stands_still: Arc<AtomicBool>,
+    /// Set if the service can reach the keys of this board: why, and what to do.
+    pub(super) exposed: OnceLock<&'static str>,
+    /// Set if a limit of the service is not enforced: which one, and why.
+    pub(super) unlimited: OnceLock<&'static str>,
+    /// Something that the operator must know about the start of the service.
+    pub(super) remark: Mutex<Option<String>>,
+    /// The process id of the shim. 0: there is none yet.
+    pub(super) shim: AtomicU32,
+}
+
+impl Shared {
+    pub(super) fn shim(&self) -> Option<Pid> {
+        Pid::from_raw(self.shim.load(Ordering::Relaxed).try_into().ok()?)
+    }
+}
+
+/// A flag that is true as long as the service is frozen, or the reason why it is not, for users.
+pub(super) type Stands = Result<Arc<AtomicBool>, String>;
+
+/// An order to a thread.
+#[derive(Debug)]
+pub(super) enum Order {
+    /// Freeze the service, and answer.
+    Freeze(sync::SyncSender<Stands>),
+    /// Let the service go on.
+    Thaw,
+    /// Ask the service to end, and kill it if it does not.
+    Stop,
+    /// Kill the service.
+    Kill,
+    /// Kill the service, because it does not work. The text is for users.
+    Unhealthy(String),
+    /// Answer a commit.
+    Commit { ticket: u64, outcome: CommitOutcome },
+}
+
+impl Workers {
+    pub(super) fn new(reports: mpsc::Sender<Reported>) -> Self {
+        Self { all: Arc::default(), reports, run_ids: Arc::default(), last: Arc::default() }
+    }
+
+    /// Runs `work` on a new thread for that instance and epoch, and reports the exit that it returns.
+    /// `launched`: the instance runs already.
+    pub(super) fn spawn(
+        &self,
+        (instance, epoch): (Instance, Epoch),
+        launched: bool,
+        work: impl FnOnce(&Thread) -> Result<Exit, NotRun> + Send + 'static,
+    ) {
+        let failed = |what: &dyn std::fmt::Display| {
+            let exit = Exit::Failed { why: what.to_string() };
+            self.report(&instance, Report::Ended { epoch, exit })
+        };
+        let wake = match eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC) {
+            Ok(wake) => Arc::new(wake),
+            Err(error) => {
+                failed(&error);
+                return;
+            }
+        };
+        let (orders, queue) = sync::sync_channel(ORDERS_MAX);
+        let run_id = self.run_ids.fetch_add(1, Ordering::Relaxed);
+        let shared = Arc::new(Shared { launched: launched.into(), ..Shared::default() });
+        let worker = Worker { run_id, orders, shared: shared.clone(), wake: wake.clone() };
+        let thread = Thread {
+            instance: instance.clone(),
+            epoch,
+            run_id,
+            orders: queue,
+            gate: None.into(),
+            shared,
+            wake,
+            reports: self.reports.clone(),
+        };
+        let workers = self.clone();
+        self.all().insert(instance.clone(), worker);
+        let spawned =
+            std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn(move || {
+                let report = match work(&thread) {
+                    Ok(exit) => Report::Ended { epoch, exit },
+                    Err(NotRun::Failed(why)) => Report::Ended { epoch, exit: Exit::Failed { why } },
+                    Err(NotRun::Lost) => Report::Lost { epoch },
+                    Err(NotRun::Missing(why)) => Report::Missing { epoch, why },
+                };
+                workers.forget(&thread.instance, run_id);
+                thread.report(report);
+            });
+        if let Err(error) = spawned {
+            self.forget(&instance, run_id);
+            failed(&error);
+        }
+    }
+
+    /// Reports to the driver, if there is room in the queue.
+    pub(super) fn report(&self, instance: &Instance, report: Report) -> bool {
+        self.reports.try_send((instance.clone(), report)).is_ok()
+    }
+
+    /// Extends a lease.
+    pub(super) fn extend(&self, instance: &Instance, until: Time) {
+        if let Some(worker) = self.all().get(instance) {
+            worker.shared.until.fetch_max(until.0, Ordering::Relaxed);
+            worker.wake();
+        }
+    }
+
+    /// Gives an order to an instance. Returns false if it does not run.
+    pub(super) fn tell(&self, instance: &Instance, order: Order) -> bool {
+        let worker = self.all().get(instance).cloned();
+        worker.is_some_and(|worker| worker.tell(order))
+    }
+
+    /// The services that can reach the keys of this board, each with the reason and what to do.
+    pub(crate) fn exposed(&self) -> BTreeMap<String, &'static str> {
+        self.told(|one| &one.exposed)
+    }
+
+    /// The services that have a limit which is not enforced, each with the reason.
+    pub(crate) fn unlimited(&self) -> BTreeMap<String, &'static str> {
+        self.told(|one| &one.unlimited)
+    }
+
+    /// The services that cannot write their state, each with the reason. `home` is the data folder. Blocks.
+    pub(crate) fn locked_out(&self, home: &Path) -> BTreeMap<String, String> {
+        let all: Vec<(String, Worker)> =
+            self.all().iter().map(|(name, worker)| (name.to_string(), worker.clone())).collect();
+        let find = |(name, worker): (String, Worker)| {
+            let hidden = worker.shared.exposed.get().is_none().then_some(home);
+            let why =
+                locked_out::find(worker.shared.shim()?, &home.join(SERVICES).join(&name), hidden)?;
+            Some((name, why))
+        };
+        all.into_iter().filter_map(find).collect()
+    }
+
+    fn told(&self, of: fn(&Shared) -> &OnceLock<&'static str>) -> BTreeMap<String, &'static str> {
+        let all = self.all();
+        let told = all.iter().filter_map(|(name, one)| Some((name, *of(&one.shared).get()?)));
+        told.map(|(name, why)| (name.to_string(), why)).collect()
+    }
+
+    /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is
+    /// told to go on.
+    pub(crate) fn freezer(&self, instance: &Instance, last: bool) -> impl Freezer + Send + 'static {
+        let stays = Arc::new(AtomicBool::new(last));
+        if last {
+            locked(&self.last).insert(instance.clone(), stays.clone());
+        }
+        OneFreezer { workers: self.clone(), instance: instance.clone(), stays }
+    }
+
+    /// Notes that this instance need not stay frozen.
+    pub(super) fn goes_on(&self, instance: &Instance) {
+        if let Some(stays) = locked(&self.last).remove(instance) {
+            stays.store(false, Ordering::Release);
+        }
+        if let Some(pause) = self.all().get(instance).and_then(|it| it.shared.pause.get()) {
+            pause.release();
+        }
+    }
+
+    /// The thread of an instance that may be running.
+    pub(super) fn launched(&self, instance: &Instance) -> Option<Worker> {
+        self.all().get(instance).filter(|it| it.shared.launched.load(Ordering::Acquire)).cloned()
+    }
+
+    /// Something that the operator must know about the start of this instance.
+    pub(crate) fn remark(&self, instance: &str) -> Option<String> {
+        let all = self.all();
+        let (_, worker) = all.iter().find(|(known, _)| known.to_string() == instance)?;
+        locked(&worker.shared.remark).clone()
+    }
+
+    fn forget(&self, instance: &Instance, run_id: u32) {
+        let mut all = self.all();
+        if all.get(instance).is_some_and(|worker| worker.run_id == run_id) {
+            all.remove(instance);
+            drop(all);
+            self.goes_on(instance);
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Instance, Worker>> {
+        locked(&self.all)
+    }
+}
+
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Worker {
+    pub(super) fn tell(&self, order: Order) -> bool {
+        let told = self.orders.try_send(order).is_ok();
+        self.wake();
+        told
+    }
+
+    fn wake(&self) {
+        // If the counter is full, the thread is awake.
+        let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
+    }
+}

@@ -1,0 +1,166 @@
+//! Signed updates: the driver of an [`Updater`](hedgerow_updates::Updater), which holds the rules.
+//!
+//! ```text
+//! streams (neighbours) ─┐                  ┌─▶ streams
+//! Handle (commands) ────┼─▶ worker thread ─┼─▶ tasks: one thread for each step of an installation
+//! node (members) ───────┘                  └─▶ services that run everywhere
+//! ```
+//!
+//! The thread sleeps, and makes no file, until the mesh has its first update.
+
+mod services;
+mod signatures;
+mod snapshot;
+mod streams;
+mod tasks;
+mod worker;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc as sync};
+
+use hedgerow_core::base::id::{Keypair, NodeId};
+use hedgerow_core::node::Node;
+use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_updates::{Id, Status};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
+
+pub use self::signatures::sign_note;
+use self::snapshot::MeshSnapshot;
+use crate::board::home::HomeLock;
+use crate::runtime::Workloads;
+use crate::runtime::everywhere::Everywhere;
+
+/// The folder of the updater in the data folder.
+pub const FOLDER: &str = crate::board::home::UPDATES;
+/// Events that wait for the thread. Each stream adds one at most.
+const EVENTS_MAX: usize = 256;
+
+/// A request to the updater. The answer is its [`Status`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Request {
+    /// Changes nothing.
+    Status,
+    /// Spreads a note from [`sign_note`].
+    Note(Vec<u8>),
+    /// Takes a repository in, and spreads it.
+    Import {
+        /// The metadata by file name.
+        files: BTreeMap<String, String>,
+        /// For each content: a file of this board, and where in the file the content begins.
+        contents: BTreeMap<Id, (PathBuf, u64)>,
+    },
+}
+
+enum Event {
+    Message(NodeId, Vec<u8>, OwnedSemaphorePermit),
+    Request(Request, oneshot::Sender<Result<Status, String>>),
+    Done(String, Result<(), String>),
+    Stop,
+}
+
+/// The way to the updater of a node.
+#[derive(Clone, Debug)]
+pub struct Handle {
+    events: sync::SyncSender<Event>,
+    restart: Arc<Notify>,
+    pub(super) everywhere: Everywhere,
+}
+
+impl Handle {
+    /// Carries out a request.
+    ///
+    /// # Errors
+    /// Why it was refused, for users.
+    pub async fn ask(&self, request: Request) -> Result<Status, String> {
+        let (reply, answer) = oneshot::channel();
+        // A request that finds no room is dropped, and its answer with it.
+        let _ = self.events.try_send(Event::Request(request, reply));
+        answer.await.map_err(|_| "the updater is busy or has stopped: try again")?
+    }
+
+    /// Waits until another version of the program shall take the place of this process.
+    pub async fn wants_restart(&self) {
+        self.restart.notified().await;
+    }
+}
+
+/// The files of the program `hedgerow`. A board inside another program has none: it passes releases on, and installs none.
+#[derive(Clone, Debug)]
+pub(super) struct Program {
+    pub(super) installed: PathBuf,
+    pub(super) running: PathBuf,
+}
+
+/// The driver's end. Dropping it ends the thread.
+pub(crate) struct Updates {
+    pub(super) handle: Handle,
+    looks: mpsc::Receiver<oneshot::Sender<MeshSnapshot>>,
+}
+
+/// Something that the driver must do.
+pub(super) enum Call {
+    /// Show the mesh to the thread.
+    Look(oneshot::Sender<MeshSnapshot>),
+    /// A service that runs everywhere has other ports.
+    Moved,
+}
+
+impl Updates {
+    pub(super) fn start(
+        (home, lock): (&Path, &Arc<HomeLock>),
+        identity: Keypair,
+        program: Option<Program>,
+        workloads: &Workloads,
+    ) -> std::io::Result<Self> {
+        let (lock, everywhere) = (Arc::downgrade(lock), workloads.everywhere.clone());
+        let (events, inbox) = sync::sync_channel(EVENTS_MAX);
+        let (look, looks) = mpsc::channel(1);
+        let handle = Handle { events, restart: Arc::default(), everywhere };
+        let (home, runtime) = (std::path::absolute(home)?, tokio::runtime::Handle::current());
+        let board = Arc::new(worker::Board {
+            home,
+            identity,
+            program,
+            handle: handle.clone(),
+            look,
+            runtime,
+        });
+        std::thread::Builder::new()
+            .name("hedgerow-update".to_owned())
+            .spawn(move || worker::run(&board, &inbox, &lock))?;
+        Ok(Self { handle, looks })
+    }
+
+    pub(super) async fn call(&mut self) -> Option<Call> {
+        tokio::select! {
+            Some(look) = self.looks.recv() => Some(Call::Look(look)),
+            true = self.handle.everywhere.changed() => Some(Call::Moved),
+            else => None,
+        }
+    }
+
+    pub(super) fn on_stream(&self, peer: NodeId, stream: BulkStream) {
+        tokio::spawn(streams::receive(peer, stream, self.handle.events.clone()));
+    }
+}
+
+impl Call {
+    /// Returns whether the published ports may have changed.
+    pub(super) fn answer(self, node: &Node, swarm: &Swarm) -> bool {
+        let Self::Look(reply) = self else { return true };
+        // An error means that the thread has ended.
+        let _ = reply.send(MeshSnapshot::of(node, swarm));
+        false
+    }
+}
+
+impl Drop for Updates {
+    fn drop(&mut self) {
+        // If the queue is full, the thread is awake, and ends at its next look.
+        let _ = self.handle.events.try_send(Event::Stop);
+        self.handle.everywhere.detach();
+    }
+}

@@ -1,0 +1,87 @@
+//! The services that shall run on this board because they run everywhere: from releases, and from orders of operators.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_updates::steps::Slots;
+use hedgerow_updates::{Decree, Installed, Kind, Updater};
+use serde::Deserialize;
+
+use super::MeshSnapshot;
+use super::worker::Board;
+use crate::runtime::everywhere::Wanted;
+
+/// The facts from which the wanted services were last computed.
+#[derive(Default)]
+pub(super) struct Services {
+    releases: Vec<Installed>,
+    decrees: BTreeMap<String, Decree>,
+    is_drained: Option<bool>,
+}
+
+impl Services {
+    pub(super) fn follow(&mut self, board: &Board, updater: &Updater, snapshot: &MeshSnapshot) {
+        let Some(me) = snapshot.me.as_ref().filter(|_| board.program.is_some()) else { return };
+        let releases = || {
+            updater.current().filter(|it| {
+                it.release.kind == Kind::Everywhere && !updater.is_displaced(&it.release)
+            })
+        };
+        let decrees = self.decrees.iter().map(|(name, decree)| (&**name, decree));
+        if self.is_drained == Some(snapshot.is_drained)
+            && releases().eq(&self.releases)
+            && updater.decrees().eq(decrees)
+        {
+            return;
+        }
+        self.is_drained = Some(snapshot.is_drained);
+        self.releases = releases().cloned().collect();
+        self.decrees = updater.decrees().map(|(name, it)| (name.to_owned(), it.clone())).collect();
+
+        let fits = |spec: &ServiceSpec| {
+            (spec.classes.is_empty() || spec.classes.contains(&me.board.class))
+                && spec.labels.iter().all(|it| me.labels.contains(it))
+        };
+        let ordered = self
+            .decrees
+            .values()
+            .filter_map(|it| ServiceSpec::deserialize(it.service.as_ref()?).ok());
+        let ordered = ordered.filter(|spec| spec.check().is_ok());
+        let ordered =
+            ordered.map(|spec| Wanted { digest: spec.digest(), spec, folder: None, spare: None });
+        let released = self.releases.iter().filter_map(|it| {
+            wanted(&board.home, it)
+                .inspect_err(|why| tracing::error!("service {}: {why}", it.release.name))
+                .ok()
+        });
+        let all = ordered.chain(released).filter(|it| fits(&it.spec) && !snapshot.is_drained);
+        board
+            .handle
+            .everywhere
+            .want(all.map(|it| (it.spec.name.clone(), it)).collect(), snapshot.swarm.clone());
+    }
+}
+
+/// The file with the specification of the service in a slot. The preflight writes it.
+pub(super) fn spec_path(slots: &Slots, slot: char) -> PathBuf {
+    slots.path(slot).with_extension("json")
+}
+
+pub(super) fn wanted(
+    home: &Path,
+    Installed { release, slot }: &Installed,
+) -> Result<Wanted, String> {
+    let slots = Slots::of(home, release);
+    let read = |slot| -> std::io::Result<ServiceSpec> {
+        Ok(serde_json::from_slice(&std::fs::read(spec_path(&slots, slot))?)?)
+    };
+    let spec = read(*slot).map_err(|error| format!("cannot read its specification: {error}"))?;
+    if *spec.name != *release.name {
+        return Err(format!("its file describes another service, {}", spec.name));
+    }
+    let digest = Digest16::of(format!("{} {} {slot}", release.target(), release.round).as_bytes());
+    let spare = read(if *slot == 'a' { 'b' } else { 'a' }).ok();
+    Ok(Wanted { spec, digest, folder: Some(slots.path(*slot)), spare })
+}

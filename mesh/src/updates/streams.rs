@@ -1,0 +1,87 @@
+//! The protocol `/hedgerow/updates/1`: messages with their lengths (u32, little endian), on one stream for each direction.
+//!
+//! A message is dropped if its queue is full or its stream breaks. The updater asks again.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, mpsc as sync};
+use std::time::Duration;
+
+use futures::{AsyncReadExt, AsyncWriteExt};
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_updates::message::MESSAGE_BYTES_MAX;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::Event;
+
+/// The messages that wait for one neighbour. Together they have at most the bytes of the largest message.
+const QUEUE_MAX: usize = 128;
+/// An open stream keeps its link open, so an idle one is closed.
+const IDLE_MAX: Duration = Duration::from_secs(2);
+/// The longest time for one message.
+const MESSAGE_MAX: Duration = Duration::from_secs(120);
+
+type Queued = (Vec<u8>, OwnedSemaphorePermit);
+
+#[derive(Default)]
+pub(super) struct Outbox(BTreeMap<NodeId, (mpsc::Sender<Queued>, Arc<Semaphore>)>);
+
+impl Outbox {
+    pub(super) fn send(
+        &mut self,
+        runtime: &tokio::runtime::Handle,
+        swarm: &Swarm,
+        to: NodeId,
+        message: Vec<u8>,
+    ) {
+        self.0.retain(|_, (queue, _)| !queue.is_closed());
+        let (queue, room) = self.0.entry(to).or_insert_with(|| {
+            let (queue, queued) = mpsc::channel(QUEUE_MAX);
+            runtime.spawn(send(swarm.clone(), to, queued));
+            (queue, Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)))
+        });
+        if let Ok(room) = room.clone().try_acquire_many_owned(message.len() as u32) {
+            let _ = queue.try_send((message, room));
+        }
+    }
+}
+
+async fn send(swarm: Swarm, to: NodeId, mut queued: mpsc::Receiver<Queued>) -> io::Result<()> {
+    let mut stream = swarm.open_updates(to).await.map_err(io::Error::other)?;
+    drop(swarm);
+    loop {
+        match timeout(IDLE_MAX, queued.recv()).await {
+            Ok(Some((message, _room))) => {
+                let frame = [&(message.len() as u32).to_le_bytes()[..], &message].concat();
+                timeout(MESSAGE_MAX, stream.write_all(&frame)).await??;
+                timeout(MESSAGE_MAX, stream.flush()).await??;
+            }
+            Ok(None) => return timeout(MESSAGE_MAX, stream.close()).await?,
+            Err(_idle) => queued.close(),
+        }
+    }
+}
+
+pub(super) async fn receive(
+    from: NodeId,
+    mut stream: BulkStream,
+    events: sync::SyncSender<Event>,
+) -> Option<()> {
+    // One message of a stream waits at a time, so the neighbours take turns.
+    let turn = Arc::new(Semaphore::new(1));
+    loop {
+        let turn = turn.clone().acquire_owned().await.ok()?;
+        let message = timeout(MESSAGE_MAX, read(&mut stream)).await.ok()??;
+        events.try_send(Event::Message(from, message, turn)).ok()?;
+    }
+}
+
+async fn read(stream: &mut BulkStream) -> Option<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).await.ok()?;
+    let length = Some(u32::from_le_bytes(length) as usize).filter(|it| *it <= MESSAGE_BYTES_MAX)?;
+    let mut message = vec![0; length];
+    stream.read_exact(&mut message).await.ok().map(|()| message)
+}

@@ -1,0 +1,235 @@
+//! The thread that owns the updater. It may wait for the disk; the node never waits for it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak, mpsc as sync};
+use std::time::Duration;
+
+use hedgerow_core::base::id::{Keypair, PublicKey};
+use hedgerow_core::words::plain::clean;
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_sys::clock::{self, unix_now};
+use hedgerow_updates::steps::Programs;
+use hedgerow_updates::{
+    Abilities, BUILD_TIME, Effect, Error, Id, Kind, Now, Release, Status, Updater,
+};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::services::Services;
+use super::signatures::{Keys, Trust};
+use super::streams::Outbox;
+use super::{Event, FOLDER, Handle, MeshSnapshot, Program, Request, tasks};
+use crate::board::home::{Home, HomeLock, KeyFile};
+
+/// The shortest time between two looks at the mesh.
+const LOOK_MS: u64 = 250;
+/// The room on the disk that releases leave to the journal and to states.
+const RESERVE_BYTES: u64 = 128 << 20;
+
+/// The things that the worker shares with the threads of its tasks.
+pub(super) struct Board {
+    pub(super) home: PathBuf,
+    pub(super) identity: Keypair,
+    pub(super) program: Option<Program>,
+    pub(super) handle: Handle,
+    pub(super) look: mpsc::Sender<oneshot::Sender<MeshSnapshot>>,
+    pub(super) runtime: tokio::runtime::Handle,
+}
+
+impl Board {
+    /// None: the node has stopped.
+    pub(super) fn look(&self) -> Option<MeshSnapshot> {
+        let (reply, snapshot) = oneshot::channel();
+        self.look.blocking_send(reply).ok()?;
+        snapshot.blocking_recv().ok()
+    }
+
+    /// The first look after the start of the node.
+    fn first_look(&self) -> Option<MeshSnapshot> {
+        loop {
+            match self.look()? {
+                MeshSnapshot { me: None, .. } => std::thread::sleep(Duration::from_millis(20)),
+                snapshot => return Some(snapshot),
+            }
+        }
+    }
+}
+
+struct Worker {
+    board: Arc<Board>,
+    updater: Updater,
+    snapshot: MeshSnapshot,
+    look_ms: u64,
+    trust: watch::Sender<Trust>,
+    outbox: Outbox,
+    services: Services,
+    /// The flag that cancels the task of each package.
+    tasks: BTreeMap<String, Arc<AtomicBool>>,
+}
+
+/// Returns when the node has stopped.
+pub(super) fn run(
+    board: &Arc<Board>,
+    inbox: &sync::Receiver<Event>,
+    lock: &Weak<HomeLock>,
+) -> Option<()> {
+    let mut first = None;
+    while first.is_none() && !board.home.join(FOLDER).exists() {
+        match inbox.recv().ok()? {
+            Event::Stop => return None,
+            Event::Request(Request::Status, reply) => drop(reply.send(Ok(Status::default()))),
+            event => first = Some(event),
+        }
+    }
+    let _lock = lock.upgrade()?;
+    let error = match Worker::open(board.clone(), board.first_look()?) {
+        Ok(worker) => return worker.run(first, inbox),
+        Err(error) => error,
+    };
+    let folder = board.home.join(FOLDER);
+    let why = format!(
+        "this board takes no updates: {error}. Repair or remove {}, and restart the board",
+        folder.display()
+    );
+    tracing::error!("{why}");
+    for event in first.into_iter().chain(inbox).take_while(|it| !matches!(it, Event::Stop)) {
+        if let Event::Request(_, reply) = event {
+            let _ = reply.send(Err(why.clone()));
+        }
+    }
+    None
+}
+
+impl Worker {
+    fn open(board: Arc<Board>, snapshot: MeshSnapshot) -> Result<Self, Error> {
+        let trust = watch::Sender::new(snapshot.trust.clone());
+        let keys = Keys { identity: board.identity.clone(), trust: trust.subscribe() };
+        let disk = Arc::new(OsVfs::new(board.home.join(FOLDER))?);
+        File::open(&board.home)?.sync_all()?;
+        let updater = Updater::open(Id(board.identity.public().0), disk, Box::new(keys), now())?;
+        let (outbox, services, tasks) = Default::default();
+        Ok(Self { board, updater, snapshot, look_ms: 0, trust, outbox, services, tasks })
+    }
+
+    fn run(mut self, mut event: Option<Event>, inbox: &sync::Receiver<Event>) -> Option<()> {
+        loop {
+            if now().ms >= self.look_ms {
+                self.look()?;
+            }
+            match event {
+                Some(Event::Message(from, message, _turn)) => {
+                    self.updater.receive(now(), Id(from.0), &message)
+                }
+                Some(Event::Request(request, reply)) => {
+                    drop(reply.send(self.answer(request).map_err(|it| it.to_string())))
+                }
+                Some(Event::Done(name, result)) => self.updater.done(now(), &name, result),
+                Some(Event::Stop) => return None,
+                None => {}
+            }
+            if now().ms >= self.updater.tick_ms() {
+                self.updater.tick(now());
+            }
+            // First, since a trial waits for its service.
+            self.services.follow(&self.board, &self.updater, &self.snapshot);
+            self.updater.effects().into_iter().for_each(|effect| self.carry_out(effect));
+            let pause = Duration::from_millis(self.updater.tick_ms().saturating_sub(now().ms));
+            event = inbox.recv_timeout(pause).ok();
+        }
+    }
+
+    fn look(&mut self) -> Option<()> {
+        (self.snapshot, self.look_ms) = (self.board.look()?, now().ms + LOOK_MS);
+        self.trust.send_replace(self.snapshot.trust.clone());
+        let home = &self.board.home;
+        let mut kinds = Vec::new();
+        if self.board.program.is_some() {
+            kinds.extend([Kind::File, Kind::Folder, Kind::Program]);
+            kinds.extend((!self.snapshot.is_drained).then_some(Kind::Everywhere));
+            kinds.extend(
+                Home::at(home).key_path(KeyFile::Operator).exists().then_some(Kind::Service),
+            );
+        }
+        let free_bytes = rustix::fs::statvfs(home)
+            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let abilities = Abilities { kinds, free_bytes: free_bytes.saturating_sub(RESERVE_BYTES) };
+        self.updater.see(std::mem::take(&mut self.snapshot.fleet), abilities);
+        Some(())
+    }
+
+    fn answer(&mut self, request: Request) -> Result<Status, Error> {
+        match request {
+            Request::Status => {}
+            Request::Note(signed) => self.updater.order(&signed)?,
+            Request::Import { files, contents } => {
+                let files =
+                    files.into_iter().map(|(name, text)| (name, text.into_bytes())).collect();
+                for release in self.updater.import(now(), &files)? {
+                    let Some((path, offset)) =
+                        contents.get(&release.content).filter(|it| it.0.is_file())
+                    else {
+                        continue;
+                    };
+                    let mut file = File::open(path)?;
+                    file.seek(SeekFrom::Start(*offset))?;
+                    self.updater.import_content(&release, file)?;
+                }
+                self.updater.tick(now());
+            }
+        }
+        let mut status = self.updater.status();
+        if let Some(program) = &self.board.program {
+            status
+                .warnings
+                .extend(Programs::new(&self.board.home, program.installed.clone()).broken());
+        }
+        Ok(status)
+    }
+
+    fn carry_out(&mut self, effect: Effect) {
+        match effect {
+            Effect::Send(to, message) => self.outbox.send(
+                &self.board.runtime,
+                &self.snapshot.swarm,
+                PublicKey(to.0),
+                message,
+            ),
+            Effect::Run(task) => {
+                let (name, cancelled) =
+                    (task.new.release.name.clone(), Arc::<AtomicBool>::default());
+                self.tasks.insert(name.clone(), cancelled.clone());
+                if let Err(error) = tasks::spawn(self.board.clone(), *task, cancelled) {
+                    self.updater.done(now(), &name, Err(error.to_string()));
+                }
+            }
+            Effect::Cancel(name) => {
+                self.tasks.get(&name).into_iter().for_each(|it| it.store(true, Ordering::Relaxed))
+            }
+            Effect::Fetches(release) => self.offer_installed(&release),
+            Effect::Info(text) => tracing::info!("update: {}", clean(&text)),
+            Effect::Warn(text) => tracing::warn!("update: {}", clean(&text)),
+        }
+    }
+
+    /// The installed program came with no release, and may share chunks with one.
+    fn offer_installed(&mut self, release: &Release) {
+        if let Some(program) = self.board.program.as_ref().filter(|_| release.kind == Kind::Program)
+            && let Ok(file) = File::open(&program.installed)
+        {
+            self.updater.offer(release.content, file);
+        }
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.tasks.values().for_each(|cancelled| cancelled.store(true, Ordering::Relaxed));
+    }
+}
+
+fn now() -> Now {
+    Now { ms: clock::now_ns() / 1_000_000, unix: unix_now().max(BUILD_TIME) }
+}

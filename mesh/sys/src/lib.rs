@@ -1,0 +1,15 @@
+//! What all processes of Hedgerow take from Linux: clocks, durable files and randomness.
+//!
+//! Applications use the crate `hedgerow`.
+
+pub mod clock;
+pub mod files;
+
+use zeroize::Zeroizing;
+
+/// 32 bytes of the operating system's randomness.
+pub fn random_seed() -> Zeroizing<[u8; 32]> {
+    let mut seed = Zeroizing::new([0; 32]);
+    getrandom::fill(&mut seed[..]).expect("Linux has had getrandom since 3.17");
+    seed
+}
