@@ -3,8 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 fn output(program: &str) -> Vec<String> {
+    // The boards of the examples have preset `lan`, which allows no long stall. So one example runs at a time.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let output = Command::new(program).output().unwrap();
     let (out, err) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
     assert!(output.status.success(), "{}\n{err}\n{}", output.status, String::from_utf8_lossy(&out));

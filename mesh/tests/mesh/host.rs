@@ -93,7 +93,7 @@ impl Host {
             labels: List::new(),
             ticket,
             membership: MembershipTiming::default(),
-            preset: Preset::LAN,
+            preset: Preset::SD,
             // This variable is missing for the example that shares this file, which runs no services.
             shim: option_env!("CARGO_BIN_EXE_hedgerow-shim").unwrap_or("/bin/false").into(),
         }
@@ -119,11 +119,6 @@ impl Host {
     async fn me_if_started(&self) -> Option<NodeView> {
         let me = self.status().await.nodes.into_iter().find(|node| node.me)?;
         (!me.addresses.is_empty()).then_some(me)
-    }
-
-    /// How many addresses the node knows at which it can be reached.
-    pub(crate) async fn listens(&self) -> usize {
-        self.me_if_started().await.map_or(0, |me| me.addresses.len())
     }
 
     pub(crate) async fn me(&self) -> NodeView {

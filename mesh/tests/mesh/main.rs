@@ -1,14 +1,13 @@
 //! Real nodes over real sockets on loopback, in one process.
+//!
+//! Several of these tests run at once. A test that needs the computer for itself belongs into `tests/alone`.
 
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
 mod admission;
 mod authority;
 mod copies;
-mod embedders;
 mod host;
 mod membership;
 mod meshes;
-mod raw;
 mod services;
-mod strangers;

@@ -1,7 +1,7 @@
 //! A stranger: a connection below libp2p's swarm, which can send any bytes.
 //!
 //! The transport proves its key as for every peer. The stranger then opens substreams, writes the given
-//! bytes, and reads the answers until the node closes the connection. `cli/tests/cli/limits.rs` uses this
+//! bytes, and reads the answers until the node closes the connection. `cli/tests/harness` uses this
 //! file, too.
 
 use std::future::poll_fn;

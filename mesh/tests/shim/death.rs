@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -73,10 +73,14 @@ fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
 
 #[test]
 fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
+    if let Some(folder) = std::env::var_os(AGENT_FOLDER) {
+        be_the_agent(&PathBuf::from(folder));
+    }
+    let name = "death::a_service_survives_its_agent_and_the_next_agent_adopts_it";
     let board = Board::new();
     board.instance("trap 'say term; exit 0' TERM; say up; while :; do sleep 1 & wait $!; done");
     let mut agent = Command::new(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "death::an_agent", "--nocapture"])
+        .args(["--exact", name, "--nocapture"])
         .env(AGENT_FOLDER, &board.folder)
         .stdout(Stdio::piped())
         .spawn()
@@ -112,12 +116,9 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
 }
 
-/// Not a test, but the agent of the test above, in a separate process.
-#[test]
-#[ignore = "run by a_service_survives_its_agent_and_the_next_agent_adopts_it"]
-fn an_agent() {
-    let Ok(folder) = std::env::var(AGENT_FOLDER) else { return };
-    let board = Board::at(&PathBuf::from(folder));
+/// The agent of the test above, which starts itself as a second process.
+fn be_the_agent(folder: &Path) -> ! {
+    let board = Board::at(folder);
     let mine = File::create(board.folder.join("of-the-agent")).unwrap();
     // As if a careless parent had left it open.
     rustix::io::fcntl_setfd(&mine, rustix::io::FdFlags::empty()).unwrap();

@@ -62,7 +62,8 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     let mut instance = board.instance("");
     let program = std::env::current_exe().unwrap().display().to_string();
     let settings = home.join("settings").display().to_string();
-    let words = ["--ignored", "--exact", "reach::a_curious_service", "--skip", &settings];
+    let name = "reach::a_service_sees_only_its_own_part_of_the_data_folder";
+    let words = ["--exact", name, "--skip", &settings];
     instance.command = [program.as_str()].into_iter().chain(words).map(str::to_owned).collect();
     instance.env.insert(HOME.to_owned(), home.display().to_string());
     instance.folder = home.join("services/svc");
@@ -79,17 +80,14 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     (said.lines().map(str::to_owned).collect(), containment)
 }
 
-/// Not a test, but the service of the tests below.
-#[test]
-#[ignore = "run by the tests of this file"]
-fn a_curious_service() {
-    let Some(home) = std::env::var_os(HOME).map(PathBuf::from) else { return };
+/// The service of these tests. It is the first test below, in a second process.
+fn be_the_service(home: &Path) {
     let is_there = |name: &&str| {
         let path = home.join(name);
         fs::read(&path).is_ok() || fs::read_dir(&path).is_ok() || UnixStream::connect(path).is_ok()
     };
     let mut reached: Vec<&str> = SECRETS.into_iter().chain(ITS_OWN).filter(is_there).collect();
-    if extend(&home).is_some() {
+    if extend(home).is_some() {
         reached.push(LEASE_EXTENDED);
     }
     let lease = std::env::var_os("HEDGEROW_LEASE_FILE").unwrap();
@@ -116,6 +114,9 @@ fn extend(home: &Path) -> Option<()> {
 
 #[test]
 fn a_service_sees_only_its_own_part_of_the_data_folder() {
+    if let Some(home) = std::env::var_os(HOME) {
+        return be_the_service(&PathBuf::from(home));
+    }
     let (reached, containment) = reached(true, true);
     if !containment.own_proc {
         eprintln!("SKIPPED: this system allows no namespaces; nothing was tested");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt, stream};
 use hedgerow::net::Observed;
 use hedgerow::proto::id::Keypair;
-use hedgerow::proto::io::Event;
+use hedgerow::proto::io::{Event, NodeView};
 use hedgerow::proto::record::Admission;
 use hedgerow::proto::signed::Signed;
 use hedgerow::proto::ticket::Ticket;
@@ -16,6 +16,7 @@ use hedgerow::proto::wire::gossip::Probe;
 use hedgerow::proto::wire::hello::{Hello, Refusal, Welcome};
 use tokio::time::timeout;
 
+use crate::TURN;
 use crate::host::{Host, Mesh, until, until_all_up};
 use crate::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
 
@@ -129,7 +130,8 @@ impl Scene {
         settings.listen =
             vec!["/ip4/127.0.0.1/udp/0/quic-v1".to_owned(), "/ip4/127.0.0.1/tcp/0".to_owned()];
         target.node = Some(hedgerow::net::Node::start(settings).await.unwrap());
-        until("it has started", || async { target.listens().await == 2 }).await;
+        let listens = |it: &NodeView| it.me && it.addresses.len() == 2;
+        until("it has started", || async { target.status().await.nodes.iter().any(listens) }).await;
         let other = mesh.join("other", &target).await;
         until_all_up(&[&target, &other]).await;
         let addresses = target.me().await.addresses;
@@ -237,6 +239,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
+    let _turn = TURN.lock().await;
     let began = Instant::now();
     let mut scene = Scene::new().await;
     let attacks = scene.attacks();
@@ -267,6 +270,7 @@ async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_that_use_every_connection_do_not_keep_a_board_out() {
+    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     let watch = Watch::over(&scene.target);
     let silent = scene.kind("says nothing", 80, |_, _, _| vec![]);
@@ -280,6 +284,7 @@ async fn strangers_that_use_every_connection_do_not_keep_a_board_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_that_only_connects_learns_nothing() {
+    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     let silent = scene.kind("says nothing", 1, |_, _, _| vec![]).remove(0);
     let outcome = attack(&silent, &scene.address).await;
@@ -288,6 +293,7 @@ async fn a_stranger_that_only_connects_learns_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_cannot_vouch_for_a_board() {
+    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     // No member let the founder in, so it has no admission and would accept a forged one.
     let shown = scene.answer().await;

@@ -12,6 +12,7 @@ use hedgerow::mesh::{
     Observed, Restored, Service, Topic,
 };
 
+use crate::TURN;
 use crate::host::until;
 
 /// The instructions of a test for its services, and what they report. Services are restored from bytes, so
@@ -154,6 +155,7 @@ async fn held_past(shared: &Shared, value: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_time() {
+    let _turn = TURN.lock().await;
     let (number, shared) = counter();
     let mut meshes = Mesh::memory(3).await.unwrap();
     let services = host_on_all(&meshes, number).await;
@@ -186,6 +188,7 @@ async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_ti
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_move_and_a_shutdown_lose_nothing() {
+    let _turn = TURN.lock().await;
     let (number, shared) = counter();
     let mut meshes = Mesh::memory(3).await.unwrap();
     let services = host_on_all(&meshes, number).await;
@@ -212,6 +215,7 @@ async fn a_planned_move_and_a_shutdown_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_error() {
+    let _turn = TURN.lock().await;
     let (number, shared) = counter();
     let mut meshes = Mesh::memory(1).await.unwrap();
     host(&meshes[0], number).await;
@@ -240,6 +244,7 @@ async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_err
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_reports_that_its_program_does_not_host_the_service() {
+    let _turn = TURN.lock().await;
     let (number, shared) = counter();
     let meshes = Mesh::memory(2).await.unwrap();
     let mut events = meshes[1].events();
@@ -265,6 +270,7 @@ async fn ended(events: &mut Events) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_danger_a_program_outlives_a_service_that_blocks_beyond_its_lease() {
+    let _turn = TURN.lock().await;
     let (number, shared) = counter();
     let mut meshes = Mesh::memory(3).await.unwrap();
     host_on_all(&meshes, number).await;
@@ -282,8 +288,6 @@ async fn with_danger_a_program_outlives_a_service_that_blocks_beyond_its_lease()
 }
 
 /// The program that gets aborted.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "the next test runs it as a separate process"]
 async fn blocks_for_ever() {
     let (number, shared) = counter();
     let folder = std::env::temp_dir().join(format!("hedgerow-blocks-{}", std::process::id()));
@@ -300,11 +304,17 @@ async fn blocks_for_ever() {
     println!("still here");
 }
 
-#[test]
-fn a_service_that_blocks_beyond_its_lease_aborts_its_program() {
-    let name = "embedders::hosted::blocks_for_ever";
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_blocks_beyond_its_lease_aborts_its_program() {
+    const IS_CHILD: &str = "MESH_TEST_IS_CHILD";
+    let _turn = TURN.lock().await;
+    if std::env::var_os(IS_CHILD).is_some() {
+        return blocks_for_ever().await;
+    }
+    let name = "embedders::hosted::a_service_that_blocks_beyond_its_lease_aborts_its_program";
     let child = Command::new(std::env::current_exe().unwrap())
-        .args([name, "--exact", "--ignored", "--nocapture"])
+        .args([name, "--exact", "--nocapture"])
+        .env(IS_CHILD, "yes")
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&child.stderr);
@@ -320,6 +330,7 @@ async fn ports(mesh: &Mesh) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_back() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(3).await.unwrap();
     let (number, shared) = counter();
     for board in [0, 1] {
@@ -374,6 +385,7 @@ impl Hosted for Herald {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_board_gives_its_service_what_no_state_holds() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(3).await.unwrap();
     // A board does not hear itself.
     let all = meshes.iter().map(|mesh| mesh.topic::<String>("runs").unwrap().subscribe());
@@ -400,6 +412,7 @@ async fn each_board_gives_its_service_what_no_state_holds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_waits_for_no_board_that_is_off() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(2).await.unwrap();
     let (number, shared) = counter();
     host_on_all(&meshes, number).await;
@@ -414,6 +427,7 @@ async fn a_shutdown_waits_for_no_board_that_is_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_starts_although_the_other_boards_are_off() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(3).await.unwrap();
     let (number, shared) = counter();
     // At first, the founder is the only voter.
@@ -435,6 +449,7 @@ async fn a_program_starts_although_the_other_boards_are_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_was_stopped_stays_so_when_the_site_is_switched_on_again() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(3).await.unwrap();
     let (number, shared) = counter();
     let services = host_on_all(&meshes, number).await;

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::timeout;
 
+use crate::TURN;
 use crate::host::until;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
@@ -73,6 +74,7 @@ async fn echoes(board: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn datagrams_and_connections_follow_the_service() {
+    let _turn = TURN.lock().await;
     let folder = std::env::temp_dir().join(format!("hedgerow-publish-{}", std::process::id()));
     let folder = Folder(folder);
     let mut boards: Vec<Mesh> = Vec::new();

@@ -11,10 +11,12 @@ use futures::StreamExt;
 use hedgerow::Mesh;
 use hedgerow::mesh::{Event, Heard, MeshError, Observed, PublishError, Standing, Topic};
 
+use crate::TURN;
 use crate::host::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(3).await.unwrap();
     let id = meshes[2].id();
     let mut events = meshes[0].events();
@@ -41,6 +43,7 @@ async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_knows_whether_it_is_in_the_mesh() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(2).await.unwrap();
     meshes[1].joined().await.unwrap();
     (0..2).for_each(|board| meshes.crash(board));
@@ -56,6 +59,7 @@ async fn a_board_knows_whether_it_is_in_the_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
+    let _turn = TURN.lock().await;
     let mesh = crate::host::Mesh::new();
     let founder = mesh.found().await;
     let folder = std::env::temp_dir().join(format!("hedgerow-late-{}", std::process::id()));
@@ -78,6 +82,7 @@ async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_in_memory_survives_the_crash_of_all_its_boards() {
+    let _turn = TURN.lock().await;
     let mut meshes = Mesh::memory(2).await.unwrap();
     meshes.crash(0);
     meshes.crash(1);
@@ -88,6 +93,7 @@ async fn a_mesh_in_memory_survives_the_crash_of_all_its_boards() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
+    let _turn = TURN.lock().await;
     let meshes = Mesh::memory(2).await.unwrap();
     let topic: Topic<Vec<u32>> = meshes[0].topic("telemetry:board-0:load").unwrap();
     let words: Topic<String> = meshes[0].topic("telemetry:board-0:load").unwrap();
@@ -106,6 +112,7 @@ async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_star_in_a_topic_hears_every_board() {
+    let _turn = TURN.lock().await;
     let meshes = Mesh::memory(3).await.unwrap();
     let mut heard = meshes[0].topic::<u32>("telemetry:*:load").unwrap().subscribe();
     for board in [1, 2] {
@@ -119,6 +126,7 @@ async fn a_star_in_a_topic_hears_every_board() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_node_refuses_more_messages() {
+    let _turn = TURN.lock().await;
     let meshes = Mesh::memory(1).await.unwrap();
     let topic: Topic<u32> = meshes[0].topic("t").unwrap();
     // More messages than the queue has room for, from a task that does not yield.
@@ -129,6 +137,7 @@ async fn a_busy_node_refuses_more_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_settings_are_reported_before_anything_starts() {
+    let _turn = TURN.lock().await;
     let nameless = Mesh::builder().data_dir(std::env::temp_dir().join("never-made")).start().await;
     assert!(matches!(nameless, Err(MeshError::Name { .. })), "{nameless:?}");
     let homeless = Mesh::builder().name("pi").start().await;
