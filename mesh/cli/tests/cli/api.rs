@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use serde_json::Value;
 
-use crate::board::{Board, PATIENCE};
+use crate::harness::board::{Board, PATIENCE};
 
 /// Makes one request. Returns the status, the header and the body.
 fn http(board: &Board, method: &str, path: &str, body: &[u8]) -> (u16, String, String) {
@@ -87,7 +87,7 @@ fn an_order_that_no_operator_of_this_mesh_signed_is_refused_and_told_why() {
     use hedgerow::proto::wire::codec;
 
     let founder = Board::founder();
-    crate::board::until("a master reigns", || {
+    crate::harness::board::until("a master reigns", || {
         founder.status().unwrap()["master"]["reigns"] == true
     });
     let own = founder.json(&["ticket", "new"])["ticket"].as_str().unwrap().to_owned();
@@ -147,7 +147,7 @@ fn a_publication_is_heard_on_the_other_board() {
     let guest = Board::guest(&founder, "guest");
     let (status, _, text) = http(&founder, "POST", "/v1/publish/telemetry%3Ax%3Atemp", b"21");
     assert_eq!((status, text.as_str()), (200, "{\"done\":true}"));
-    crate::board::until("the other board has the message", || {
+    crate::harness::board::until("the other board has the message", || {
         let (_, head, events) = http(&guest, "GET", "/v1/events", b"");
         assert!(head.contains("application/x-ndjson"));
         events.lines().any(|line| {
@@ -167,4 +167,22 @@ fn many_silent_connections_do_not_lock_other_clients_out() {
     let (status, _, _) = http(&board, "GET", "/v1/version", b"");
     assert_eq!(status, 200);
     drop(silent);
+}
+
+/// Most tests ask the socket, so this one checks that the commands pass its answers on.
+#[test]
+fn the_commands_print_the_fields_that_the_socket_answers() {
+    let board = Board::founder();
+    let service = "name = 'a'\ncommand = ['sleep', '1000']\nstate = 'state'";
+    board.json(&["run", &crate::health::file(&board, service)]);
+    let fields = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    for (printed, answered) in [
+        (board.json(&["status"]), board.status().unwrap()),
+        (board.json(&["ps"])[0].take(), board.ps()[0].take()),
+        (board.json(&["nodes"])[0].take(), board.nodes()[0].take()),
+        (board.json(&["states", "a"]), board.states("a")),
+        (board.json(&["update", "status"]), board.updates()),
+    ] {
+        assert_eq!(fields(&printed), fields(&answered));
+    }
 }

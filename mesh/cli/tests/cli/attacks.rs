@@ -17,7 +17,7 @@ use hedgerow_updates::{Hooks, Id, Index, Release, encode_files};
 use serde_json::{Value, json};
 
 use self::member::{Member, frame};
-use crate::board::{Board, Place, until};
+use crate::harness::board::{Board, Place, until};
 
 /// The positions of the keys. The channel needs two signatures.
 const OFFLINE: usize = 0;
@@ -115,7 +115,7 @@ async fn freeze(scene: &mut Scene) {
     scene.offer(&scene.repository.files(), r#""state":"stale""#).await;
     scene.push();
     until("all boards have the content and refuse it", || {
-        let status = scene.boards[0].json(&["update", "status"]);
+        let status = scene.boards[0].updates();
         status["releases"][0]["boards"].to_string().matches("has expired").count() == 3
     });
     scene.sign(5, "5");

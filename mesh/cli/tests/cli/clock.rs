@@ -5,8 +5,8 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::board::{Board, finish, until};
-use crate::machine::{in_1970, libfaketime};
+use crate::harness::board::{Board, finish, until};
+use crate::harness::machine::{in_1970, libfaketime};
 
 #[test]
 fn a_board_in_1970_is_let_in_and_comes_back() {

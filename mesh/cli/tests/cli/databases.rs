@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::board::{Board, finish_within};
-use crate::machine::skip;
+use crate::harness::board::{Board, finish_within};
+use crate::harness::machine::{report_skip, skip};
 
 /// Whether the script can run here.
 fn is_able() -> bool {
@@ -19,7 +19,7 @@ fn is_able() -> bool {
     namespace.args(["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "true"]);
     let able = namespace.output().is_ok_and(|tried| tried.status.success());
     if !able {
-        eprintln!("SKIPPED: process namespaces are not allowed here; nothing was tested");
+        report_skip("process namespaces are not allowed here");
     }
     able
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::board::{Board, Ended, Place, finish, fits, hedgerow, mode, until};
+use crate::harness::board::{Board, Ended, Place, finish, fits, hedgerow, mode, until};
 
 /// Two versions of a folder, and a copy of the old one with other times and permissions.
 fn versions() -> Place {
@@ -89,7 +89,7 @@ fn status_shows_the_effort_with_the_measured_link_and_processor() {
         [&founder, &guest].iter().any(|board| {
             let text = board.text(&["status"]).out;
             fits(&text);
-            text.contains("Mbit/s") && board.json(&["status"])["deltas"][0]["instance"] == "noise"
+            text.contains("Mbit/s") && board.status().unwrap()["deltas"][0]["instance"] == "noise"
         })
     });
 }

@@ -1,45 +1,11 @@
 //! The demo runs to its end, and leaves nothing behind, even if it is killed.
 
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::{Child, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::board::{Place, children, finish_within, fits, hedgerow, lives, until};
-use crate::machine::skip;
-
-/// A release build needs half a minute on an idle computer.
-const DEMO_PATIENCE: Duration = Duration::from_secs(600);
-
-fn demo(place: &Place, words: &[&str]) -> Command {
-    let mut command = hedgerow();
-    command.env("TMPDIR", &place.0).arg("demo").args(words);
-    command
-}
-
-fn left(place: &Place) -> usize {
-    std::fs::read_dir(&place.0).unwrap().count()
-}
-
-#[test]
-fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
-    let place = Place::new();
-    let ended = finish_within(demo(&place, &["--seed", "7", "-o", "json"]), "", DEMO_PATIENCE);
-    let report = ended.json();
-    assert_eq!((&report["held"], &report["nodes"]), (&true.into(), &5.into()), "{report:#}");
-    let mut steps: Vec<&str> =
-        report["steps"].as_array().unwrap().iter().map(|s| s["step"].as_str().unwrap()).collect();
-    steps.dedup();
-    for step in ["gather", "ready", "agent", "death", "takeover", "standby", "master", "move"] {
-        assert!(steps.contains(&step), "{step}: {report:#}");
-    }
-    assert_eq!(steps[steps.len() - 4..], ["kept", "remove", "leave", "no-false-death"]);
-    let figures = &report["figures"];
-    assert_eq!(figures["lost"], 0, "{report:#}");
-    assert!(figures["takeover"]["first_answer_ms"].as_u64().unwrap() > 1_000, "{report:#}");
-    assert!(figures["copies"]["full_bytes"].as_u64().unwrap() > 1 << 20, "{report:#}");
-    assert_eq!(left(&place), 0);
-}
+use crate::harness::board::{Place, children, finish_within, fits, lives, until};
+use crate::harness::demo::{DEMO_PATIENCE, demo, left};
 
 #[test]
 fn a_demo_that_is_interrupted_or_killed_leaves_no_process_behind() {
@@ -76,29 +42,6 @@ fn the_timeline_fits_the_screen_and_keep_keeps_the_folders() {
     }
     let folder = std::fs::read_dir(&place.0).unwrap().next().unwrap().unwrap().path();
     assert!(folder.join("pi-1/log").exists() && folder.join("acknowledged.log").exists());
-}
-
-#[test]
-fn a_container_moves_and_survives_its_board_with_its_memory() {
-    let place = Place::new();
-    let ended = finish_within(
-        demo(&place, &["--oci", "--nodes", "3", "--preset", "wan"]),
-        "",
-        DEMO_PATIENCE,
-    );
-    if ["need root", "install the package", "unshare failed"]
-        .iter()
-        .any(|it| ended.err.contains(it))
-    {
-        return skip(&ended.err);
-    }
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    fits(&ended.out);
-    assert_eq!(left(&place), 0);
-    if ended.out.contains("CRIU 4.1") {
-        return skip("criu 4.1 or newer is not installed");
-    }
-    assert_eq!(ended.out.matches("the same process, with its memory").count(), 2, "{ended:?}");
 }
 
 /// Processes that must have ended. If the test fails, this value kills them.

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::board::{Board, finish, until};
-use crate::machine::SmallDisk;
+use crate::harness::board::{Board, finish, until};
+use crate::harness::machine::SmallDisk;
 
 /// Enough for a board and some tickets.
 const KIB: u32 = 512;
@@ -133,14 +133,14 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
                 state = \"state\"\n";
     fs::write(&file, text).unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
-    until("it has a copy", || founder.json(&["ps"])[0]["ready"] == true);
-    let runs_here = founder.json(&["ps"])[0]["active"] == "founder";
+    until("it has a copy", || founder.ps()[0]["ready"] == true);
+    let runs_here = founder.ps()[0]["active"] == "founder";
     let active = if runs_here { &founder } else { &guest };
     let (store, away) = (active.home.join("copies"), active.home.join("away"));
     fs::rename(&store, &away).unwrap();
     fs::write(&store, "no folder").unwrap();
     let told = |board: &Board| {
-        let why = board.json(&["ps"])[0]["why"].as_str().unwrap().to_owned();
+        let why = board.ps()[0]["why"].as_str().unwrap().to_owned();
         why.matches("cannot copy its state").count()
     };
     until("both tell it, once", || told(&founder) == 1 && told(&guest) == 1);
@@ -159,7 +159,7 @@ fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"ls state; exec sleep 1000\"]\nstate = \"state\"\n";
     fs::write(&file, text).unwrap();
     let run = || founder.ask(&["run", file.to_str().unwrap()]);
-    let it = || founder.json(&["ps"])[0].clone();
+    let it = || founder.ps()[0].clone();
     run().json();
     until("it has a copy", || it()["ready"] == true);
     let (active, other) = match it()["active"] == "founder" {
@@ -183,7 +183,7 @@ fn a_service_whose_disk_is_missing_goes_on_on_the_standby() {
     run().json();
     let epoch = it()["epoch"].clone();
     until("the copy is newer than the start", || {
-        let age = active.json(&["ps"])[0]["copy_age_ms"].as_u64();
+        let age = active.ps()[0]["copy_age_ms"].as_u64();
         age.is_some_and(|age| u128::from(age) < begun.elapsed().as_millis())
     });
 

@@ -4,8 +4,8 @@ use std::net::UdpSocket;
 
 use serde_json::Value;
 
-use crate::board::{Board, Ended, finish, fits};
-use crate::machine::SmallDisk;
+use crate::harness::board::{Board, Ended, finish, fits};
+use crate::harness::machine::SmallDisk;
 
 /// The results of one check.
 fn results(ended: &Ended, check: &str) -> Vec<(String, String)> {

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use crate::board::{Board, Place, until};
+use crate::harness::board::{Board, Place, until};
+use crate::harness::machine::report_skip;
 use crate::health::{file, service};
 
 /// Starts only with a good state. Each start notes its network outside, and writes into its own folders.
@@ -23,7 +24,7 @@ drill = "1s"
 #[test]
 fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("SKIPPED: only root may hold drills; nothing was tested");
+        return report_skip("only root may hold drills");
     }
     let (founder, outside) = (Board::founder(), Place::new());
     let guest = Board::guest(&founder, "guest");

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 
-use crate::board::{Board, Place, finish, fits, hedgerow, until};
+use crate::harness::board::{Board, Place, finish, fits, hedgerow, until};
 
 #[test]
 fn each_kind_of_damaged_ticket_has_its_own_message() {
@@ -87,7 +87,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
         let null = || std::process::Stdio::null();
         let spawned = command.stdin(null()).stdout(null()).stderr(null()).spawn().unwrap();
         board.daemon = Some(spawned);
-        crate::board::until("it answers", || board.status().is_some());
+        crate::harness::board::until("it answers", || board.status().is_some());
         assert_eq!(board.status().unwrap()["name"], expected);
         board.signal(rustix::process::Signal::INT);
         assert_eq!(board.ends(), Some(0));

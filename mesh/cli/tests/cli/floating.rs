@@ -1,80 +1,17 @@
 //! Floating addresses: a client knows one address, which belongs to the service and moves with it.
 
-mod figures;
-
 use std::fs;
 
-use serde_json::Value;
-
-use crate::board::{Board, until};
-use crate::machine::skip;
-use crate::network::Lan;
-
-/// Answers over HTTP at two addresses of its own.
-const STORE: &str = r#"
-name = "store"
-command = ["/bin/sh", "-c", "exec PROGRAM kv --data state --port $PORT_HTTP --listen 0.0.0.0 --commit standby"]
-state = "state"
-port = [{ name = "http", publish = 28404 }]
-address = ["192.0.2.50/24", "fd00::50/64"]
-replicate = { every = "200ms", commit = "standby" }
-"#;
-
-const ADDRESSES: [&str; 2] = ["192.0.2.50", "[fd00::50]"];
-const PHONE: usize = 3;
-/// Another machine on the LAN.
-const OTHER: usize = 4;
-
-/// Three boards, a phone and another machine on one LAN. None if that is not possible, with a message.
-fn boards() -> Option<(Lan, Vec<Board>)> {
-    let lan = Lan::new(5)?;
-    if !lan.output(PHONE, "command -v curl").status.success() {
-        skip("curl is not installed");
-        return None;
-    }
-    for place in 0..4 {
-        lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
-    }
-    let boards = lan.mesh(&[]);
-    Some((lan, boards))
-}
-
-fn run(board: &Board, service: &str) {
-    let file = board.home.join("service.toml");
-    fs::write(&file, service.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
-    board.json(&["run", &file.display().to_string()]);
-}
-
-fn seen(board: &Board) -> Value {
-    board.json(&["ps"])[0].clone()
-}
-
-fn active(board: &Board) -> usize {
-    seen(board)["active"].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
-}
-
-/// The boards that have an address.
-fn owners(lan: &Lan, address: &str) -> Vec<usize> {
-    (0..3).filter(|place| has(lan, *place, address)).collect()
-}
-
-fn has(lan: &Lan, place: usize, address: &str) -> bool {
-    let address = address.trim_matches(['[', ']']);
-    lan.shell(place, "ip -o addr").contains(&format!(" {address}/"))
-}
-
-/// Asks for the page at an address, as a phone does. Returns whether there was an answer.
-fn asks(lan: &Lan, address: &str, options: &str) -> bool {
-    let url = format!("http://{address}:28404/k/x");
-    lan.output(PHONE, &format!("curl --silent --fail {options} {url}")).status.success()
-}
-
-const PUT: &str = "-T /etc/hostname --max-time 12";
-const GET: &str = "--connect-timeout 0.3 --max-time 12";
+use crate::harness::board::{Board, until};
+use crate::harness::floating::{
+    ADDRESSES, GET, OTHER, PUT, STORE, active, asks, boards, has, owners, run, seen,
+};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
 
 #[test]
 fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
-    let Some((lan, boards)) = boards() else { return };
+    let Some((lan, boards)) = boards("sd") else { return };
     run(&boards[0], STORE);
     until("it is protected", || seen(&boards[0])["ready"] == true);
     // From now on the phone knows the hardware address of the board.
@@ -83,7 +20,7 @@ fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
     for address in ADDRESSES {
         assert_eq!(owners(&lan, address), [first]);
     }
-    let nodes = boards[0].json(&["nodes"]).to_string();
+    let nodes = boards[0].nodes().to_string();
     assert!(!nodes.contains("::50/"), "boards do not announce it as their own: {nodes}");
 
     lan.kill_all(first);
@@ -99,7 +36,7 @@ fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
 
 #[test]
 fn an_address_that_cannot_be_had_is_told_and_every_board_answers_on_the_port() {
-    let Some((lan, boards)) = boards() else { return };
+    let Some((lan, boards)) = boards("sd") else { return };
     // A printer has it.
     lan.ip(OTHER, "addr add 192.0.2.50/24 dev cable");
     run(&boards[0], STORE);
@@ -128,7 +65,7 @@ fn an_address_that_cannot_be_had_is_told_and_every_board_answers_on_the_port() {
 
 #[test]
 fn a_service_cannot_have_the_address_of_its_board_or_of_another_service() {
-    let Some((lan, boards)) = boards() else { return };
+    let Some((lan, boards)) = boards("sd") else { return };
     let own =
         STORE.replace("\"192.0.2.50/24\", \"fd00::50/64\"", "\"192.0.2.1/24\", \"192.0.2.2/24\"");
     run(&boards[0], &own);
@@ -157,7 +94,7 @@ fn a_board_that_may_not_set_addresses_says_so_and_runs_the_service() {
     let mut board = Board::new();
     board.json(&["init", "home"]);
     let weak = ["setpriv", "--bounding-set", "-net_admin"];
-    lan.up_through(&mut board, 0, "alone", &weak, &["--preset", "lan"]);
+    lan.up_through(&mut board, 0, "alone", &weak, &["--preset", "sd"]);
     run(&board, STORE);
     until("it says so", || {
         let service = seen(&board);

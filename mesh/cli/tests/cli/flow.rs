@@ -6,7 +6,7 @@ use std::process::Stdio;
 use rustix::process::geteuid;
 use serde_json::Value;
 
-use crate::board::{Board, fits, mode, until};
+use crate::harness::board::{Board, fits, mode, until};
 
 #[test]
 fn a_mesh_of_two_from_init_to_leave() {
@@ -142,7 +142,7 @@ fn a_revoked_board_is_told_and_shown_as_revoked() {
         let ended = guest.daemon.as_mut().unwrap().try_wait().unwrap();
         match ended {
             Some(status) => status.code() == Some(9),
-            None => guest.ask(&["events"]).out.contains("NodeRevoked"),
+            None => guest.events().contains("NodeRevoked"),
         }
     });
 }

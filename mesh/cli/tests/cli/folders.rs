@@ -5,8 +5,8 @@ use std::process::Command;
 
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 
-use crate::board::{Board, Ended, Place, until};
-use crate::machine::skip;
+use crate::harness::board::{Board, Ended, Place, until};
+use crate::harness::machine::skip;
 
 /// As long as it may be.
 const NAME: &str = "a-service-whose-name-is-as-long-as-a-name-in-the-mesh-ever-gets";
@@ -65,7 +65,7 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
     far.json(&["init", "home"]);
     up(&mut far);
     let told = run(&far, NAME).err;
-    let why = far.json(&["ps"])[0]["why"].to_string();
+    let why = far.ps()[0]["why"].to_string();
     assert!(why.contains("choose a shorter data folder"), "{why} {told}");
     run(&board, "short").json();
     until("it has its sockets", || board.text(&["logs", "short"]).out.ends_with("good\n"));

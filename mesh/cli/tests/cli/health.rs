@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
 const ANSWERS: &str = r#"
@@ -40,7 +40,7 @@ pub(crate) fn file(board: &Board, text: &str) -> String {
 }
 
 pub(crate) fn service(board: &Board) -> Value {
-    board.json(&["ps"])[0].clone()
+    board.ps()[0].clone()
 }
 
 fn endpoint(board: &Board) -> Option<String> {

@@ -11,26 +11,31 @@ use std::thread;
 use rustix::process::geteuid;
 use serde_json::{Value, json};
 
-use crate::board::{Board, finish_within, until};
-use crate::machine::skip;
+use crate::harness::board::{Board, finish_within, until};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
 
 /// Each board has an address of its own, 127.0.0.N.
 const FIRST: u8 = 31;
 const BUSYBOX: &str = "/bin/busybox";
 
-/// Whether containers can run here, and an image can be made.
-pub(crate) fn can_run() -> bool {
+/// Takes this thread into a network namespace for its containers. None if containers cannot run here, with a message.
+///
+/// In one namespace, the containers of two tests would compete for addresses and for the table of `nft`.
+pub(crate) fn own_network() -> Option<Lan> {
     if !geteuid().is_root() {
         skip("containers need root");
-        return false;
+        return None;
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has = |program: &str| std::env::split_paths(&path).any(|it| it.join(program).exists());
     if !has("runc") || !has("nft") || !Path::new(BUSYBOX).exists() {
         skip("`runc`, `nft` or busybox is not installed (Debian: runc, nftables, busybox-static)");
-        return false;
+        return None;
     }
-    true
+    let lan = Lan::new(1)?;
+    lan.go_to(0);
+    Some(lan)
 }
 
 /// Starts the board with its own address.
@@ -93,20 +98,18 @@ pub(crate) fn save_image_with(folder: &Path, archive: &Path, script: &str) {
 }
 
 fn hello(board: &Board) -> Value {
-    board.json(&["ps"])[0].clone()
+    board.ps()[0].clone()
 }
 
 /// Runs a command that may have to fetch images.
 fn run(mut command: Command) -> Value {
     command.args(["-o", "json"]);
-    finish_within(command, "", crate::board::PATIENCE * 2).json()
+    finish_within(command, "", crate::harness::board::PATIENCE * 2).json()
 }
 
 #[test]
 fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
-    if !can_run() {
-        return;
-    }
+    let Some(_network) = own_network() else { return };
     let mut founder = Board::new();
     founder.json(&["init", "home"]);
     up(&mut founder, 0);
@@ -173,9 +176,7 @@ fn empty_registry() -> String {
 
 #[test]
 fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
-    if !can_run() {
-        return;
-    }
+    let Some(_network) = own_network() else { return };
     let mut board = Board::new();
     board.json(&["init", "home"]);
     up(&mut board, 0);
@@ -214,6 +215,6 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
 
     let mut missing = command(&image.replace("hello", "other"));
     missing.args(["-o", "json"]);
-    let told = finish_within(missing, "", crate::board::PATIENCE).failure(1, "image");
+    let told = finish_within(missing, "", crate::harness::board::PATIENCE).failure(1, "image");
     assert!(told.contains("has no image"), "{told}");
 }

@@ -5,8 +5,8 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::board::{Board, until};
-use crate::network::Lan;
+use crate::harness::board::{Board, until};
+use crate::harness::network::Lan;
 
 /// The service ends by itself, in case the test is killed.
 const GOES_ON: &str = r#"
@@ -19,7 +19,7 @@ replicate = { every = "500ms" }
 
 /// What a board knows of the service.
 fn it(board: &Board) -> Value {
-    board.json(&["ps"])[0].clone()
+    board.ps()[0].clone()
 }
 
 fn log(board: &Board) -> String {
@@ -35,7 +35,7 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
         if place > 0 {
             boards[place].joins(&boards[0].ticket());
         }
-        lan.up(&mut boards[place], place, name, "lan");
+        lan.up(&mut boards[place], place, name, "sd");
     }
     let voters = |status: Value| status["master"]["voters"].as_array().map_or(0, Vec::len);
     until("three boards are voters", || boards.iter().all(|b| b.status().map_or(0, voters) == 3));
@@ -71,7 +71,7 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
         it["epoch"].as_u64() > Some(epoch) && it["active"] != before["active"]
     });
     until("its board reports that the service ran twice", || {
-        boards[alone].ask(&["events"]).out.contains("split-ran")
+        boards[alone].events().contains("split-ran")
     });
     let aside = || {
         let folders = fs::read_dir(boards[alone].home.join("services")).unwrap().flatten();

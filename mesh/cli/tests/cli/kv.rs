@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use crate::board::{PATIENCE, Place, hedgerow};
+use crate::harness::board::{PATIENCE, Place, hedgerow};
 
 /// A running store. It is killed at the end, as by a power cut.
 struct Kv {

@@ -2,8 +2,8 @@
 
 use rustix::process::Signal;
 
-use crate::board::{Board, until};
-use crate::network::Lan;
+use crate::harness::board::{Board, until};
+use crate::harness::network::Lan;
 
 // mDNS ignores loopback, so this needs a real LAN.
 #[test]
@@ -38,7 +38,7 @@ fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
     let mut founder = Board::new();
     founder.json(&["init", "home"]);
     lan.up_with(&mut founder, 0, "founder", &["--no-mdns"]);
-    let nodes = founder.json(&["nodes"]);
+    let nodes = founder.nodes();
     let first = nodes[0]["addresses"][0].as_str().unwrap();
     assert!(first.starts_with("/ip4/192.0.2.1/"), "{nodes}");
     let mut guest = Board::new();

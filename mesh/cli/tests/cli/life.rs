@@ -7,7 +7,7 @@ use hedgerow::proto::machine::{Effects, Time};
 use hedgerow::proto::recording::{Call, Recording, digest};
 use rustix::process::Signal;
 
-use crate::board::{Board, finish, until};
+use crate::harness::board::{Board, finish, until};
 
 /// The first call of a recording whose effects differ in a replay.
 fn differs(recording: Recording) -> Option<usize> {
@@ -60,7 +60,7 @@ fn after_kill_9_it_comes_back_as_the_same_board() {
     });
     founder.signal(Signal::KILL);
     until("its events still name the boards that it knew", || {
-        guest.ask(&["events"]).out.contains("founder does not answer guest")
+        guest.events().contains("founder does not answer guest")
     });
 }
 
@@ -105,9 +105,9 @@ fn a_recording_can_be_replayed_call_by_call() {
 
     let mut again = guest.up_command("guest");
     again.arg("--record").arg(&file);
-    let told = crate::board::finish(again, "").failure(7, "recording");
+    let told = crate::harness::board::finish(again, "").failure(7, "recording");
     assert!(told.contains("does not exist yet"), "{told}");
-    assert_eq!(crate::board::mode(&file), 0o600, "a recording contains the private key");
+    assert_eq!(crate::harness::board::mode(&file), 0o600, "a recording contains the private key");
 }
 
 /// After a restart both boards have new ports, and without mDNS neither knows the address of the other.
@@ -125,7 +125,7 @@ fn a_new_ticket_leads_a_member_back_that_has_lost_the_others() {
     guest.up("guest");
     until("they are linked", || {
         [&founder, &guest].iter().all(|board| {
-            let nodes = board.json(&["nodes"]);
+            let nodes = board.nodes();
             nodes.as_array().unwrap().iter().any(|node| node["path"] == "linked")
         })
     });

@@ -1,12 +1,17 @@
 //! Tests of the whole program: real processes, real sockets on loopback, a temporary folder for each board.
 //! The tests ask until a condition is true or the time is over. They end every process by its id.
+//!
+//! Several of these tests run at once. So a test uses preset `sd` or `wan`, and ports that the system chooses or a network
+//! namespace of its own. A test that needs the computer for itself belongs into `tests/alone`.
 
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
-mod alone;
+#[path = "../harness/mod.rs"]
+mod harness;
+
 mod api;
 mod attacks;
-mod board;
+mod blackout;
 mod clock;
 mod containers;
 mod databases;
@@ -15,7 +20,6 @@ mod demo;
 mod disk;
 mod doctor;
 mod drills;
-mod embedded;
 mod faults;
 mod floating;
 mod flow;
@@ -26,11 +30,8 @@ mod isolation;
 mod kv;
 mod lan;
 mod life;
-mod limits;
-mod machine;
 mod messages;
 mod nat;
-mod network;
 mod operators;
 mod owner;
 mod publish;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use crate::board::{Board, Place, finish, until};
+use crate::harness::board::{Board, Place, finish, until};
 
 /// Runs a service with this program, and returns what `ps` says of it.
 fn why(board: &Board, name: &str, script: &str) -> String {
@@ -16,7 +16,7 @@ fn why(board: &Board, name: &str, script: &str) -> String {
     let ran = board.ask(&["run", file.to_str().unwrap()]);
     let mut why = String::new();
     until("there is a reason", || {
-        let all = board.json(&["ps"]);
+        let all = board.ps();
         let it = all.as_array().unwrap().iter().find(|it| it["instance"] == name);
         why = it.unwrap_or_else(|| panic!("{ran:?}"))["why"].as_str().unwrap().to_owned();
         why.contains("starts it again")

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, until};
 
+use crate::harness::machine::report_skip;
+
 const PATIENCE: Duration = Duration::from_secs(120);
 const PUBLISHED: &str = "127.0.0.1:7000";
 
@@ -151,7 +153,7 @@ fn a_router_with_upnp_makes_a_board_reachable() {
     let Some(lab) = Lab::or_skip() else { return };
     if !Path::new(DAEMON).exists() {
         assert!(std::env::var_os("CI").is_none(), "{DAEMON} is missing");
-        return eprintln!("SKIPPED: miniupnpd-nftables is not installed; nothing was tested");
+        return report_skip("miniupnpd-nftables is not installed");
     }
     let (site, config) = (lab.site(Nat::Symmetric, Link::WAN).unwrap(), lab.folder().join("upnp"));
     std::fs::write(&config, CONFIG).unwrap();

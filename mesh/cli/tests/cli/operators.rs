@@ -8,7 +8,7 @@ use hedgerow::proto::id::{Keypair, MeshId};
 use hedgerow::proto::signed::Signed;
 use hedgerow::proto::ticket::{Delegate, Role, Ticket, TicketRequest};
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 
 /// Checks that orders from this board count. The service does not exist, so nothing happens.
 fn orders(board: &Board) {

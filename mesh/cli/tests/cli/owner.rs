@@ -10,13 +10,13 @@ use std::process::Command;
 use rustix::process::{Signal, geteuid};
 use serde_json::json;
 
-use crate::board::{Board, PATIENCE, Place, finish, hedgerow, until};
-use crate::machine::skip;
+use crate::harness::board::{Board, PATIENCE, Place, finish, hedgerow, until};
+use crate::harness::machine::{report_skip, skip};
 
 /// Whether this process may do what the tests need. If not, it says so.
 fn is_able() -> bool {
     if !geteuid().is_root() {
-        eprintln!("SKIPPED: only root can start services as other users; nothing was tested");
+        report_skip("only root can start services as other users");
         return false;
     }
     let works = Command::new("unshare").args(["--mount", "true"]).output();
@@ -102,7 +102,7 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
              replicate = {{ every = \"100ms\", commit = \"standby\" }}\n"
         ),
     );
-    let active = |board: &Board| board.json(&["ps"])[0]["active"].clone();
+    let active = |board: &Board| board.ps()[0]["active"].clone();
     let (mut first, second) = match active(&founder) == "sensor-1" {
         true => ((founder, 61_001), (guest, 61_002)),
         false => ((guest, 61_002), (founder, 61_001)),
@@ -152,7 +152,7 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
         guest.json(&["why", "till"])["findings"].to_string().contains("no user `sensor`")
     });
     until("the other one runs it", || {
-        let seen = &founder.json(&["ps"])[0];
+        let seen = &founder.ps()[0];
         seen["active"] == "sensor-1" && seen["state"] == "running"
     });
     let file = founder.home.join("service.toml");
@@ -177,11 +177,11 @@ fn a_service_that_changes_its_user_itself_and_cannot_write_is_told() {
          \"daemon\", \"--clear-groups\", \"sleep\", \"1000\"]\n",
     );
     let advice = "add `user = \\\"daemon\\\"`";
-    until("`ps` says it", || founder.json(&["ps"])[0]["why"].to_string().contains(advice));
+    until("`ps` says it", || founder.ps()[0]["why"].to_string().contains(advice));
     assert!(founder.json(&["why", "mqtt"])["findings"].to_string().contains(advice));
     let state = founder.home.join("services/mqtt/state");
     fs::set_permissions(state, fs::Permissions::from_mode(0o777)).unwrap();
-    until("it is right", || !founder.json(&["ps"])[0]["why"].to_string().contains(advice));
+    until("it is right", || !founder.ps()[0]["why"].to_string().contains(advice));
 }
 
 /// This is how a standby finds out whether it could start a service.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::board::{Board, until};
-use crate::machine::skip;
-use crate::network::Lan;
+use crate::harness::board::{Board, until};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
 const FIRST: u8 = 11;
@@ -28,7 +28,7 @@ fn boards() -> Vec<Board> {
     let up = |board: &mut Board, number: u8| {
         let address = format!("/ip4/127.0.0.{}/tcp/28400", FIRST + number);
         let name = format!("pi-{number}");
-        let flags = ["up", "--name", &name, "--no-mdns", "--preset", "lan", "-o", "json"];
+        let flags = ["up", "--name", &name, "--no-mdns", "--preset", "sd", "-o", "json"];
         let mut command = board.command(&flags);
         command.args(["--listen", &address]);
         board.up_as(command);
@@ -66,7 +66,7 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     let file = boards[0].home.join("store.toml");
     fs::write(&file, STORE.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
     boards[0].json(&["run", &file.display().to_string()]);
-    let store = |board: &Board| board.json(&["ps"])[0].clone();
+    let store = |board: &Board| board.ps()[0].clone();
     until("it is protected", || store(&boards[0])["ready"] == true);
     until("every board answers", || (0..3).all(|board| ask(board, "GET /k/x", "").is_ok()));
     assert!(ask(1, "PUT /k/x", "kept").unwrap().starts_with("HTTP/1.1 2"));
@@ -74,7 +74,7 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
         assert!(ask(board, "GET /k/x", "").unwrap().ends_with("kept"));
     }
 
-    let published = boards[1].json(&["status"])["published"][0].clone();
+    let published = boards[1].status().unwrap()["published"][0].clone();
     assert_eq!((&published["service"], &published["port"]), (&"store".into(), &PORT.into()));
     assert!(boards[1].text(&["ps"]).out.contains("every board: 28401 (http)"));
 
@@ -163,10 +163,10 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     let (mut founder, mut guest) = (Board::new(), Board::new());
     founder.json(&["init", "home"]);
     lan.ip(0, "addr add 192.0.2.101/24 dev cable");
-    lan.up(&mut founder, 0, "founder", "lan");
+    lan.up(&mut founder, 0, "founder", "sd");
     guest.joins(&founder.ticket());
     lan.ip(1, "addr add 192.0.2.102/24 dev cable");
-    lan.up(&mut guest, 1, "guest", "lan");
+    lan.up(&mut guest, 1, "guest", "sd");
     let file = founder.home.join("echo.toml");
     fs::write(&file, ECHO).unwrap();
     founder.json(&["run", &file.display().to_string()]);
@@ -185,11 +185,11 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     if !lan.output(phone, "command -v curl && command -v python3").status.success() {
         return skip("curl or python3 is not installed");
     }
-    let boards = lan.mesh(&["--listen", "/ip4/0.0.0.0/tcp/0"]);
+    let boards = lan.mesh("sd", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
     let file = boards[0].home.join("store.toml");
     fs::write(&file, STORE.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
     boards[0].json(&["run", &file.display().to_string()]);
-    let store = |board: usize| boards[board].json(&["ps"])[0].clone();
+    let store = |board: usize| boards[board].ps()[0].clone();
     until("it is protected", || store(0)["ready"] == true);
 
     let script = boards[0].home.join("ask.py");
@@ -248,11 +248,11 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
     for place in 0..4 {
         lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
     }
-    let boards = lan.mesh(&[]);
+    let boards = lan.mesh("sd", &[]);
     let file = boards[0].home.join("mqtt.toml");
     fs::write(&file, BROKER).unwrap();
     boards[0].json(&["run", &file.display().to_string()]);
-    let broker = |board: usize| boards[board].json(&["ps"])[0].clone();
+    let broker = |board: usize| boards[board].ps()[0].clone();
     until("it is protected", || broker(0)["ready"] == true);
 
     let publish = |address: &str, value: &str| {

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::board::{Board, hedgerow, until};
-use crate::machine::skip;
+use crate::harness::board::{Board, hedgerow, until};
+use crate::harness::machine::{report_skip, skip};
 
 /// Prints what it sees in the data folder, asks its board for another service, and tries to make it leave.
 const CURIOUS: &str = r#"
@@ -40,7 +40,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     let probe: Value = serde_json::from_slice(&probe.stdout).unwrap();
     if probe["own_proc"] != true {
         // A container that forbids namespaces cannot be fixed by installing something.
-        eprintln!("SKIPPED: this system allows no namespaces; nothing was tested");
+        report_skip("this system allows no namespaces");
         return;
     }
     let founder = Board::founder();

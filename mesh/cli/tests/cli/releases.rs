@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::board::{Board, Place, until};
+use crate::harness::board::{Board, Place, until};
 
 /// Both services write the first file at their first start, and add a line to the second at each.
 const NUMBERS: &str = "state/sub/numbers";
@@ -51,7 +51,7 @@ impl Release {
 
     /// What is known of a service.
     fn instance(&self, service: &str) -> Value {
-        let all = self.boards[0].json(&["ps"]);
+        let all = self.boards[0].ps();
         let found = all.as_array().unwrap().iter().find(|it| it["instance"] == service);
         found.cloned().unwrap_or_default()
     }

@@ -14,7 +14,7 @@ use hedgerow::proto::wire::codec;
 use hedgerow_lab::{Lab, Link, Nat};
 use rustix::process::Signal;
 
-use crate::board::{Board, Ended, finish, lives, until};
+use crate::harness::board::{Board, Ended, finish, lives, until};
 
 fn two() -> (Board, Board) {
     let founder = Board::founder();

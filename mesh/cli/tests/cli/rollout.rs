@@ -1,111 +1,18 @@
 //! Signed releases on real boards.
 
-mod crashes;
 mod images;
 mod program;
 mod recovery;
 mod services;
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
-use serde_json::Value;
 
-use crate::board::{Board, Ended, Place, finish, fits, until};
-
-/// A founder with a repository.
-struct Publisher {
-    board: Board,
-    place: Place,
-}
-
-impl Publisher {
-    fn new() -> Self {
-        let mut board = Board::new();
-        board.json(&["init", "home"]);
-        without_upnp(&board);
-        board.up("founder");
-        let publisher = Self { board, place: Place::new() };
-        publisher.update(&["init"]).json();
-        publisher
-    }
-
-    fn update(&self, words: &[&str]) -> Ended {
-        let mut command = self.board.command(&["-o", "json", "update"]);
-        command.args(words).current_dir(&self.place.0);
-        finish(command, "")
-    }
-
-    fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.place.0.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, text).unwrap();
-        path
-    }
-
-    /// Adds the folder `app` with this text in its file `version`.
-    fn add(&self, text: &str, options: &[&str]) {
-        self.write("app/version", text);
-        self.update(&[&["add", "app", "--to", "app", "--soak", "0s"], options].concat()).json();
-    }
-
-    /// Pushes, and returns the end of the rollout.
-    fn push(&self) -> Value {
-        let ended = self.update(&["push", "--wait"]);
-        let status: Value =
-            serde_json::from_str(&ended.out).unwrap_or_else(|_| panic!("{ended:?}"));
-        let rollout = status["releases"][0].clone();
-        assert_eq!(ended.code == Some(0), rollout["state"] == "done", "{ended:?}");
-        rollout
-    }
-
-    #[track_caller]
-    fn installs(&self) {
-        let rollout = self.push();
-        assert_eq!(rollout["state"], "done", "{rollout:#}\n{}", self.board.log());
-    }
-
-    #[track_caller]
-    fn halts(&self, reason: &str) {
-        let rollout = self.push();
-        let has_reason = rollout["boards"][0]["why"].as_str().unwrap().contains(reason);
-        assert!(rollout["state"] == "halted" && has_reason, "{rollout:#}\n{}", self.board.log());
-    }
-
-    /// Stops the board, changes its folder, and starts it again.
-    fn restart(&mut self, change: impl FnOnce(&Path)) {
-        self.board.signal(Signal::TERM);
-        self.board.ends();
-        change(&self.board.home);
-        self.board.up("founder");
-    }
-
-    /// The board has the label `ring=NAME`.
-    fn guest(&self, name: &str) -> Board {
-        let mut board = Board::new();
-        board.joins(&self.board.ticket());
-        without_upnp(&board);
-        let mut command = board.up_command(name);
-        command.args(["--label", &format!("ring={name}")]);
-        board.up_as(command);
-        let id = board.id();
-        until("the founder sees it", || self.board.sees(&id) == Some("up".into()));
-        board
-    }
-}
-
-fn without_upnp(board: &Board) {
-    fs::write(board.home.join("hedgerow.toml"), "upnp = false\n").unwrap();
-}
-
-fn received_bytes(board: &Board) -> u64 {
-    board.json(&["update", "status"])["received_bytes"].as_u64().unwrap()
-}
-
-fn version(board: &Board) -> String {
-    fs::read_to_string(board.home.join("files/app/version")).unwrap_or_default()
-}
+use crate::harness::board::{Board, fits, until};
+use crate::harness::kills::{Package, kill_at_each_step};
+use crate::harness::publisher::{Publisher, version, without_upnp};
+use crate::update::{RELEASE_0_1, released};
 
 #[test]
 fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
@@ -137,7 +44,7 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
 
 #[test]
 fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_program() {
-    let Some(released) = crate::update::released() else { return };
+    let Some(released) = released(RELEASE_0_1) else { return };
     let (publisher, mut old) = (Publisher::new(), Board::new());
     let today = std::mem::replace(&mut old.program, released);
     old.joins(&publisher.board.ticket());
@@ -166,7 +73,7 @@ fn an_operator_pauses_and_the_signer_resumes() {
     publisher.update(&["pause", "app"]).json();
     let canary = publisher.guest("canary");
     until("the canary has it, and waits", || {
-        let it = &canary.json(&["update", "status"])["releases"][0];
+        let it = &canary.updates()["releases"][0];
         it["state"] == "paused" && it["boards"][0]["phase"] == "waiting"
     });
     canary.ask(&["update", "pause", "app"]).failure(7, "no-operator");
@@ -254,4 +161,9 @@ fn a_release_that_cannot_work_is_not_signed() {
         let ended = publisher.update(&Vec::from_iter(words.split(' ')));
         assert!(ended.code != Some(0) && ended.err.contains(told), "{words}: {ended:?}");
     }
+}
+
+#[test]
+fn a_board_that_is_killed_at_any_step_ends_with_a_committed_version() {
+    kill_at_each_step(Package::Folder, 2);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use crate::board::{Board, Place, until};
+use crate::harness::board::{Board, Place, until};
 use crate::health::service;
 
 const PASSWORD: &str = "tulip-and-aster";

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::Value;
 
-use crate::board::{Board, fits, until};
+use crate::harness::board::{Board, fits, until};
 
 /// A service that prints its name and port and then waits.
 const TALKS: &str = r#"
@@ -33,7 +33,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     let ran = founder.text(&["run", &file(&founder, TALKS)]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(ran.out.contains("founder") && ran.out.contains("unprotected"), "{ran:?}");
-    until("it runs", || founder.json(&["ps"])[0]["state"] == "running");
+    until("it runs", || founder.ps()[0]["state"] == "running");
     for words in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {
         fits(&founder.text(words).out);
     }
@@ -57,10 +57,10 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     founder.ask(&["logs", "nobody"]).failure(4, "not-found");
 
     assert_eq!(founder.json(&["stop", "talks"])["done"], "stopped");
-    until("it is stopped", || founder.json(&["ps"])[0]["state"] == "stopped");
+    until("it is stopped", || founder.ps()[0]["state"] == "stopped");
     founder.ask(&["stop", "nobody"]).failure(4, "not-found");
     assert_eq!(founder.json(&["rm", "talks"])["done"], "removed");
-    until("it is gone", || founder.json(&["ps"]) == Value::Array(Vec::new()));
+    until("it is gone", || founder.ps() == Value::Array(Vec::new()));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     let missing = "name = \"bad\"\ncommand = [\"./nowhere\"]";
     let told = founder.ask(&["run", &file(&founder, missing)]).failure(1, "not-running");
     assert!(told.contains("hedgerow"), "{told}");
-    let bad = founder.json(&["ps"]).as_array().unwrap().clone();
+    let bad = founder.ps().as_array().unwrap().clone();
     let why = bad.iter().find(|it| it["instance"] == "bad").unwrap()["why"].to_string();
     assert!(why.contains("./nowhere (looked up in ") && why.contains("services/bad)"), "{why}");
 }
@@ -104,11 +104,11 @@ fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
     let fixed =
         TALKS.replace("{ name = \"http\" }", &format!("{{ name = \"http\", port = {port} }}"));
     founder.ask(&["run", &file(&founder, &fixed)]).failure(1, "not-running");
-    let told = founder.json(&["ps"])[0]["why"].to_string();
+    let told = founder.ps()[0]["why"].to_string();
     assert!(told.contains(&port.to_string()) && told.contains("in use"), "{told}");
     founder.ask(&["resolve", "talks", "--port", "http"]).failure(1, "not-serving");
     drop(other);
-    until("it runs once the port is free", || founder.json(&["ps"])[0]["state"] == "running");
+    until("it runs once the port is free", || founder.ps()[0]["state"] == "running");
 }
 
 #[test]
@@ -132,14 +132,14 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     let told = guest.ask(&["run", &file(&guest, TALKS)]).failure(7, "no-operator");
     assert!(told.contains("operator.key") && told.contains("hedgerow init"), "{told}");
     guest.ask(&["rm", "talks"]).failure(7, "no-operator");
-    until("both know it", || guest.json(&["ps"])[0]["state"] == "running");
+    until("both know it", || guest.ps()[0]["state"] == "running");
 
     // With both files, any board can.
     for secret in ["operator.key", "operator.credential"] {
         fs::copy(founder.home.join(secret), guest.home.join(secret)).unwrap();
     }
     assert_eq!(guest.json(&["rm", "talks"])["done"], "removed");
-    until("it is gone", || guest.json(&["ps"]) == Value::Array(Vec::new()));
+    until("it is gone", || guest.ps() == Value::Array(Vec::new()));
 
     fs::remove_file(founder.home.join("operator.credential")).unwrap();
     let told = founder.ask(&["stop", "talks"]).failure(7, "no-operator");
@@ -153,12 +153,12 @@ fn a_leave_that_is_refused_moves_nothing() {
     until("a master reigns", || reigns(&founder));
     founder.json(&["run", &file(&founder, TALKS)]);
     let on_founder = || {
-        let it = founder.json(&["ps"])[0].clone();
+        let it = founder.ps()[0].clone();
         (it["state"] == "running" && it["ready"] == true && it["active"] == "founder")
             .then(|| it["epoch"].clone())
     };
-    until("it is protected", || founder.json(&["ps"])[0]["ready"] == true);
-    if founder.json(&["ps"])[0]["active"] != "founder" {
+    until("it is protected", || founder.ps()[0]["ready"] == true);
+    if founder.ps()[0]["active"] != "founder" {
         founder.json(&["failover", "talks"]);
     }
     until("it runs on the founder, and is protected", || on_founder().is_some());
@@ -168,8 +168,8 @@ fn a_leave_that_is_refused_moves_nothing() {
     assert_eq!(on_founder(), before);
     // The other board may leave, and its role as standby ends.
     guest.json(&["leave"]);
-    until("the service has no standby", || founder.json(&["ps"])[0]["ready"] == false);
-    let why = founder.json(&["ps"])[0]["why"].as_str().unwrap().to_owned();
+    until("the service has no standby", || founder.ps()[0]["ready"] == false);
+    let why = founder.ps()[0]["why"].as_str().unwrap().to_owned();
     assert!(why.contains("unprotected"), "{why}");
 }
 
@@ -198,25 +198,4 @@ fn a_bad_service_file_is_told_with_file_line_and_column() {
     board.ask(&["run", "/nowhere.toml"]).failure(7, "data-folder");
     let right = file(&board, TALKS);
     board.ask(&["run", &right]).failure(3, "no-daemon");
-}
-
-/// Needs two seconds to save its data when it is asked to end: longer than a lease of this preset.
-const SAVER: &str = r#"
-name = "saver"
-command = ["/bin/sh", "-c", "trap 'sleep 2; touch state/saved; exit 0' TERM; while true; do sleep 0.1; done"]
-state = "state"
-"#;
-
-#[test]
-fn a_service_that_is_stopped_has_time_to_save_its_data() {
-    let mut board = Board::new();
-    board.json(&["init", "home"]);
-    let mut command = board.up_command("alone");
-    command.args(["--preset", "lan"]);
-    board.up_as(command);
-    let file = board.home.join("saver.toml");
-    fs::write(&file, SAVER).unwrap();
-    board.json(&["run", &file.display().to_string()]);
-    board.json(&["stop", "saver"]);
-    assert!(board.home.join("services/saver/state/saved").exists());
 }

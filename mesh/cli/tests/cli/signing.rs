@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use hedgerow_tuf::{Files, Trusted};
 use serde_json::{Value, json};
 
-use crate::board::{Ended, Place, finish, fits, hedgerow, mode};
+use crate::harness::board::{Ended, Place, finish, fits, hedgerow, mode};
 
 /// A folder with the repository `updates`, and the key folder of each person.
 struct Desk(Place);

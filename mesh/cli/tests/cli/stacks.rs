@@ -1,18 +1,12 @@
 //! The compose files in `tests/stacks` run with the data that docker has left beside them, and survive the death of their board.
 
-mod client;
-mod large;
-mod memory;
-mod peers;
-mod site;
-
-use site::{PHONE, Site, address};
+use crate::harness::site::{PHONE, Site, address};
 
 #[test]
 fn the_folders_of_home_assistant_are_imported_once_and_survive_their_board() {
     let Some(mut site) = Site::new("sqlite3") else { return };
     site.push_tools("sqlite3");
-    site.start("wan");
+    site.start("sd");
     site.shell(
         r#"cp -r "$STACKS/home-assistant" . && mkdir old && echo monday > old/newest && cd home-assistant
         mkdir -m 700 config/.storage media && echo token > config/.storage/auth
@@ -46,7 +40,7 @@ fn the_folders_of_home_assistant_are_imported_once_and_survive_their_board() {
 fn the_lists_of_pi_hole_survive_their_board_and_a_second_file_in_their_folder() {
     let Some(mut site) = Site::new("dnsmasq script") else { return };
     site.push_tools("dnsmasq");
-    site.start("wan");
+    site.start("sd");
     site.shell(
         r#"cp -r "$STACKS/pi-hole" . && cd pi-hole && mkdir etc-pihole && cp compose.yaml other.yaml
         seq -f '192.0.2.99 ads-%g.example' 5000 > etc-pihole/gravity.list"#,

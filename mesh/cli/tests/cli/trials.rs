@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 use crate::health::{file, service};
 
 /// Adds its version to the state at each start, and then runs `line`.

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 
 /// Starts the board with this ticket file. It logs into `log` beside its folder.
 fn wait(board: &mut Board, name: &str) -> (PathBuf, PathBuf) {

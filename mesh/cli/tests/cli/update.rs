@@ -1,5 +1,5 @@
-//! Boards of the release before and boards of today in one mesh. `HEDGEROW_RELEASED` names the program of that
-//! release, and `.ci/released` builds it.
+//! Boards of earlier releases and boards of today in one mesh. `HEDGEROW_RELEASED` names the folder with the programs of
+//! those releases, and `.ci/released` builds them.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -7,9 +7,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::board::{Board, until};
-use crate::machine::skip;
+use crate::harness::board::{Board, until};
+use crate::harness::machine::skip;
 use crate::writers::Writers;
+
+/// The commits of the releases.
+pub(crate) const RELEASE_0_1: &str = "5f2ce83";
+const RELEASE_0_3: &str = "7a045d4";
 
 /// Each board has a link to its own program in the service's folder, so the service is updated with it.
 const KV: &str = r#"
@@ -28,8 +32,8 @@ command = ["/bin/sh", "-c", "exec sleep 1000"]
 "#;
 
 #[test]
-fn three_boards_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
-    let Some(released) = released() else { return };
+fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
+    let Some(released) = released(RELEASE_0_1) else { return };
     let mut boards = mesh([&released; 3]);
     let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
     writers.go_on();
@@ -79,8 +83,56 @@ fn three_boards_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
 }
 
 #[test]
-fn boards_of_two_releases_join_each_other_and_carry_on_for_each_other() {
-    let Some(released) = released() else { return };
+fn three_boards_of_0_3_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
+    let Some(released) = released(RELEASE_0_3) else { return };
+    let mut boards = mesh([&released; 3]);
+    let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
+    writers.go_on();
+
+    // The new program of the active board adopts the service, and sends its copies to an old standby.
+    let (first, epoch) = whole(&boards);
+    let started = writers.service_started();
+    install(&boards[first], today());
+    restart(&mut boards, first);
+    let now = (whole(&boards), writers.service_started());
+    assert_eq!(now, ((first, epoch), started), "not the same process:\n{}", boards[first].log());
+    writers.go_on();
+
+    // An old board takes over from these copies.
+    cut(&mut boards[first]);
+    writers.go_on();
+    start(&mut boards[first], first);
+    let (second, epoch) = whole(&boards);
+    assert_ne!(second, first, "another board has taken the service over");
+
+    // Now every possible standby is new, and a new board takes over from the copies of an old one.
+    let third = 3 - first - second;
+    install(&boards[third], today());
+    restart(&mut boards, third);
+    assert_eq!(whole(&boards), (second, epoch));
+    writers.go_on();
+    boards[first].json(&["drain", &name(second)]);
+    until("the service has moved", || whole(&boards).1 > epoch);
+    install(&boards[second], today());
+    restart(&mut boards, second);
+    boards[first].json(&["undrain", &name(second)]);
+    whole(&boards);
+    writers.go_on();
+    writers.audit();
+}
+
+#[test]
+fn boards_of_0_1_and_of_today_join_each_other_and_carry_on_for_each_other() {
+    carry_on_for_each_other(RELEASE_0_1);
+}
+
+#[test]
+fn boards_of_0_3_and_of_today_join_each_other_and_carry_on_for_each_other() {
+    carry_on_for_each_other(RELEASE_0_3);
+}
+
+fn carry_on_for_each_other(commit: &str) {
+    let Some(released) = released(commit) else { return };
     for programs in [[&released, today(), &released], [today(), &released, today()]] {
         let mut boards = mesh(programs);
         let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
@@ -94,12 +146,16 @@ fn boards_of_two_releases_join_each_other_and_carry_on_for_each_other() {
     }
 }
 
-pub(crate) fn released() -> Option<PathBuf> {
-    let program = std::env::var_os("HEDGEROW_RELEASED").filter(|path| !path.is_empty());
+/// The program of the release with this commit. None if it is not there, with a message.
+pub(crate) fn released(commit: &str) -> Option<PathBuf> {
+    let folder = std::env::var_os("HEDGEROW_RELEASED").map(PathBuf::from);
+    let program = folder.map(|it| it.join(format!("hedgerow-{commit}"))).filter(|it| it.exists());
     if program.is_none() {
-        skip("HEDGEROW_RELEASED names no program of the release before, see .ci/released");
+        skip(&format!(
+            "HEDGEROW_RELEASED names no folder with hedgerow-{commit}, see .ci/released"
+        ));
     }
-    program.map(PathBuf::from)
+    program
 }
 
 fn today() -> &'static Path {

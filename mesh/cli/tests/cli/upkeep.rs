@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 
 /// Counts from 1 at every start, one line at a time, so its state shows each start.
 const COUNTS: &str = r#"
@@ -47,7 +47,7 @@ fn decide(board: &Board) -> usize {
 }
 
 fn counts(founder: &Board) -> Value {
-    founder.json(&["ps"])[0].clone()
+    founder.ps()[0].clone()
 }
 
 /// The board that runs the service, when a standby could take over.
@@ -69,7 +69,7 @@ fn lines(board: &Board) -> Vec<u64> {
 
 /// The state that was made by `checkpoint`.
 fn by_hand(board: &Board) -> Option<Value> {
-    let states = board.json(&["states", "counts"])["states"].clone();
+    let states = board.states("counts")["states"].clone();
     states.as_array()?.iter().find(|state| state["pinned"] == true).cloned()
 }
 
@@ -207,12 +207,12 @@ fn a_standby_with_a_full_disk_is_replaced_and_a_removed_service_leaves_no_trace(
         let it = counts(&boards[0]);
         it["standby"] != full.as_str() && it["ready"] == true && it["fill"].is_null()
     });
-    let past = active.ask(&["events"]).out;
+    let past = active.events();
     assert!(past.contains(&format!("{full} cannot store it")), "{past}");
 
     boards[0].json(&["rm", "counts"]);
     assert_eq!(
-        boards[0].json(&["ps"]).as_array().map(Vec::len),
+        boards[0].ps().as_array().map(Vec::len),
         Some(0),
         "`rm` waits until the service is gone"
     );

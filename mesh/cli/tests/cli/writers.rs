@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::board::{finish, hedgerow, until};
+use crate::harness::board::{get, until};
 
 const WRITERS: usize = 8;
 /// So many further writes of each client show that writes go on.
@@ -128,9 +128,8 @@ impl Client {
     }
 
     fn locate(&self) -> Option<SocketAddr> {
-        let mut command = hedgerow();
-        command.arg("--home").arg(&self.boards[0]).args(["resolve", "kv"]);
-        finish(command, "").out.trim().parse().ok()
+        let found: Value = serde_json::from_str(&get(&self.boards[0], "/v1/resolve/kv")?).unwrap();
+        found["endpoints"]["http"].as_str()?.parse().ok()
     }
 }
 

@@ -10,8 +10,8 @@ use hedgerow_updates::message::{self, Head};
 use libp2p::core::muxing::SubstreamBox;
 use tokio::time::{sleep, timeout};
 
-use crate::board::{Board, PATIENCE};
-use crate::limits::raw::{HELLO, Line, encoded, framed, hello};
+use crate::harness::board::{Board, PATIENCE};
+use crate::harness::raw::{HELLO, Line, encoded, framed, hello};
 
 pub(super) struct Member {
     stream: SubstreamBox,
@@ -25,7 +25,7 @@ pub(super) fn frame(head: Head, body: &[u8]) -> Vec<u8> {
 impl Member {
     /// Joins with a new key, so no earlier attack counts against this member.
     pub(super) async fn join(board: &Board, ticket: &Ticket) -> Self {
-        let nodes = board.json(&["nodes"]);
+        let nodes = board.nodes();
         let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
         let key = Keypair::from_seed(&hedgerow::net::random_seed());
         let mut line = Line::dial(&key, me["addresses"][0].as_str().unwrap()).await.unwrap();
@@ -42,7 +42,7 @@ impl Member {
     /// Repeats `bytes` until the answer to `update status` contains `sign`.
     pub(super) async fn insist(board: &Board, ticket: &Ticket, bytes: &[u8], sign: &str) -> Self {
         let (start, mut member) = (Instant::now(), Self::join(board, ticket).await);
-        let shows = || board.json(&["update", "status"]).to_string().contains(sign);
+        let shows = || board.updates().to_string().contains(sign);
         while !shows() {
             assert!(start.elapsed() < PATIENCE, "no sign of {sign:?}:\n{}", board.log());
             // This member answers no probe, so the board drops it after some time.

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::{Home, PHONE};
-use crate::board::{finish, until};
+use crate::harness::board::{finish, until};
+use crate::harness::containers::{Home, PHONE};
 
 /// Writes what it sees into the page `seen`.
 const STRICT: &str = r#"
@@ -41,7 +41,7 @@ secrets: { password: { file: ./password.txt } }
 
 #[test]
 fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
-    let Some(home) = Home::new("") else { return };
+    let Some(home) = Home::new("sd", "") else { return };
     fs::write(home.place.0.join("password.txt"), "open sesame\n").unwrap();
     home.run("compose.yaml", STRICT, &[]);
     let check = || {
@@ -70,7 +70,7 @@ fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
 
 #[test]
 fn run_publishes_the_port_of_an_image_and_keeps_its_volume() {
-    let Some(home) = Home::new("") else { return };
+    let Some(home) = Home::new("sd", "") else { return };
     let mut run = home.command_run();
     run.args(["--image", "127.0.0.1:5000/mosquitto:2", "--volume", "pages:/www", "--port", "8080"]);
     run.args(["--", "httpd", "-f", "-p", "8080", "-h", "/www"]);
@@ -116,7 +116,7 @@ tar cf ../checked.tar *
 
 #[test]
 fn a_container_waits_for_the_check_in_the_image_of_a_slow_one() {
-    let Some(home) = Home::new("python3") else { return };
+    let Some(home) = Home::new("sd", "python3") else { return };
     home.lan.shell(PHONE, &format!("set -e; cd {}{ADD_CHECK}", home.place.0.display()));
     home.run("compose.yaml", WAITING, &[]);
     until("it answers", || !home.page(0, "").is_empty());

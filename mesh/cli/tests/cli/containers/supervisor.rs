@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::Home;
-use crate::board::until;
+use crate::harness::board::until;
+use crate::harness::containers::Home;
 
 /// `web` changes its image at its first start, and needs longer to end than a process may. `db` must outlive it.
 const SHOP: &str = r#"
@@ -29,7 +29,7 @@ volumes: { data: }
 
 #[test]
 fn a_writable_layer_moves_with_its_service_and_containers_stop_in_order() {
-    let Some(home) = Home::new("") else { return };
+    let Some(home) = Home::new("sd", "") else { return };
     home.run("compose.yaml", SHOP, &["--keep", "disk"]);
     until("it answers", || !home.page(0, "moved").is_empty());
     let cgroup = home.page(0, "cgroup");
@@ -47,7 +47,7 @@ fn a_writable_layer_moves_with_its_service_and_containers_stop_in_order() {
 
 #[test]
 fn a_container_that_does_not_work_says_why_and_is_tried_on_another_board() {
-    let Some(home) = Home::new("") else { return };
+    let Some(home) = Home::new("sd", "") else { return };
     let run = |keys: &str| {
         let head = "name = 'deaf'\nimage = '127.0.0.1:5000/mosquitto:2'\nrestart = { max = 1 }\n";
         home.try_run("deaf.toml", &format!("{head}{keys}"), &[]);
@@ -69,7 +69,7 @@ fn a_container_that_does_not_work_says_why_and_is_tried_on_another_board() {
 
 #[test]
 fn a_container_that_others_wait_for_in_vain_is_named() {
-    let Some(home) = Home::new("") else { return };
+    let Some(home) = Home::new("sd", "") else { return };
     let check = "    healthcheck: { test: [CMD, /data/check], interval: 1s }\n  web:";
     let file =
         SHOP.replace("  web:", check).replace("[db]", "{ db: { condition: service_healthy } }");

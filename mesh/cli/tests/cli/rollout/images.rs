@@ -3,9 +3,9 @@
 use std::fs;
 
 use super::services::stop_all;
-use super::{Publisher, received_bytes};
-use crate::board::{Board, until};
-use crate::images::{can_run, save_image_with};
+use crate::harness::board::{Board, until};
+use crate::harness::publisher::{Publisher, received_bytes};
+use crate::images::{own_network, save_image_with};
 
 const STAY: &str = "trap exit TERM; /bin/busybox sleep 600 & wait";
 
@@ -19,15 +19,13 @@ fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64
 }
 
 fn runs(board: &Board, last_words: &str) -> bool {
-    board.json(&["ps"])[0]["state"] == "running"
+    board.ps()[0]["state"] == "running"
         && board.text(&["logs", "job"]).prose().ends_with(last_words)
 }
 
 #[test]
 fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
-    if !can_run() {
-        return;
-    }
+    let Some(_network) = own_network() else { return };
     let publisher = Publisher::new();
     let canary = publisher.guest("canary");
     let boards = [&publisher.board, &canary];
@@ -46,11 +44,11 @@ fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
     println!("an image of {size} bytes: {first} received, then {second} for its next version");
     assert!(first > size && second < size / 3);
 
-    let good = canary.json(&["ps"])[0]["spec"].clone();
+    let good = canary.ps()[0]["spec"].clone();
     add("exit 3", "30s");
     publisher.halts("3");
     until("the canary is back", || {
-        let job = &canary.json(&["ps"])[0];
+        let job = &canary.ps()[0];
         !good.is_null() && job["spec"] == good && job["current"] == true
     });
     assert!(runs(&publisher.board, "two"));
@@ -59,9 +57,7 @@ fn an_image_runs_everywhere_and_its_next_version_brings_only_new_chunks() {
 
 #[test]
 fn a_new_image_of_a_stateful_service_starts_on_the_standby_with_the_volume() {
-    if !can_run() {
-        return;
-    }
+    let Some(_network) = own_network() else { return };
     let publisher = Publisher::new();
     let guest = publisher.guest("guest");
     let (boards, mut actives) = ([&publisher.board, &guest], Vec::new());
@@ -71,8 +67,8 @@ fn a_new_image_of_a_stateful_service_starts_on_the_standby_with_the_volume() {
         add(&publisher, "volumes = ['data:/data']", &script, &["--soak", "0s"]);
         publisher.installs();
         until(all, || boards.iter().any(|it| runs(it, all)));
-        until("the standby is ready", || publisher.board.json(&["ps"])[0]["ready"] == true);
-        actives.push(publisher.board.json(&["ps"])[0]["active"].clone());
+        until("the standby is ready", || publisher.board.ps()[0]["ready"] == true);
+        actives.push(publisher.board.ps()[0]["active"].clone());
     }
     assert_ne!(actives[0], actives[1]);
     stop_all(&publisher, &boards);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hedgerow_updates::steps::Programs;
 use rustix::process::Signal;
 
-use super::Publisher;
-use crate::board::{Place, children, finish_within, hedgerow, lives, until};
+use crate::harness::board::{Place, children, finish_within, hedgerow, lives, until};
+use crate::harness::publisher::Publisher;
 
 #[test]
 fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {

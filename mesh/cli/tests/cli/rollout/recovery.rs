@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::{Publisher, version};
-use crate::board::until;
+use crate::harness::board::until;
+use crate::harness::publisher::{Publisher, version};
 
 #[test]
 fn a_board_without_its_journal_keeps_the_version_in_use() {

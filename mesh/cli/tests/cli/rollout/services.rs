@@ -5,8 +5,8 @@ use std::{fs, thread};
 
 use rustix::process::Signal;
 
-use super::Publisher;
-use crate::board::{Board, children, until};
+use crate::harness::board::{Board, children, until};
+use crate::harness::publisher::Publisher;
 
 /// The words with which the service `job` has started on this board.
 fn starts(board: &Board) -> String {
@@ -17,8 +17,7 @@ pub(super) fn stop_all(publisher: &Publisher, boards: &[&Board]) {
     publisher.board.json(&["rm", "job"]);
     for board in boards {
         until("it has ended", || {
-            board.json(&["ps"])[0].is_null()
-                && children(board.daemon.as_ref().unwrap().id()).is_empty()
+            board.ps()[0].is_null() && children(board.daemon.as_ref().unwrap().id()).is_empty()
         });
     }
 }
@@ -44,7 +43,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     publisher.board.signal(Signal::KILL);
     publisher.board.ends();
     publisher.board.up("founder");
-    until("the new agent has it", || publisher.board.json(&["ps"])[0]["state"] == "running");
+    until("the new agent has it", || publisher.board.ps()[0]["state"] == "running");
     assert_eq!(starts(&publisher.board), "one");
 
     publisher.write("job.toml", "name = 'job'\ncommand = ['true']");
@@ -52,7 +51,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     publisher.write("job.toml", &file("two", "place = { labels = { ring = 'late' } }"));
     publisher.board.json(&run);
     until("only the board that fits runs it", || {
-        starts(&late) == "two" && publisher.board.json(&["ps"])[0].is_null()
+        starts(&late) == "two" && publisher.board.ps()[0].is_null()
     });
 
     publisher.write("job.toml", &file("three", ""));
@@ -81,7 +80,7 @@ fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
     };
     let has = |state: &str| {
         until(state, || {
-            let job = &publisher.board.json(&["ps"])[0];
+            let job = &publisher.board.ps()[0];
             let active = if job["active"] == "guest" { &guest } else { &publisher.board };
             job["ready"] == true
                 && fs::read_to_string(active.home.join("services/job/s/all"))
@@ -114,7 +113,7 @@ fn a_narrower_place_stops_the_other_boards_and_a_drained_canary_approves_nothing
     publisher.installs();
     add("place = { labels = { ring = 'canary' } }", "0s");
     publisher.installs();
-    until("the founder has stopped it", || founder.json(&["ps"])[0].is_null());
+    until("the founder has stopped it", || founder.ps()[0].is_null());
 
     add("", "10m");
     publisher.update(&["push"]).json();
@@ -149,7 +148,7 @@ fn a_board_that_gives_no_orders_does_not_count_in_a_halted_wave() {
     publisher.write("job.toml", "name = 'job'\ncommand = ['/no/such/program']");
     publisher.update(&["add", "job.toml", "--soak", "0s"]).json();
     publisher.push();
-    let rollout = || guest.json(&["update", "status"])["releases"][0].clone();
+    let rollout = || guest.updates()["releases"][0].clone();
     until("the guest knows of the halt", || rollout()["state"] == "halted");
     // The guest signs its next result within this time.
     thread::sleep(Duration::from_secs(2));

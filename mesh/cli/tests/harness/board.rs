@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,11 +11,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hedgerow::control::ShortPath;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// More time than any step needs on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A folder of one test. It is removed with everything in it.
 pub(crate) struct Place(pub(crate) PathBuf);
@@ -168,7 +171,7 @@ impl Board {
             self.status().is_some_and(started) && !self.home.join("ticket").exists()
         });
         until("it has an address", || {
-            let nodes = self.json(&["nodes"]);
+            let nodes = self.nodes();
             let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
             !me["addresses"].as_array().unwrap().is_empty()
         });
@@ -182,7 +185,7 @@ impl Board {
     pub(crate) fn keeps_all(&self, service: &str) {
         self.json(&["checkpoint", service]);
         until("the standby has the checkpoint", || {
-            let states = self.json(&["states", service])["states"].clone();
+            let states = self.states(service)["states"].clone();
             let newest = |is_wanted: &dyn Fn(&Value) -> bool| {
                 let wanted = states.as_array().unwrap().iter().filter(|state| is_wanted(state));
                 let number =
@@ -194,9 +197,37 @@ impl Board {
         });
     }
 
+    /// None if no daemon answers. This method and the next ones ask the socket, which costs far less than a command.
     pub(crate) fn status(&self) -> Option<Value> {
-        let ended = self.ask(&["status"]);
-        (ended.code == Some(0)).then(|| ended.json())
+        get(&self.home, "/v1/status").map(|body| serde_json::from_str(&body).unwrap())
+    }
+
+    /// The instances of all services.
+    pub(crate) fn ps(&self) -> Value {
+        self.view("/v1/status")["workloads"].take()
+    }
+
+    pub(crate) fn nodes(&self) -> Value {
+        self.view("/v1/nodes")
+    }
+
+    pub(crate) fn states(&self, service: &str) -> Value {
+        self.view(&format!("/v1/states/{service}"))
+    }
+
+    pub(crate) fn updates(&self) -> Value {
+        self.view("/v1/updates")
+    }
+
+    /// The events so far, as lines of JSON. Empty if no daemon answers.
+    pub(crate) fn events(&self) -> String {
+        get(&self.home, "/v1/events").unwrap_or_default()
+    }
+
+    fn view(&self, path: &str) -> Value {
+        let body = get(&self.home, path);
+        let body = body.unwrap_or_else(|| panic!("no answer to {path}:\n{}", self.log()));
+        serde_json::from_str(&body).unwrap()
     }
 
     pub(crate) fn id(&self) -> Value {
@@ -234,6 +265,19 @@ impl Drop for Board {
         }
         let _ = fs::read_link(self.home.join("run/live")).map(fs::remove_dir_all);
     }
+}
+
+/// Asks the socket of the board in this data folder. None if no daemon answers, or if the answer is an error.
+pub(crate) fn get(home: &Path, path: &str) -> Option<String> {
+    let name = ShortPath::of(&home.join("api.sock")).ok()?;
+    let mut socket = UnixStream::connect(name.path()).ok()?;
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    // In HTTP/1.0, the body has no chunks and ends with the connection.
+    socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
 }
 
 /// The program, without settings from the environment of the tests.
@@ -278,11 +322,12 @@ pub(crate) fn finish_within(mut command: Command, input: &str, patience: Duratio
 }
 
 /// Asks until `condition` is true. Panics if that takes too long.
+#[track_caller]
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::board::{Board, Ended, Place, finish_within};
-use crate::machine::skip;
-use crate::network::Lan;
+use super::board::{Board, Ended, Place, finish_within};
+use super::machine::skip;
+use super::network::Lan;
 
-pub(super) const PHONE: usize = 3;
+pub(crate) const PHONE: usize = 3;
 /// The compose files and scripts.
-pub(super) const STACKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stacks");
+pub(crate) const STACKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stacks");
 /// Large images and databases need minutes in a debug build.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-pub(super) struct Site {
-    pub(super) boards: Vec<Board>,
-    pub(super) lan: Lan,
+pub(crate) struct Site {
+    pub(crate) boards: Vec<Board>,
+    pub(crate) lan: Lan,
     programs: Vec<Child>,
     place: Place,
 }
 
 impl Site {
     /// The LAN and its registries. None if one of the `tools` is missing, with a message.
-    pub(super) fn new(tools: &str) -> Option<Self> {
+    pub(crate) fn new(tools: &str) -> Option<Self> {
         let lan = Lan::new(4)?;
         let tools = format!("runc nft docker-registry umoci skopeo busybox curl {tools}");
         let is_missing =
@@ -54,7 +54,7 @@ impl Site {
     }
 
     /// Starts the boards. The variable `HEDGEROW_PROGRAM` can name another build of the program.
-    pub(super) fn start(&mut self, preset: &str) {
+    pub(crate) fn start(&mut self, preset: &str) {
         for place in 0..3 {
             let mut board = Board::new();
             if let Some(program) = std::env::var_os("HEDGEROW_PROGRAM") {
@@ -72,12 +72,12 @@ impl Site {
             self.boards.push(board);
         }
         wait("three boards decide", || {
-            self.boards[0].json(&["status"])["master"]["voters_up"] == 3
+            self.boards[0].status().unwrap()["master"]["voters_up"] == 3
         });
     }
 
     /// A path in the folder in which all commands run.
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.place.0.join(name)
     }
 
@@ -88,7 +88,7 @@ impl Site {
     }
 
     /// Starts a program that ends with the site.
-    pub(super) fn spawn(&mut self, place: usize, log: &str, words: &[&str]) {
+    pub(crate) fn spawn(&mut self, place: usize, log: &str, words: &[&str]) {
         let log = File::options().create(true).append(true).open(self.path(log)).unwrap();
         let mut command = self.command(place);
         command.args(words).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
@@ -96,7 +96,7 @@ impl Site {
     }
 
     /// Runs a script on the first board, and returns its output.
-    pub(super) fn shell(&self, script: &str) -> String {
+    pub(crate) fn shell(&self, script: &str) -> String {
         let mut command = self.command(0);
         command.args(["sh", "-ec", script]).env("STACKS", STACKS);
         let ended = finish_within(command, "", PATIENCE);
@@ -105,13 +105,13 @@ impl Site {
     }
 
     /// Gives the registry the image `tools`: busybox and these programs of this computer. Its files stay in `tools/bundle`.
-    pub(super) fn push_tools(&self, programs: &str) {
+    pub(crate) fn push_tools(&self, programs: &str) {
         self.shell(&format!(
             r#""$STACKS/../cli/containers/image.sh" tools 127.0.0.1:5000/tools {programs}"#
         ));
     }
 
-    pub(super) fn push(&self, layout: &Path, name: &str) {
+    pub(crate) fn push(&self, layout: &Path, name: &str) {
         let from = format!("'oci:{}:{name}'", layout.display());
         self.shell(&format!(
             "skopeo copy --dest-tls-verify=false {from} docker://127.0.0.1:5000/{name}"
@@ -119,7 +119,7 @@ impl Site {
     }
 
     /// `hedgerow run` on the first board.
-    pub(super) fn run(&self, words: &str) -> Ended {
+    pub(crate) fn run(&self, words: &str) -> Ended {
         let Board { program, home, .. } = &self.boards[0];
         let mut command = self.command(0);
         command
@@ -132,7 +132,7 @@ impl Site {
     }
 
     /// Repeats a command until its output contains `wanted`. Returns the output.
-    pub(super) fn sees(&self, place: usize, line: &str, wanted: &str) -> String {
+    pub(crate) fn sees(&self, place: usize, line: &str, wanted: &str) -> String {
         let mut seen = String::new();
         wait(&format!("`{line}` says {wanted}"), || {
             seen = String::from_utf8_lossy(&self.lan.output(place, line).stdout).into_owned();
@@ -142,23 +142,23 @@ impl Site {
     }
 
     /// Waits until the standby of the only service is ready. Returns the active and the standby.
-    pub(super) fn protected(&self) -> (usize, usize) {
+    pub(crate) fn protected(&self) -> (usize, usize) {
         let mut seen = Value::Null;
         wait("the service is protected", || {
-            seen = self.boards[0].json(&["ps"])[0].take();
+            seen = self.boards[0].ps()[0].take();
             seen["state"] == "running" && seen["ready"] == true && seen["fill"].is_null()
         });
         let place = |role: &str| seen[role].as_str().unwrap()["pi-".len()..].parse().unwrap();
         (place("active"), place("standby"))
     }
 
-    pub(super) fn cut_power(&self, place: usize) {
+    pub(crate) fn cut_power(&self, place: usize) {
         assert!(self.lan.plug(place, false));
         self.lan.kill_all(place);
     }
 
     /// Cuts the power of the active when the standby has everything. Returns the address of the standby.
-    pub(super) fn lose_active(&self, service: &str) -> String {
+    pub(crate) fn lose_active(&self, service: &str) -> String {
         self.protected();
         self.boards[0].keeps_all(service);
         let (active, standby) = self.protected();
@@ -184,12 +184,12 @@ impl Drop for Site {
     }
 }
 
-pub(super) fn address(place: usize) -> String {
+pub(crate) fn address(place: usize) -> String {
     format!("192.0.2.{}", place + 1)
 }
 
 /// Asks until `condition` is true. Panics after [`PATIENCE`].
-pub(super) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");

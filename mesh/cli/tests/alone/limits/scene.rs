@@ -4,13 +4,12 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hedgerow::proto::ticket::Ticket;
 use serde_json::Value;
 
-use crate::board::{Board, until};
+use crate::harness::board::{Board, until};
 
 const GROWTH_KIB_MAX: u64 = 8 * 1024;
 
@@ -29,9 +28,6 @@ pub(super) fn size<T>(quick: T, full: T) -> T {
 
 /// Checks that the mesh withstands this peer: the service keeps its lease and answers, and the memory stays bounded.
 pub(super) fn withstands(peer: impl AsyncFnOnce(&Scene)) {
-    // Several floods at once would starve each other's boards.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let scene = Scene::new();
     let target = &scene.boards[0];
     let service: SocketAddr = target.text(&["resolve", "kv"]).out.trim().parse().unwrap();
@@ -60,7 +56,7 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Scene)) {
     assert_eq!(scene.lease(), lease, "{}", target.log());
     assert!(growth <= GROWTH_KIB_MAX);
     for board in &scene.boards {
-        let nodes = board.json(&["nodes"]);
+        let nodes = board.nodes();
         let honest = nodes.as_array().unwrap().iter().filter(|node| node["name"] != "stranger");
         assert!(honest.into_iter().all(|node| node["state"] != "down"), "{nodes}");
     }
@@ -104,7 +100,7 @@ impl Scene {
     }
 
     fn lease(&self) -> [Value; 3] {
-        let rows = self.boards[0].json(&["ps"]);
+        let rows = self.boards[0].ps();
         ["state", "epoch", "starts"].map(|key| rows[0][key].clone())
     }
 
@@ -120,7 +116,7 @@ impl Scene {
 }
 
 pub(super) fn address(board: &Board, part: &str) -> String {
-    let nodes = board.json(&["nodes"]);
+    let nodes = board.nodes();
     let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
     let mut all = me["addresses"].as_array().unwrap().iter().filter_map(Value::as_str);
     all.find(|it| it.starts_with("/ip4/127.0.0.1/") && it.contains(part)).unwrap().to_owned()

@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use crate::board::{Board, fits, until};
+use crate::harness::board::{Board, fits, until};
 
 #[test]
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
@@ -14,7 +14,7 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let file = founder.home.join("a.toml");
     fs::write(&file, "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n").unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
-    until("it has a copy", || founder.json(&["ps"])[0]["ready"] == true);
+    until("it has a copy", || founder.ps()[0]["ready"] == true);
     assert_eq!(guest.status().unwrap()["waits_for"], "");
     for board in [&mut guest, &mut founder] {
         board.signal(Signal::KILL);
@@ -23,8 +23,8 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
 
     guest.up("guest");
     // If the guest was its active, the service runs on until its lease is over.
-    until("it is remembered", || guest.json(&["ps"])[0]["state"] == "unknown");
-    let ps = guest.json(&["ps"]);
+    until("it is remembered", || guest.ps()[0]["state"] == "unknown");
+    let ps = guest.ps();
     assert_eq!(ps[0]["instance"], "a");
     assert!(ps[0]["why"].as_str().unwrap().contains("its newest state on this board is from 20"));
     let waits = guest.status().unwrap()["waits_for"].to_string();

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use super::site::{PHONE, Site, wait};
+use crate::harness::site::{PHONE, Site, wait};
 
 /// About 120 writes a second.
 const WRITE_EVERY: Duration = Duration::from_millis(8);
@@ -16,7 +16,7 @@ const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// A value takes about 1 KiB of the memory of redis.
 const VALUE_BYTES: usize = 1000;
 
-pub(super) struct Client<'a> {
+pub(crate) struct Client<'a> {
     site: &'a Site,
     address: String,
     /// The number of values that redis holds.
@@ -27,7 +27,7 @@ pub(super) struct Client<'a> {
 
 impl<'a> Client<'a> {
     /// Waits for redis, and fills it with random values.
-    pub(super) fn fill(site: &'a Site, address: &str, megabytes: u64) -> Self {
+    pub(crate) fn fill(site: &'a Site, address: &str, megabytes: u64) -> Self {
         site.sees(PHONE, &format!("timeout 5 redis-cli -h {address} ping"), "PONG");
         let values = megabytes * 1000;
         let lines = format!(
@@ -42,7 +42,7 @@ impl<'a> Client<'a> {
     }
 
     /// Writes from before `work` until after it. Returns the seconds between the answers, the longest pause first.
-    pub(super) fn pauses_during(&self, work: impl FnOnce() + Send) -> Vec<f64> {
+    pub(crate) fn pauses_during(&self, work: impl FnOnce() + Send) -> Vec<f64> {
         let count = || self.answers.lock().unwrap().len();
         let more_answers = || {
             let before = count();
@@ -98,7 +98,7 @@ impl<'a> Client<'a> {
     }
 
     /// The acknowledged writes that redis does not have. Panics if values are missing.
-    pub(super) fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         let ask = |what: &str| -> u64 {
             let line = format!("timeout 20 redis-cli -h {} {what}", self.address);
             self.site.sees(PHONE, &line, "\n").trim().parse().unwrap()
@@ -109,7 +109,7 @@ impl<'a> Client<'a> {
     }
 }
 
-pub(super) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]

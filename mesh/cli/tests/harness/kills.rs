@@ -1,4 +1,4 @@
-//! `kill -9` at every step of an installation. `KILLS=20` repeats each step twenty times.
+//! `kill -9` at every step of an installation.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,36 +12,21 @@ use hedgerow::net::Home;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{Publisher, version};
-use crate::board::{Board, PATIENCE, children, until};
+use super::board::{Board, PATIENCE, children, until};
+use super::publisher::{Publisher, version};
 
 const STEPS: [&str; 6] = ["stage", "preflight", "switch", "trial", "commit", "rollback"];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Package {
+pub(crate) enum Package {
     Folder,
     /// Its last eight bytes are its version.
     Program,
 }
 
-#[test]
-fn a_board_that_is_killed_at_any_step_ends_with_a_committed_version() {
-    kill_at_each_step(Publisher::new(), Package::Folder);
-}
-
-#[test]
-#[ignore = "it copies the program many times; HEDGEROW_MEASURE may name a release build"]
-fn a_board_that_is_killed_while_it_replaces_its_program_runs_a_committed_one() {
+/// Kills the board until each step has had `wanted` kills. The board must run a committed version each time.
+pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
     let mut publisher = Publisher::new();
-    if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
-        publisher.board.program = program.into();
-        publisher.restart(|_| {});
-    }
-    kill_at_each_step(publisher, Package::Program);
-}
-
-fn kill_at_each_step(mut publisher: Publisher, package: Package) {
-    let wanted: u32 = std::env::var("KILLS").map_or(2, |kills| kills.parse().unwrap());
     let mut kills = BTreeMap::from(STEPS.map(|step| (step, 0)));
     package.add(&publisher, 1, &[]);
     publisher.installs();

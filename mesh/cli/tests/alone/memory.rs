@@ -4,8 +4,9 @@ use std::fs;
 
 use rustix::process::Signal;
 
-use super::Home;
-use crate::board::until;
+use crate::harness::board::until;
+use crate::harness::containers::Home;
+use crate::turn;
 
 /// A shell that shows its variable `word` as a page, and runs the lines that a test puts into a folder of the board.
 const SHELL: &str = r#"
@@ -24,17 +25,17 @@ port = [{ name = "http", port = 80, publish = 8080 }]
 keep = "memory"
 "#;
 
-pub(super) const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
+pub(crate) const BY_HAND: &str = r#"replicate = { every = "1h" }"#;
 
 impl Home {
-    pub(super) fn run_shell(&self, keys: &str) {
+    pub(crate) fn run_shell(&self, keys: &str) {
         let folder = self.place.0.join("board");
         fs::create_dir(&folder).unwrap();
         self.run("shell.toml", &(SHELL.replace("BOARD", folder.to_str().unwrap()) + keys), &[]);
     }
 
     /// Lets the shell run a line.
-    pub(super) fn types(&self, line: &str) {
+    pub(crate) fn types(&self, line: &str) {
         let [new, file] = ["board/new", "board/line"].map(|name| self.place.0.join(name));
         fs::write(&new, line).unwrap();
         fs::rename(new, &file).unwrap();
@@ -42,7 +43,7 @@ impl Home {
     }
 
     /// Lets the shell run a line and remember a word. Returns when the standby has a state with both.
-    pub(super) fn copies(&self, word: &str, line: &str) {
+    pub(crate) fn copies(&self, word: &str, line: &str) {
         self.types(&format!("{line}; word={word}; touch /has-$word"));
         self.boards[0].json(&["checkpoint", "shell"]);
         until("the standby has the word", || {
@@ -53,7 +54,7 @@ impl Home {
     }
 
     /// Waits until the running shell has this word in its memory. A copy of the page would not do.
-    pub(super) fn remembers(&self, board: usize, word: &str) {
+    pub(crate) fn remembers(&self, board: usize, word: &str) {
         self.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
         self.types("word=$word!");
         until("it shows the word", || self.page(board, "").ends_with("!\n"));
@@ -70,7 +71,8 @@ impl Home {
 
 #[test]
 fn memory_survives_a_planned_move_and_the_death_of_its_board() {
-    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell("");
     home.types("word=moved");
     home.boards[0].json(&["failover", "shell"]);
@@ -102,7 +104,8 @@ volumes: { ask: }
 
 #[test]
 fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
-    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run("compose.yaml", PAIR, &["--keep", "memory", "--drill", "2s"]);
     let words = |board: usize| {
         home.until(board, "it runs here", |it| it["starts"].is_u64() && it["state"] == "running");
@@ -126,7 +129,8 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
 
 #[test]
 fn memory_survives_a_lost_lease_on_the_same_board() {
-    let Some(home) = Home::new("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("copied", "true");
     until("three boards vote", || {
@@ -148,7 +152,8 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
 
 #[test]
 fn a_failed_restore_takes_the_state_before() {
-    let Some(home) = Home::new("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("before", "true");
 
@@ -160,7 +165,8 @@ fn a_failed_restore_takes_the_state_before() {
 
 #[test]
 fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
-    let Some(home) = Home::new("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(r#"replicate = { every = "1h", commit = "standby" }"#);
     // CRIU refuses a removed file of this size.
     home.types("exec 5>/big; busybox rm /big; busybox fallocate -l 70000000 /proc/self/fd/5");
@@ -175,11 +181,12 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
 
 #[test]
 fn a_container_dies_although_criu_has_left_it_frozen() {
+    let _turn = turn();
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
     if ![FREEZER, "/sys/fs/cgroup/unified"].iter().all(|it| fs::exists(it).unwrap()) {
         return eprintln!("SKIPPED: this computer does not have cgroup v1 beside cgroup v2");
     }
-    let Some(home) = Home::new("criu") else { return };
+    let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("copied", "true");
     let active = &home.boards[home.active()];

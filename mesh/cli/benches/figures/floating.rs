@@ -1,17 +1,15 @@
 //! Measures how fast an address moves, and for how long two boards have it, beside keepalived on the same LAN. keepalived
 //! moves only the address: the service must run on all boards, and its state is not copied.
-//!
-//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture keepalived`
 
 use std::fs;
 use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::{OTHER, PHONE, PUT, STORE, active, asks, boards, has, run, seen};
-use crate::board::{Board, Place, hedgerow, until};
-use crate::machine::skip;
-use crate::network::Lan;
+use crate::harness::board::{Board, Place, hedgerow, until};
+use crate::harness::floating::{OTHER, PHONE, PUT, STORE, active, asks, boards, has, run, seen};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
 
 const ADDRESS: &str = "192.0.2.50";
 const RUNS: usize = 3;
@@ -67,7 +65,7 @@ fn keepalived(lan: &Lan, place: &Place, settings: &str) -> Vec<Programs> {
 fn measure(lan: &Lan, place: &Place, holder: usize, fault: Fault) -> (f64, f64) {
     until("the phone gets an answer", || asks(lan, ADDRESS, PUT));
     let script = place.0.join("watch.py");
-    fs::write(&script, include_str!("watch.py")).unwrap();
+    fs::write(&script, include_str!("../../tests/cli/floating/watch.py")).unwrap();
     let watch = |place: usize, what: &[&str]| {
         let mut watch = lan.enter(place);
         watch.args(["python3", script.to_str().unwrap()]).args(what);
@@ -92,9 +90,7 @@ fn measure(lan: &Lan, place: &Place, holder: usize, fault: Fault) -> (f64, f64) 
     (silent, two)
 }
 
-#[test]
-#[ignore = "measures for five minutes"]
-fn floating_beside_keepalived() {
+pub(crate) fn beside_keepalived() {
     let systems = [
         ("hedgerow, preset lan", None),
         ("keepalived, default", Some("")),
@@ -123,7 +119,7 @@ fn floating_beside_keepalived() {
                     }
                     return Some(measure(&lan, &place, 0, fault));
                 }
-                let (lan, boards): (Lan, Vec<Board>) = boards()?;
+                let (lan, boards): (Lan, Vec<Board>) = boards("lan")?;
                 run(&boards[0], STORE);
                 until("it is protected", || seen(&boards[0])["ready"] == true);
                 Some(measure(&lan, &place, active(&boards[0]), fault))

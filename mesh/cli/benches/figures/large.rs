@@ -1,6 +1,4 @@
 //! Whole applications, and a large image. The first run makes the images from packages, which takes some minutes.
-//!
-//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture --test-threads 1 stacks::large`
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use super::site::{PHONE, STACKS, Site, address, wait};
+use crate::harness::site::{PHONE, STACKS, Site, address, wait};
 
 /// Running boards, whose registry has these images.
 fn site_with(images: &[&str]) -> Option<Site> {
@@ -25,9 +23,7 @@ fn site_with(images: &[&str]) -> Option<Site> {
     Some(site)
 }
 
-#[test]
-#[ignore = "makes large images"]
-fn sensors() {
+pub(crate) fn sensors() {
     let Some(site) = site_with(&["mosquitto", "influxdb", "node-red"]) else { return };
     site.shell(r#"cp -r "$STACKS/sensors" . && chown -R 1000:1000 sensors/node-red"#);
     site.run("sensors/compose.yaml").json();
@@ -66,9 +62,7 @@ fn sensors() {
     println!("\nstack: Mosquitto, Node-RED and InfluxDB {:.1} s", took.as_secs_f64());
 }
 
-#[test]
-#[ignore = "makes large images"]
-fn blog() {
+pub(crate) fn blog() {
     let Some(site) = site_with(&["mariadb", "wordpress"]) else { return };
     site.shell(r#"cp -r "$STACKS/blog" ."#);
     site.run("blog/compose.yaml").json();
@@ -93,9 +87,7 @@ fn blog() {
     println!("\nstack: WordPress and MariaDB {:.1} s", took.as_secs_f64());
 }
 
-#[test]
-#[ignore = "makes a large image"]
-fn the_registry_sends_an_image_once_for_three_boards() {
+pub(crate) fn the_registry_sends_an_image_once_for_three_boards() {
     const BYTES: u64 = 200_000_000;
     let Some(mut site) = Site::new("") else { return };
     site.push_tools("");

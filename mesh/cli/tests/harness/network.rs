@@ -4,8 +4,8 @@
 use std::os::fd::AsFd as _;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::board::{Board, until};
-use crate::machine::skip;
+use super::board::{Board, until};
+use super::machine::{report_skip, skip};
 
 /// A switch with a cable to each network.
 pub(crate) struct Lan {
@@ -61,7 +61,7 @@ impl Lan {
     /// Creates the LAN. None if that is not possible, with a message.
     pub(crate) fn new(places: usize) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: only root may make networks; nothing was tested");
+            report_skip("only root may make networks");
             return None;
         }
         let mut networks: Vec<Network> = (0..=places).filter_map(|_| Network::new()).collect();
@@ -74,7 +74,7 @@ impl Lan {
         });
         if networks.iter_mut().any(Network::is_refused) {
             // A container that forbids that cannot be mended by installing something.
-            eprintln!("SKIPPED: not even root may make networks here; nothing was tested");
+            report_skip("not even root may make networks here");
             return None;
         }
         let switch = networks.pop()?;
@@ -111,7 +111,10 @@ impl Lan {
         let (holder, there) = (self.places[place].0.id(), network(self.places[place].0.id()));
         let entries = std::fs::read_dir("/proc").unwrap().flatten();
         let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-        let here: Vec<u32> = all.filter(|id| *id != holder && network(*id) == there).collect();
+        // After `go_to`, this process may be there, too.
+        let spared = [holder, std::process::id()];
+        let here: Vec<u32> =
+            all.filter(|id| !spared.contains(id) && network(*id) == there).collect();
         for id in here {
             let process = rustix::process::Pid::from_raw(id.cast_signed()).unwrap();
             // It may have ended together with another one.
@@ -156,12 +159,17 @@ impl Lan {
     }
 
     /// Starts a mesh of three boards, `pi-0` to `pi-2`, at the first places.
-    pub(crate) fn mesh(&self, options: &[&str]) -> Vec<Board> {
-        self.mesh_through(&[], options)
+    pub(crate) fn mesh(&self, preset: &str, options: &[&str]) -> Vec<Board> {
+        self.mesh_through(preset, &[], options)
     }
 
     /// The same, with daemons that are started by the program that `through` names.
-    pub(crate) fn mesh_through(&self, through: &[&str], options: &[&str]) -> Vec<Board> {
+    pub(crate) fn mesh_through(
+        &self,
+        preset: &str,
+        through: &[&str],
+        options: &[&str],
+    ) -> Vec<Board> {
         let mut boards: Vec<Board> = Vec::new();
         for place in 0..3 {
             let mut board = Board::new();
@@ -169,7 +177,7 @@ impl Lan {
                 None => board.json(&["init", "home"]),
                 Some(founder) => board.joins(&founder.ticket()).json(),
             };
-            let options = [&["--preset", "lan"], options].concat();
+            let options = [&["--preset", preset], options].concat();
             self.up_through(&mut board, place, &format!("pi-{place}"), through, &options);
             boards.push(board);
         }

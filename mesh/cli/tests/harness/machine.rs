@@ -6,7 +6,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::board::{Board, Place};
+use super::board::{Board, Place};
 
 /// A file system in its own mount namespace. It disappears together with the process that holds the
 /// namespace, which ends with this process.
@@ -21,7 +21,13 @@ pub(crate) struct SmallDisk {
 /// Reports that a test was skipped, and why.
 pub(crate) fn skip(why: &str) {
     assert!(std::env::var_os("CI").is_none_or(|ci| ci != "true"), "in CI this must work: {why}");
-    eprintln!("SKIPPED: {why}; nothing was tested");
+    report_skip(why);
+}
+
+/// The same for a reason that no installation can remove, and that is no error in CI.
+pub(crate) fn report_skip(why: &str) {
+    // The test runner would hide the output of `eprintln!`, since the test passes.
+    let _ = writeln!(std::io::stderr(), "SKIPPED: {why}; nothing was tested");
 }
 
 impl SmallDisk {

@@ -1,6 +1,4 @@
 //! Measures redis with `keep = "memory"`. Redis writes no file, so its data can only survive in its memory.
-//!
-//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture --test-threads 1 stacks::memory`
 
 use std::fs;
 use std::thread::sleep;
@@ -8,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::client::{Client, median};
-use super::site::{Site, address, wait};
+use crate::client::{Client, median};
+use crate::harness::site::{Site, address, wait};
 
 const REDIS: [&str; 5] = ["redis-server", "--save", "", "--protected-mode", "no"];
 const RUNS: usize = 5;
@@ -49,9 +47,7 @@ fn spread(seconds: Vec<f64>) -> String {
     format!("median {:.2} s, max {max:.2} s", median(seconds))
 }
 
-#[test]
-#[ignore = "measures for two minutes"]
-fn takeover() {
+pub(crate) fn takeover() {
     let one = |run: usize| {
         let site = running(5)?;
         let client = filled(&site, 64);
@@ -66,9 +62,7 @@ fn takeover() {
     println!("\ntakeover: {}; at most {} writes lost", spread(pauses), lost.iter().max().unwrap());
 }
 
-#[test]
-#[ignore = "measures for a minute"]
-fn planned_move() {
+pub(crate) fn planned_move() {
     let Some(site) = running(5) else { return };
     let client = filled(&site, 64);
     let one = |_| {
@@ -81,9 +75,7 @@ fn planned_move() {
     println!("\nmove: {}; no write lost", spread(pauses));
 }
 
-#[test]
-#[ignore = "measures for five minutes"]
-fn copies() {
+pub(crate) fn copies() {
     for megabytes in [16, 64, 256] {
         let Some(plain) = plain_checkpoints(megabytes) else { return };
         println!("\n{megabytes} MB: {plain}");
@@ -111,7 +103,7 @@ fn own_copies(site: &Site, megabytes: u64) -> String {
     let began = Instant::now();
     let pauses = client.pauses_during(|| copied(RUNS));
     let apart = began.elapsed().as_secs_f64() / RUNS as f64;
-    let events = site.boards[standby].ask(&["events"]).out;
+    let events = site.boards[standby].events();
     let events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let deltas = events
         .filter(|event| event["event"] == "fetched")

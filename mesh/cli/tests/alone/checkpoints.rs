@@ -5,9 +5,10 @@ use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::Home;
-use super::memory::BY_HAND;
-use crate::board::{children, until};
+use crate::harness::board::{children, until};
+use crate::harness::containers::Home;
+use crate::memory::BY_HAND;
+use crate::turn;
 
 /// The process that has this data folder and this word on its command line.
 fn process(home: &Path, word: &str) -> Option<u32> {
@@ -40,7 +41,8 @@ impl Home {
 
 #[test]
 fn a_container_outlives_its_criu() {
-    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    let _turn = turn();
+    let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.types("word=kept");
     kill_process(home.stalls_a_checkpoint(), Signal::KILL).unwrap();
@@ -51,8 +53,9 @@ fn a_container_outlives_its_criu() {
 
 #[test]
 fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
+    let _turn = turn();
     // Under cgroup v1, the frozen container would outlive this test.
-    let Some(home) = Home::with_cgroup_2("criu") else { return };
+    let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("copied", "true");
     home.types("word=lost; echo lost > /www/file");
@@ -64,11 +67,12 @@ fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
 
 #[test]
 fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
+    let _turn = turn();
     // The words are `PROGRAM --home FOLDER …`.
     let mount =
         r#"mkdir -p "$3/services" && mount -t tmpfs -o size=256M none "$3/services" && exec "$@""#;
     let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
-    let Some(home) = Home::through("criu", &through) else { return };
+    let Some(home) = Home::through("lan", "criu", &through) else { return };
     home.run_shell(BY_HAND);
     home.copies("before", "true");
     home.types("word=kept; more=$(busybox seq 500000)");

@@ -10,8 +10,9 @@ use hedgerow::mesh::{
 use hedgerow::{Mesh, Meshes};
 use tokio::runtime::Runtime;
 
-use crate::board::{Board, Place, until};
-use crate::network::Lan;
+use crate::harness::board::{Board, Place, until};
+use crate::harness::network::Lan;
+use crate::turn;
 
 struct Clock;
 
@@ -42,12 +43,13 @@ async fn boards() -> Result<Meshes, MeshError> {
 
 #[test]
 fn the_commands_work_beside_a_program_that_embeds_a_board() {
+    let _turn = turn();
     let runtime = Runtime::new().unwrap();
     let mut meshes = runtime.block_on(boards()).unwrap();
     let beside = |mesh: &Mesh| Board::at(Path::to_owned(mesh.data_dir()));
     let founder = beside(&meshes[0]);
     assert_eq!(founder.json(&["status"])["up"], 3);
-    let clock = || founder.json(&["ps"])[0].clone();
+    let clock = || founder.ps()[0].clone();
     until("it is protected", || clock()["state"] == "running" && clock()["ready"] == true);
     assert!(founder.ask(&["why", "clock"]).prose().contains("running"));
     let endpoint = runtime.block_on(meshes[1].resolve("clock")).unwrap().to_string();
@@ -79,6 +81,7 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
 
 #[test]
 fn a_service_in_a_program_has_its_address_while_it_runs() {
+    let _turn = turn();
     let Some(lan) = Lan::new(1) else { return };
     let place = Place::new();
     let home = place.0.clone();

@@ -1,7 +1,5 @@
 //! Strangers and misbehaving members. Each one meets a mesh of its own on loopback, or in the lab.
 
-#[path = "../../../tests/mesh/raw.rs"]
-pub(crate) mod raw;
 mod scene;
 
 use std::net::SocketAddr;
@@ -19,8 +17,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::board::{Board, PATIENCE, until};
-use raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
+use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
+use crate::turn;
 use scene::{Scene, size, withstands};
 
 const FLOOD: &str = "a flood of messages";
@@ -98,6 +97,7 @@ async fn socket_from(scene: &Scene, source: [u8; 4]) -> TcpStream {
 
 #[test]
 fn no_ticket() {
+    let _turn = turn();
     // These strangers say no hello. They fill a control stream, which the target must not read.
     withstands(async |scene| {
         let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
@@ -114,6 +114,7 @@ fn no_ticket() {
 
 #[test]
 fn many_streams() {
+    let _turn = turn();
     // The first streams never finish their negotiation. The others would wait behind them, full and unread.
     withstands(async |scene| {
         let (bytes, mut held) = (vec![0; 200_000], Vec::new());
@@ -131,6 +132,7 @@ fn many_streams() {
 
 #[test]
 fn foreign_ticket() {
+    let _turn = turn();
     let foreign = Ticket::parse(&Board::founder().ticket()).unwrap();
     withstands(async |scene| {
         strangers(scene, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key)))).await
@@ -139,6 +141,7 @@ fn foreign_ticket() {
 
 #[test]
 fn replayed_hello() {
+    let _turn = turn();
     withstands(async |scene| {
         let key = Dice(1).key();
         let recorded = framed(&encoded(hello(&scene.ticket, &key, &key)));
@@ -148,6 +151,7 @@ fn replayed_hello() {
 
 #[test]
 fn garbage() {
+    let _turn = turn();
     withstands(async |scene| {
         for number in 0..size(50, 500) {
             let _ = socket(scene).await.write_all(&Dice(number).bytes(2000)).await;
@@ -160,6 +164,7 @@ fn garbage() {
 
 #[test]
 fn slow_openers() {
+    let _turn = turn();
     withstands(async |scene| {
         for round in 0..size(2, 10) {
             let mut held = Vec::new();
@@ -177,6 +182,7 @@ fn slow_openers() {
 
 #[test]
 fn many_connections() {
+    let _turn = turn();
     withstands(async |scene| {
         let hello = |dice: &mut Dice, key: &Keypair| {
             let forged = hello(&scene.ticket, key, &dice.key());
@@ -188,6 +194,7 @@ fn many_connections() {
 
 #[test]
 fn many_connections_at_once() {
+    let _turn = turn();
     withstands(async |scene| {
         // The boards are running, so they keep the usual limit.
         let files = getrlimit(Resource::Nofile);
@@ -215,6 +222,7 @@ fn many_connections_at_once() {
 
 #[test]
 fn oversized_frames() {
+    let _turn = turn();
     withstands(async |scene| {
         strangers(scene, size(50, 400), |_, _| vec![0xff; 20_000]).await;
         is_banned_for(scene, "allowed", &[0xff; 20_000]).await;
@@ -223,6 +231,7 @@ fn oversized_frames() {
 
 #[test]
 fn flooding_member() {
+    let _turn = turn();
     withstands(async |scene| {
         let probe = encoded(Probe { seq: 1, view: 2 });
         // A board passes over the bytes behind the fields that it knows.
@@ -256,6 +265,7 @@ async fn flood_topic(ticket: &Ticket, address: &str) {
 
 #[test]
 fn flooded_topic_on_a_slow_link() {
+    let _turn = turn();
     // On loopback, only a busy computer lets a queue grow. Here the master passes the flood on over a link of the lab.
     let Some(lab) = Lab::or_skip() else { return };
     let program =
@@ -288,6 +298,7 @@ fn flooded_topic_on_a_slow_link() {
 
 #[test]
 fn flooded_topic() {
+    let _turn = turn();
     withstands(async |scene| {
         flood_topic(&scene.ticket, &scene.tcp).await;
         for board in &scene.boards {
@@ -299,6 +310,7 @@ fn flooded_topic() {
 
 #[test]
 fn revoked_board() {
+    let _turn = turn();
     // Unlike the real program, this board ignores its revocation.
     withstands(async |scene| {
         let (key, mut lines) = (Dice(1).key(), Vec::new());

@@ -1,14 +1,12 @@
 //! The same power cut with Hedgerow and with what Debian offers (`tests/stacks/peer-board`). Redis runs in a container behind a
 //! floating address, and its volume with the append-only file is copied each second.
-//!
-//! `cargo test --release -p hedgerow-cli --test cli -- --ignored --nocapture stacks::peers`
 
 use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::client::{Client, median};
-use super::site::{STACKS, Site};
+use crate::client::{Client, median};
+use crate::harness::site::{STACKS, Site};
 
 const ADDRESS: &str = "192.0.2.50";
 const RUNS: u64 = 5;
@@ -51,9 +49,7 @@ fn measure(peer: Option<&str>, run: u64) -> Option<(f64, f64)> {
     Some((pauses[0], client.lost() as f64))
 }
 
-#[test]
-#[ignore = "measures for seven minutes"]
-fn a_power_cut_beside_podman_and_pacemaker() {
+pub(crate) fn a_power_cut_beside_podman_and_pacemaker() {
     for (name, peer) in [
         ("Hedgerow, preset `lan`", None),
         ("podman, keepalived and rsync", Some("keepalived")),

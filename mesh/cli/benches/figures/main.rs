@@ -1,0 +1,55 @@
+//! Measures the figures that need real boards. Most measurements need root, and say which programs they lack.
+//!
+//! `cargo bench -p hedgerow-cli --bench figures -- NAME…` runs the measurements whose names begin with a `NAME`, one after
+//! the other. Without a name it runs all of them, for about half an hour.
+
+#![allow(clippy::unwrap_used, reason = "a measurement that unwraps in vain has failed")]
+
+#[path = "../../tests/harness/mod.rs"]
+mod harness;
+
+mod client;
+mod floating;
+mod large;
+mod memory;
+mod peers;
+
+use std::process::ExitCode;
+
+use harness::kills::{Package, kill_at_each_step};
+
+const MEASUREMENTS: [(&str, fn()); 10] = [
+    ("floating", floating::beside_keepalived),
+    ("stacks-blog", large::blog),
+    ("stacks-sensors", large::sensors),
+    ("image-once", large::the_registry_sends_an_image_once_for_three_boards),
+    ("memory-takeover", memory::takeover),
+    ("memory-move", memory::planned_move),
+    ("memory-copies", memory::copies),
+    ("container-peers", peers::a_power_cut_beside_podman_and_pacemaker),
+    ("kills-folder", || kill_at_each_step(Package::Folder, KILLS)),
+    ("kills-program", || kill_at_each_step(Package::Program, KILLS)),
+];
+/// At each step of an installation.
+const KILLS: u32 = 20;
+
+fn main() -> ExitCode {
+    let (flags, wanted): (Vec<_>, Vec<_>) =
+        std::env::args().skip(1).partition(|word| word.starts_with('-'));
+    // `cargo test --all-targets` starts this program, too, but without this flag.
+    if !flags.iter().any(|flag| flag == "--bench") {
+        return ExitCode::SUCCESS;
+    }
+    let names = MEASUREMENTS.map(|(name, _)| name);
+    if let Some(word) = wanted.iter().find(|word| !names.iter().any(|it| it.starts_with(*word))) {
+        eprintln!("no measurement begins with `{word}`; choose from: {}", names.join(", "));
+        return ExitCode::from(2);
+    }
+    for (name, measure) in MEASUREMENTS {
+        if wanted.is_empty() || wanted.iter().any(|word| name.starts_with(word)) {
+            eprintln!("measuring {name}");
+            measure();
+        }
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,51 @@
+//! The demo with preset `lan`, and with CRIU.
+
+use crate::harness::board::{Place, finish_within, fits};
+use crate::harness::demo::{DEMO_PATIENCE, demo, left};
+use crate::harness::machine::skip;
+use crate::turn;
+
+#[test]
+fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
+    let _turn = turn();
+    let place = Place::new();
+    let ended = finish_within(demo(&place, &["--seed", "7", "-o", "json"]), "", DEMO_PATIENCE);
+    let report = ended.json();
+    assert_eq!((&report["held"], &report["nodes"]), (&true.into(), &5.into()), "{report:#}");
+    let mut steps: Vec<&str> =
+        report["steps"].as_array().unwrap().iter().map(|s| s["step"].as_str().unwrap()).collect();
+    steps.dedup();
+    for step in ["gather", "ready", "agent", "death", "takeover", "standby", "master", "move"] {
+        assert!(steps.contains(&step), "{step}: {report:#}");
+    }
+    assert_eq!(steps[steps.len() - 4..], ["kept", "remove", "leave", "no-false-death"]);
+    let figures = &report["figures"];
+    assert_eq!(figures["lost"], 0, "{report:#}");
+    assert!(figures["takeover"]["first_answer_ms"].as_u64().unwrap() > 1_000, "{report:#}");
+    assert!(figures["copies"]["full_bytes"].as_u64().unwrap() > 1 << 20, "{report:#}");
+    assert_eq!(left(&place), 0);
+}
+
+#[test]
+fn a_container_moves_and_survives_its_board_with_its_memory() {
+    let _turn = turn();
+    let place = Place::new();
+    let ended = finish_within(
+        demo(&place, &["--oci", "--nodes", "3", "--preset", "wan"]),
+        "",
+        DEMO_PATIENCE,
+    );
+    if ["need root", "install the package", "unshare failed"]
+        .iter()
+        .any(|it| ended.err.contains(it))
+    {
+        return skip(&ended.err);
+    }
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    fits(&ended.out);
+    assert_eq!(left(&place), 0);
+    if ended.out.contains("CRIU 4.1") {
+        return skip("criu 4.1 or newer is not installed");
+    }
+    assert_eq!(ended.out.matches("the same process, with its memory").count(), 2, "{ended:?}");
+}

@@ -1,0 +1,28 @@
+//! A service may need longer to stop than a lease lasts.
+
+use std::fs;
+
+use crate::harness::board::Board;
+use crate::turn;
+
+/// Needs two seconds to save its data when it is asked to end: longer than a lease of this preset.
+const SAVER: &str = r#"
+name = "saver"
+command = ["/bin/sh", "-c", "trap 'sleep 2; touch state/saved; exit 0' TERM; while true; do sleep 0.1; done"]
+state = "state"
+"#;
+
+#[test]
+fn a_service_that_is_stopped_has_time_to_save_its_data() {
+    let _turn = turn();
+    let mut board = Board::new();
+    board.json(&["init", "home"]);
+    let mut command = board.up_command("alone");
+    command.args(["--preset", "lan"]);
+    board.up_as(command);
+    let file = board.home.join("saver.toml");
+    fs::write(&file, SAVER).unwrap();
+    board.json(&["run", &file.display().to_string()]);
+    board.json(&["stop", "saver"]);
+    assert!(board.home.join("services/saver/state/saved").exists());
+}

@@ -1,0 +1,71 @@
+//! A service with floating addresses on a LAN, and a phone that asks for it.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::board::Board;
+use super::machine::skip;
+use super::network::Lan;
+
+/// Answers over HTTP at two addresses of its own.
+pub(crate) const STORE: &str = r#"
+name = "store"
+command = ["/bin/sh", "-c", "exec PROGRAM kv --data state --port $PORT_HTTP --listen 0.0.0.0 --commit standby"]
+state = "state"
+port = [{ name = "http", publish = 28404 }]
+address = ["192.0.2.50/24", "fd00::50/64"]
+replicate = { every = "200ms", commit = "standby" }
+"#;
+
+pub(crate) const ADDRESSES: [&str; 2] = ["192.0.2.50", "[fd00::50]"];
+pub(crate) const PHONE: usize = 3;
+/// Another machine on the LAN.
+pub(crate) const OTHER: usize = 4;
+
+/// Three boards, a phone and another machine on one LAN. None if that is not possible, with a message.
+pub(crate) fn boards(preset: &str) -> Option<(Lan, Vec<Board>)> {
+    let lan = Lan::new(5)?;
+    if !lan.output(PHONE, "command -v curl").status.success() {
+        skip("curl is not installed");
+        return None;
+    }
+    for place in 0..4 {
+        lan.ip(place, &format!("addr add fd00::{}/64 dev cable nodad", place + 1));
+    }
+    let boards = lan.mesh(preset, &[]);
+    Some((lan, boards))
+}
+
+pub(crate) fn run(board: &Board, service: &str) {
+    let file = board.home.join("service.toml");
+    fs::write(&file, service.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
+    board.json(&["run", &file.display().to_string()]);
+}
+
+pub(crate) fn seen(board: &Board) -> Value {
+    board.ps()[0].clone()
+}
+
+pub(crate) fn active(board: &Board) -> usize {
+    seen(board)["active"].as_str().unwrap().strip_prefix("pi-").unwrap().parse().unwrap()
+}
+
+/// The boards that have an address.
+pub(crate) fn owners(lan: &Lan, address: &str) -> Vec<usize> {
+    (0..3).filter(|place| has(lan, *place, address)).collect()
+}
+
+pub(crate) fn has(lan: &Lan, place: usize, address: &str) -> bool {
+    let address = address.trim_matches(['[', ']']);
+    lan.shell(place, "ip -o addr").contains(&format!(" {address}/"))
+}
+
+/// Asks for the page at an address, as a phone does. Returns whether there was an answer.
+pub(crate) fn asks(lan: &Lan, address: &str, options: &str) -> bool {
+    let url = format!("http://{address}:28404/k/x");
+    lan.output(PHONE, &format!("curl --silent --fail {options} {url}")).status.success()
+}
+
+pub(crate) const PUT: &str = "-T /etc/hostname --max-time 12";
+pub(crate) const GET: &str = "--connect-timeout 0.3 --max-time 12";

@@ -1,0 +1,102 @@
+//! A board that publishes signed releases.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::board::{Board, Ended, Place, finish, until};
+
+/// A founder with a repository.
+pub(crate) struct Publisher {
+    pub(crate) board: Board,
+    pub(crate) place: Place,
+}
+
+impl Publisher {
+    pub(crate) fn new() -> Self {
+        let mut board = Board::new();
+        board.json(&["init", "home"]);
+        without_upnp(&board);
+        board.up("founder");
+        let publisher = Self { board, place: Place::new() };
+        publisher.update(&["init"]).json();
+        publisher
+    }
+
+    pub(crate) fn update(&self, words: &[&str]) -> Ended {
+        let mut command = self.board.command(&["-o", "json", "update"]);
+        command.args(words).current_dir(&self.place.0);
+        finish(command, "")
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.place.0.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        path
+    }
+
+    /// Adds the folder `app` with this text in its file `version`.
+    pub(crate) fn add(&self, text: &str, options: &[&str]) {
+        self.write("app/version", text);
+        self.update(&[&["add", "app", "--to", "app", "--soak", "0s"], options].concat()).json();
+    }
+
+    /// Pushes, and returns the end of the rollout.
+    pub(crate) fn push(&self) -> Value {
+        let ended = self.update(&["push", "--wait"]);
+        let status: Value =
+            serde_json::from_str(&ended.out).unwrap_or_else(|_| panic!("{ended:?}"));
+        let rollout = status["releases"][0].clone();
+        assert_eq!(ended.code == Some(0), rollout["state"] == "done", "{ended:?}");
+        rollout
+    }
+
+    #[track_caller]
+    pub(crate) fn installs(&self) {
+        let rollout = self.push();
+        assert_eq!(rollout["state"], "done", "{rollout:#}\n{}", self.board.log());
+    }
+
+    #[track_caller]
+    pub(crate) fn halts(&self, reason: &str) {
+        let rollout = self.push();
+        let has_reason = rollout["boards"][0]["why"].as_str().unwrap().contains(reason);
+        assert!(rollout["state"] == "halted" && has_reason, "{rollout:#}\n{}", self.board.log());
+    }
+
+    /// Stops the board, changes its folder, and starts it again.
+    pub(crate) fn restart(&mut self, change: impl FnOnce(&Path)) {
+        self.board.signal(Signal::TERM);
+        self.board.ends();
+        change(&self.board.home);
+        self.board.up("founder");
+    }
+
+    /// The board has the label `ring=NAME`.
+    pub(crate) fn guest(&self, name: &str) -> Board {
+        let mut board = Board::new();
+        board.joins(&self.board.ticket());
+        without_upnp(&board);
+        let mut command = board.up_command(name);
+        command.args(["--label", &format!("ring={name}")]);
+        board.up_as(command);
+        let id = board.id();
+        until("the founder sees it", || self.board.sees(&id) == Some("up".into()));
+        board
+    }
+}
+
+pub(crate) fn without_upnp(board: &Board) {
+    fs::write(board.home.join("hedgerow.toml"), "upnp = false\n").unwrap();
+}
+
+pub(crate) fn received_bytes(board: &Board) -> u64 {
+    board.updates()["received_bytes"].as_u64().unwrap()
+}
+
+pub(crate) fn version(board: &Board) -> String {
+    fs::read_to_string(board.home.join("files/app/version")).unwrap_or_default()
+}
