@@ -1,6 +1,8 @@
 //! Data folders of earlier releases open, and everything in them works. `tests/releases/README.md` says what they
 //! hold.
 
+mod format_3;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
