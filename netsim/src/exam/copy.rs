@@ -1,4 +1,4 @@
-//! A copy of the workspace in a temporary folder, that may be broken, built and run.
+//! A copy of the workspace below the target folder, that may be broken, built and run.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,16 +27,22 @@ pub(super) struct Copy {
 
 impl Drop for Copy {
     fn drop(&mut self) {
-        // What cannot be removed is in the temporary folder anyway.
+        // The next run removes what is left.
         let _removed_or_not = fs::remove_dir_all(&self.folder);
     }
 }
 
 impl Copy {
     pub(super) fn new(root: &Path) -> Result<Self> {
-        let folder = std::env::temp_dir().join(format!("netsim-exam-{}", std::process::id()));
         let target =
             std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
+        let target = std::path::absolute(target.join("exam"))?;
+        // The path is the same in each run, so the compiler can reuse its work on the code that has not changed.
+        let folder = target.join("source");
+        if folder.exists() {
+            fs::remove_dir_all(&folder)
+                .with_context(|| format!("cannot remove {}", folder.display()))?;
+        }
         let listed = checked(Command::new("git").args(["ls-files", "-z"]).current_dir(root))?;
         for name in listed.stdout.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
             let name = std::str::from_utf8(name).context("a file name that is not UTF-8")?;
@@ -48,7 +54,7 @@ impl Copy {
             fs::create_dir_all(parent)?;
             fs::copy(&from, &to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
-        Ok(Self { folder, target: target.join("exam"), asserts: false })
+        Ok(Self { folder, target, asserts: false })
     }
 
     /// The same, with a core that checks its own assertions.
@@ -76,7 +82,7 @@ impl Copy {
         let mut git = Command::new("git");
         git.args(["apply", "--unidiff-zero"]).args(reverse.then_some("--reverse")).arg(patch);
         // Outside of any repository, so that paths are taken as they are.
-        git.current_dir(&self.folder).env("GIT_CEILING_DIRECTORIES", std::env::temp_dir());
+        git.current_dir(&self.folder).env("GIT_CEILING_DIRECTORIES", &self.target);
         let advice = "make it anew against the present code";
         checked(&mut git).map(drop).with_context(|| format!("{}: {advice}", patch.display()))
     }
