@@ -15,6 +15,7 @@ mod observe;
 mod planner;
 mod recorder;
 pub(crate) mod remote;
+mod restart;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,7 @@ pub use self::observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, 
 use self::planner::Planner;
 pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
+use self::restart::Restart;
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::{Home, HomeError, HomeLock};
 use crate::board::journal::{Journal, JournalError};
@@ -159,9 +161,14 @@ impl Node {
         };
         let recorder = settings.record.map(begin).transpose()?;
         let fronts = publish::hosts_of(&settings.listen);
-        let swarm_config = swarm_config(identity.clone(), settings.listen, settings.mdns);
+        let swarm_config = SwarmConfig {
+            identity: identity.clone(),
+            listen: settings.listen,
+            mdns: settings.mdns,
+            agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
+        };
         let (swarm, swarm_events) =
-            swarm::start(swarm_config()).await.map_err(ListenError::from)?;
+            swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
         let journal = journal
             .spawn(lock.clone())
             .map_err(|source| StartError::System { what: "a thread", source })?;
@@ -196,7 +203,7 @@ impl Node {
         let driver = Driver {
             node,
             swarm,
-            swarm_config: Box::new(swarm_config),
+            restart: Restart::new(swarm_config),
             swarm_events,
             journal,
             workloads,
@@ -307,19 +314,6 @@ async fn open_shelves(home: &Path) -> Result<(StoreWorkers, Held, Vec<Input>), S
     opened
         .map_err(|error| failed(io::Error::other(error)))?
         .map_err(|error| failed(io::Error::other(error)))
-}
-
-fn swarm_config(
-    identity: Keypair,
-    listen: Vec<String>,
-    mdns: bool,
-) -> impl Fn() -> SwarmConfig + Send + 'static {
-    move || SwarmConfig {
-        identity: identity.clone(),
-        listen: listen.clone(),
-        mdns,
-        agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
-    }
 }
 
 impl From<SwarmError> for ListenError {

@@ -43,7 +43,7 @@ pub(super) struct Interfaces {
 }
 
 impl Interfaces {
-    /// Asks the system, which answers at once. Knows nothing if it refuses.
+    /// Asks the kernel. Knows nothing if the kernel refuses.
     pub(super) async fn read() -> Self {
         let asked = match rtnetlink::new_connection() {
             Ok((connection, handle, _)) => tokio::select! {

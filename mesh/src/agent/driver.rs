@@ -18,17 +18,19 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::{FrameError, Message};
 use hedgerow_core::{wire, words};
-use hedgerow_network::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
+use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use hedgerow_sys::clock::{self, unix_now};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Level;
 
+use super::addresses::Interfaces;
 use super::observe::{Kind, Observer};
 use super::planner::Planner;
 use super::recorder::Recorder;
 use super::remote::{self, Remote};
+use super::restart::Restart;
 use crate::agent::error::RunError;
 use crate::board::journal::Worker;
 use crate::copies::Copies;
@@ -37,8 +39,6 @@ use crate::updates::Updates;
 
 /// How often the board's clock of day and its interfaces are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before a new swarm is started after one broke down.
-const SWARM_RESTART: Duration = Duration::from_secs(1);
 
 /// A command, and the channel for its reply.
 pub(crate) type Request = (Command, oneshot::Sender<Reply>);
@@ -54,7 +54,7 @@ enum Work {
 pub(crate) struct Driver {
     pub(crate) node: Node,
     pub(crate) swarm: Swarm,
-    pub(crate) swarm_config: Box<dyn Fn() -> SwarmConfig + Send>,
+    pub(super) restart: Restart,
     pub(crate) swarm_events: mpsc::Receiver<SwarmEvent>,
     pub(crate) journal: Worker,
     pub(crate) workloads: Workloads,
@@ -99,7 +99,7 @@ impl Driver {
         let timer = clock::Timer::new().map_err(RunError::Timer)?;
         let mut timer = readable(timer).map_err(RunError::Timer)?;
         let mut look = tokio::time::interval(LOOK_INTERVAL);
-        self.tell_addresses().await;
+        self.tell_addresses(Interfaces::read().await);
         loop {
             self.settle();
             if let Some(why) = self.state.halted.take() {
@@ -110,6 +110,7 @@ impl Driver {
                 Some(timeout) => timer.get_mut().arm(timeout.at.0).map_err(RunError::Timer)?,
                 None => timer.get_mut().disarm().map_err(RunError::Timer)?,
             }
+            let has_swarm = !self.restart.is_running();
             tokio::select! {
                 biased;
                 () = self.stop.notified() => {
@@ -131,10 +132,15 @@ impl Driver {
                 Some(call) = self.updates.call() => {
                     self.state.members_changed |= call.answer(&self.node, &self.swarm);
                 }
+                Some(started) = self.restart.finished() => {
+                    (self.swarm, self.swarm_events) = started;
+                    self.planner.read_interfaces();
+                }
+                Some(interfaces) = self.planner.interfaces() => self.tell_addresses(interfaces),
                 _ = look.tick() => {
                     self.input(Input::WallClock(unix_now()));
                     // Another interface may have the default route now.
-                    self.tell_addresses().await;
+                    self.planner.read_interfaces();
                     // Another board may have another address, too.
                     self.state.members_changed = true;
                     self.observer.sum_up();
@@ -146,13 +152,14 @@ impl Driver {
                 work = async {
                     tokio::select! {
                         Some(request) = self.requests.recv() => Work::Request(request),
-                        event = self.swarm_events.recv() => Work::Swarm(event),
+                        event = self.swarm_events.recv(), if has_swarm => Work::Swarm(event),
                         Some(call) = self.remote.calls.recv() => Work::Remote(call),
+                        else => std::future::pending().await,
                     }
                 } => match work {
                     Work::Request((command, answer)) => self.on_request(command, answer),
-                    Work::Swarm(Some(event)) => self.on_swarm(event).await,
-                    Work::Swarm(None) => self.restart_swarm("its task ended").await,
+                    Work::Swarm(Some(event)) => self.on_swarm(event),
+                    Work::Swarm(None) => self.restart_swarm("its task ended"),
                     Work::Remote(call) => {
                         self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
                     }
@@ -330,16 +337,16 @@ impl Driver {
         self.input(Input::Command { op, command });
     }
 
-    async fn on_swarm(&mut self, event: SwarmEvent) {
+    fn on_swarm(&mut self, event: SwarmEvent) {
         match event {
             SwarmEvent::Listening { address } => {
                 tracing::info!(%address, "listening");
-                self.tell_addresses().await;
+                self.planner.read_interfaces();
             }
             SwarmEvent::NotListening { address, reason } => {
                 // Floating addresses and networks of containers come and go.
                 tracing::info!(%address, %reason, "no longer listening");
-                self.tell_addresses().await;
+                self.planner.read_interfaces();
             }
             SwarmEvent::Connected { peer, address, .. } => {
                 self.state.connected.insert(peer);
@@ -368,7 +375,7 @@ impl Driver {
                 self.observer.log_rarely(Level::WARN, Kind::Slow(peer), peer, &text);
             }
             SwarmEvent::Paths(news) => self.input(Input::Paths(news)),
-            SwarmEvent::Reachability => self.tell_addresses().await,
+            SwarmEvent::Reachability => self.planner.read_interfaces(),
             SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
@@ -379,7 +386,7 @@ impl Driver {
                     self.copies.answer(peer, images.serve(peer, stream));
                 }
             }
-            SwarmEvent::Failed { reason } => self.restart_swarm(&reason).await,
+            SwarmEvent::Failed { reason } => self.restart_swarm(&reason),
         }
     }
 
@@ -398,21 +405,13 @@ impl Driver {
         self.input(Input::Garbled { from, what });
     }
 
-    /// Starts a new swarm: a bug in a library must not stop the node.
-    async fn restart_swarm(&mut self, reason: &str) {
+    fn restart_swarm(&mut self, reason: &str) {
         tracing::error!(reason, "the network layer broke down; starting a new one");
         for peer in std::mem::take(&mut self.state.connected) {
             let why = "the network layer broke down".to_owned();
             self.input(Input::Disconnected { peer, why });
         }
-        match swarm::start((self.swarm_config)()).await {
-            Ok((swarm, events)) => (self.swarm, self.swarm_events) = (swarm, events),
-            Err(error) => {
-                tracing::error!(%error, "the network layer does not start again; trying once more");
-                tokio::time::sleep(SWARM_RESTART).await;
-            }
-        }
-        self.tell_addresses().await;
+        self.restart.begin();
     }
 
     /// What happened, as a sentence.
@@ -425,8 +424,8 @@ impl Driver {
         words::sentence(event, &|node| self.node.name_of(node))
     }
 
-    async fn tell_addresses(&mut self) {
-        for input in self.planner.survey(&self.swarm).await {
+    fn tell_addresses(&mut self, interfaces: Interfaces) {
+        for input in self.planner.survey(&self.swarm, interfaces) {
             self.input(input);
         }
     }

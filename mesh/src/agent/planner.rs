@@ -11,6 +11,7 @@ use hedgerow_core::trust::record::{NodeRecord, Reachability};
 use hedgerow_network::publish::{Places, Tunnels};
 use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use super::addresses::Interfaces;
 
@@ -28,6 +29,9 @@ pub(crate) struct Planner {
     planned: Instant,
     swarm: watch::Sender<Swarm>,
     endpoints: watch::Sender<Places>,
+    reading: JoinSet<Interfaces>,
+    /// The interfaces may have changed since the running request began.
+    read_again: bool,
 }
 
 impl Planner {
@@ -42,12 +46,38 @@ impl Planner {
         let (swarm, endpoints) = (watch::Sender::new(swarm.clone()), watch::Sender::default());
         let tunnels = Tunnels::new(swarm.subscribe(), published, endpoints.subscribe());
         let plan = Plan { settings, ..Plan::default() };
-        Self { tunnels, announce, plan, planned: Instant::now(), swarm, endpoints }
+        Self {
+            tunnels,
+            announce,
+            plan,
+            planned: Instant::now(),
+            swarm,
+            endpoints,
+            reading: JoinSet::new(),
+            read_again: false,
+        }
+    }
+
+    /// Asks the kernel for the interfaces, in a task: the kernel may let such a request wait.
+    pub(super) fn read_interfaces(&mut self) {
+        self.read_again = !self.reading.is_empty();
+        if !self.read_again {
+            self.reading.spawn(Interfaces::read());
+        }
+    }
+
+    /// Waits for the answer to [`Planner::read_interfaces`]. Returns `None` at once if nothing was asked.
+    pub(super) async fn interfaces(&mut self) -> Option<Interfaces> {
+        let read = self.reading.join_next().await?;
+        if self.read_again {
+            self.read_interfaces();
+        }
+        read.ok()
     }
 
     /// Looks at the network of this board. Returns what its record must say.
-    pub(super) async fn survey(&mut self, swarm: &Swarm) -> [Input; 2] {
-        let (interfaces, seen) = (Interfaces::read().await, swarm.seen());
+    pub(super) fn survey(&mut self, swarm: &Swarm, interfaces: Interfaces) -> [Input; 2] {
+        let seen = swarm.seen();
         let listening = interfaces.reachable(swarm.listen_addresses());
         let mut all = self.announce.clone();
         if all.is_empty() {
