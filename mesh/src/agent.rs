@@ -33,6 +33,7 @@ use hedgerow_core::interface::recording::{self, Head};
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::{Board, Class, LABELS_MAX, Name};
 use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_core::words::Terms;
 use hedgerow_network::names::Names;
 use hedgerow_network::publish::Publisher;
 use hedgerow_network::swarm::{NatSettings, SwarmConfig, SwarmError};
@@ -192,6 +193,7 @@ impl Node {
             requests,
             updates: updates.handle.clone(),
             remote,
+            terms: Terms::COMMANDS,
             watcher: observer.watcher(),
             workers: workloads.workers(),
             stop: stop.clone(),

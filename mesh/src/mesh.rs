@@ -21,7 +21,6 @@ mod operate;
 mod places;
 mod service;
 mod topic;
-mod voice;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -35,6 +34,7 @@ pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
 pub use hedgerow_core::service::order::Action;
 pub use hedgerow_core::trust::record::Class;
 pub use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_core::words::Terms;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -200,11 +200,7 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::Gone`]: this node has stopped.
     pub async fn services(&self) -> Result<Vec<InstanceView>, MeshError> {
-        let mut services = self.client.instances().await?;
-        for service in &mut services {
-            service.why = voice::of_library(&service.why);
-        }
-        Ok(services)
+        Ok(self.client.instances().await?)
     }
 
     /// Stops this board without an interruption of its services. They move to their standbys, and other boards become the
@@ -303,10 +299,10 @@ impl Mesh {
         home: PathBuf,
         hosts: Hosts,
     ) -> Result<Self, MeshError> {
-        let client = node.client();
+        let client = node.client().in_terms(Terms::METHODS);
         let (members, keeps_members) = members::keep(client.clone());
         #[cfg(feature = "control")]
-        let control = Control::start(&Home::at(&home), client.clone());
+        let control = Control::start(&Home::at(&home), node.client());
         let alive = Alive {
             node,
             keeps_members,

@@ -72,6 +72,7 @@ pub struct Node {
     me: Myself,
     born: Time,
     phase: Phase,
+    is_revoked: bool,
     clock: EffectiveTime,
     members: Members,
     links: Links,
@@ -257,6 +258,11 @@ impl Node {
     /// Whether this node takes part in its mesh now.
     pub fn takes_part(&self) -> bool {
         self.phase == Phase::Running
+    }
+
+    /// Whether this node has halted because the operator revoked it.
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked
     }
 
     /// The id of this node.
@@ -576,6 +582,11 @@ impl Node {
                 self.links.learn(contact.node, address);
             }
         }
+    }
+
+    fn halt_as_revoked(&mut self, out: &mut Effects) {
+        self.is_revoked = true;
+        self.halt(REVOKED.to_owned(), out);
     }
 
     fn halt(&mut self, why: String, out: &mut Effects) {

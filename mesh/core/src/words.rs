@@ -10,31 +10,51 @@ mod mesh;
 pub mod plain;
 mod service;
 pub mod shell;
+mod terms;
 
 use core::fmt;
 
 use serde::{Serialize, Serializer};
 
 pub use self::event::sentence;
+pub use self::terms::{Explain, Terms};
 use crate::interface::io::Reply;
-use crate::interface::reason::Reason;
+use crate::interface::reason::{
+    BoardReason, CommandError, CommitBlocker, Finding, MasterReason, Reason, ServiceReason,
+    StayReason, ViewReason,
+};
+use crate::node::RecoverError;
 
 /// A reply of the core in words.
 pub fn reply(reply: Reply<Reason>) -> Reply {
     reply.map(&|reason| reason.to_string())
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// `Display` of a code gives its advice as commands.
+macro_rules! display_with_commands {
+    ($($code:ty),*) => {$(
+        impl fmt::Display for $code {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.explain(f, Terms::COMMANDS)
+            }
+        }
+    )*};
+}
+
+display_with_commands!(BoardReason, CommandError, CommitBlocker, Finding, MasterReason);
+display_with_commands!(Reason, RecoverError, ServiceReason, StayReason, ViewReason);
+
+impl Explain for Reason {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         match self {
             Self::Nothing => Ok(()),
-            Self::Master(reason) => reason.fmt(f),
-            Self::View(reason) => reason.fmt(f),
-            Self::Outdated(outdated) => outdated.fmt(f),
-            Self::Board(reason) => reason.fmt(f),
-            Self::Service(reason) => reason.fmt(f),
-            Self::Finding(finding) => finding.fmt(f),
-            Self::Command(error) => error.fmt(f),
+            Self::Master(reason) => reason.explain(f, terms),
+            Self::View(reason) => reason.explain(f, terms),
+            Self::Outdated(outdated) => fmt::Display::fmt(outdated, f),
+            Self::Board(reason) => reason.explain(f, terms),
+            Self::Service(reason) => reason.explain(f, terms),
+            Self::Finding(finding) => finding.explain(f, terms),
+            Self::Command(error) => error.explain(f, terms),
         }
     }
 }

@@ -111,6 +111,7 @@ const COMMANDS_MAX: usize = 256;
 const DIAL_ADDRESSES_MAX: usize = 16;
 
 /// How to start a swarm.
+#[derive(Clone)]
 pub struct SwarmConfig {
     /// The key that proves our identity on every connection.
     pub identity: Keypair,

@@ -7,9 +7,11 @@ use std::ops::Deref;
 use std::time::UNIX_EPOCH;
 
 use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{
     Command, InstanceView, PublishedView, Reply, ReplyError, StatusView, UNKNOWN, WhyView,
 };
+use hedgerow_core::interface::reason::{Finding, Reason};
 use hedgerow_core::service::order::Update;
 use hedgerow_core::words::plain::{clean, date};
 use serde::{Deserialize, Serialize};
@@ -101,6 +103,15 @@ fn update(update: &Update) -> String {
     }
 }
 
+/// The member that an answer to `why` is about. `None` for a service.
+fn member_in(reply: &Reply<Reason>) -> Option<NodeId> {
+    let Reply::Why(view) = reply else { return None };
+    view.findings.iter().find_map(|finding| match finding {
+        Reason::Finding(Finding::Identity(_, node)) => Some(*node),
+        _ => None,
+    })
+}
+
 impl Client {
     /// Gives a command and waits for the answer. An error reply becomes [`AskError::Refused`].
     ///
@@ -167,10 +178,15 @@ impl Client {
     /// # Errors
     /// Nothing is called so, or the node has stopped.
     pub async fn why(&self, object: Text<128>) -> Result<WhyView, AskError> {
-        let Reply::Why(mut view) = self.answer(Command::Why(object)).await? else {
-            return Err(AskError::bug());
+        let reply = self.ask_for_codes(Command::Why(object.clone())).await?;
+        let member = member_in(&reply);
+        let mut view = match self.in_words(reply) {
+            Reply::Why(view) => view,
+            Reply::Error(error) => return Err(AskError::Refused(error)),
+            _ => return Err(AskError::bug()),
         };
-        if let Some(name) = view.object.strip_prefix("service ") {
+        if member.is_none() {
+            let name: &str = &object;
             if let Reply::Instances(all) = self.answer(Command::Instances).await? {
                 let locked_out = self.locked_out_soon().await;
                 let of_it = all.iter().filter(|it| it.instance == name);
@@ -181,8 +197,7 @@ impl Client {
                 view.findings.extend(Home::at(&self.home).engine_of_state(name));
             }
         } else if let Reply::Nodes(nodes) = self.answer(Command::Nodes).await?
-            && let Some(member) =
-                nodes.iter().find(|it| view.object.ends_with(&format!("({})", it.node)))
+            && let Some(member) = nodes.iter().find(|it| Some(it.node) == member)
         {
             view.findings.extend(self.path_findings(member, &nodes).await);
             if member.me {

@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use hedgerow_core::interface::io::{Command, InstanceView, Reply};
+use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
+use hedgerow_core::words::{Explain as _, Terms};
 use hedgerow_network::publish;
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 
@@ -24,6 +26,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 pub struct Client {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) remote: mpsc::Sender<super::remote::Call>,
+    pub(super) terms: &'static Terms,
     pub(super) watcher: Watcher,
     pub(super) workers: Workers,
     pub(super) efforts: Efforts,
@@ -62,6 +65,19 @@ impl Client {
     /// # Errors
     /// The node has stopped.
     pub async fn ask(&self, command: Command) -> Result<Reply, Gone> {
+        Ok(self.in_words(self.ask_for_codes(command).await?))
+    }
+
+    /// The same handle, with the advice of its replies in these terms.
+    pub(crate) fn in_terms(self, terms: &'static Terms) -> Self {
+        Self { terms, ..self }
+    }
+
+    pub(super) fn in_words(&self, reply: Reply<Reason>) -> Reply {
+        reply.map(&|reason| reason.in_terms(self.terms).to_string())
+    }
+
+    pub(super) async fn ask_for_codes(&self, command: Command) -> Result<Reply<Reason>, Gone> {
         let (answer, reply) = oneshot::channel();
         self.requests.send((command, answer)).await.map_err(|_| Gone)?;
         reply.await.map_err(|_| Gone)

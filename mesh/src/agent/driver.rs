@@ -13,7 +13,8 @@ use hedgerow_core::base::id::{NodeId, OpId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::effects::Effects;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
-use hedgerow_core::node::{Node, REVOKED};
+use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::{FrameError, Message};
@@ -41,7 +42,7 @@ use crate::updates::Updates;
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A command, and the channel for its reply.
-pub(crate) type Request = (Command, oneshot::Sender<Reply>);
+pub(crate) type Request = (Command, oneshot::Sender<Reply<Reason>>);
 
 /// Inputs that others can cause as fast as they like.
 enum Work {
@@ -78,7 +79,7 @@ pub(crate) struct State {
     effects: Effects,
     /// Inputs that the driver itself made while carrying out effects.
     backlog: VecDeque<Input>,
-    waiting: BTreeMap<OpId, oneshot::Sender<Reply>>,
+    waiting: BTreeMap<OpId, oneshot::Sender<Reply<Reason>>>,
     next_op: u64,
     connected: BTreeSet<NodeId>,
     /// A member is up or down, so services may be reached or not.
@@ -269,7 +270,7 @@ impl Driver {
                 Effect::Reply { op, reply } => {
                     if let Some(answer) = self.state.waiting.remove(&op) {
                         // The caller may have gone away meanwhile.
-                        let _ = answer.send(words::reply(reply));
+                        let _ = answer.send(reply);
                     }
                 }
                 Effect::Event(event) => self.on_event(event),
@@ -285,8 +286,7 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
-        if matches!(event, Event::Left) || matches!(&event, Event::Halted { why } if why == REVOKED)
-        {
+        if matches!(event, Event::Left) || self.node.is_revoked() {
             self.workloads.everywhere.stop();
         }
         if let Event::Halted { why } = &event {
@@ -324,7 +324,7 @@ impl Driver {
         }
     }
 
-    fn on_request(&mut self, command: Command, answer: oneshot::Sender<Reply>) {
+    fn on_request(&mut self, command: Command, answer: oneshot::Sender<Reply<Reason>>) {
         if let Command::Publish { topic, body } = &command
             && self.node.takes_part()
         {

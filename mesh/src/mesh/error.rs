@@ -2,8 +2,8 @@
 
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::service::spec::SpecError;
+use hedgerow_core::words::{Explain as _, Terms};
 
-use super::voice::of_library;
 use crate::agent::AskError;
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::HomeError;
@@ -27,7 +27,7 @@ pub enum MeshError {
         max: usize,
     },
     /// The node did not start.
-    #[error("{}", of_library(&.0.to_string()))]
+    #[error("{}", not_started(.0))]
     Start(StartError),
     /// A key or another file of a data folder cannot be used.
     #[error(transparent)]
@@ -90,6 +90,13 @@ pub enum MeshError {
     },
 }
 
+fn not_started(error: &StartError) -> String {
+    match error {
+        StartError::Recover(error) => error.in_terms(Terms::METHODS).to_string(),
+        other => other.to_string(),
+    }
+}
+
 impl From<StartError> for MeshError {
     fn from(error: StartError) -> Self {
         Self::Start(error)
@@ -100,9 +107,7 @@ impl From<AskError> for MeshError {
     fn from(error: AskError) -> Self {
         match error {
             AskError::Gone(_) => Self::Gone,
-            AskError::Refused(ReplyError { code, message }) => {
-                Self::Refused { code, message: of_library(&message) }
-            }
+            AskError::Refused(ReplyError { code, message }) => Self::Refused { code, message },
         }
     }
 }

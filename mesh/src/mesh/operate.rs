@@ -9,7 +9,6 @@ use hedgerow_sys::random_seed;
 use tokio::time::timeout;
 
 use super::declared::{give, signed};
-use super::voice::of_library;
 use super::{Action, Mesh, MeshError, OperatorKey, Status};
 use crate::agent::Client;
 
@@ -31,8 +30,7 @@ impl Mesh {
     /// # Errors
     /// Nothing is called so, or [`MeshError::Gone`].
     pub async fn why(&self, object: &str) -> Result<Vec<String>, MeshError> {
-        let known = self.client.why(Text::capped(object)).await?;
-        Ok(known.findings.iter().map(|finding| of_library(finding)).collect())
+        Ok(self.client.why(Text::capped(object)).await?.findings)
     }
 
     /// Orders a board to hand over all its services and its vote. The board gets no new services until

@@ -1,7 +1,7 @@
 //! Decides which peers are let in. Everything else that a peer sends is ignored until its `hello` was
 //! accepted.
 
-use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, REVOKED, SHUN};
+use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, SHUN};
 use crate::base::bounded::{List, Text};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
@@ -182,7 +182,7 @@ impl Node {
         out: &mut Effects,
     ) {
         if node == self.me.id() {
-            return self.halt(REVOKED.to_owned(), out);
+            return self.halt_as_revoked(out);
         }
         if self.links.connected().contains(&node) {
             if self.admitted.remove(&node) {
@@ -480,16 +480,15 @@ pub(super) mod tests {
     #[test]
     fn a_board_that_receives_its_own_revocation_stops_and_stays_stopped_after_a_restart() {
         let halts = |effects: &[Effect]| {
-            effects
-                .iter()
-                .any(|e| matches!(e, Effect::Event(Event::Halted { why }) if why == REVOKED))
+            let halted = Effect::Event(Event::Halted { why: crate::node::REVOKED.to_owned() });
+            effects.contains(&halted)
         };
         let (mut node, peer) = node();
         let me = board(0, |_| ());
         let signed = revoked(me.id(), &me);
         let facts = List::capped([Fact::Revoked(Box::new(signed.clone()))]);
         let effects = says(&mut node, 10, peer.id(), Facts { facts }.into());
-        assert!(halts(&effects));
+        assert!(halts(&effects) && node.is_revoked());
         let kept = |effect| match effect {
             Effect::Persist { record: record @ Record::Revocation(_), .. } => Some(record),
             _ => None,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
-use super::{Node, Parts, Phase, REVOKED};
+use super::{Node, Parts, Phase};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::config::{Belonging, Config};
@@ -113,6 +113,7 @@ impl Node {
             signed.peek().is_ok_and(|a| a.ticket == belonging.credential.ticket.digest())
         });
         let mut node = Self {
+            is_revoked: false,
             let_in: is_founders(&belonging) || admission.is_some(),
             me: Myself::new(config, belonging, admission, durable.incarnation),
             changed_ticket: None,
@@ -190,7 +191,7 @@ impl Node {
     /// The first records are durable: take part in the mesh.
     pub(super) fn begin(&mut self, now: Time, out: &mut Effects) {
         if self.members.is_revoked(&Revoked::Node(self.me.id())) {
-            return self.halt(REVOKED.to_owned(), out);
+            return self.halt_as_revoked(out);
         }
         self.phase = Phase::Running;
         self.bootstrap_at = now;

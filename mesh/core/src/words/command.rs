@@ -2,21 +2,38 @@
 
 use core::fmt;
 
+use super::{Explain, Terms};
 use crate::interface::reason::{
     CommandError, Conflict, Moved, NotRecovered, StayReason, Unanswered,
 };
 use crate::state::members::REVOCATIONS_MAX;
 
-impl fmt::Display for CommandError {
+impl Explain for CommandError {
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms {
+            hedgerow,
+            ps,
+            status,
+            nodes,
+            undrain,
+            failover,
+            why_of,
+            remove,
+            start_again,
+            no_port,
+            ask_for_less,
+            file,
+            ..
+        } = terms;
         match self {
-            Self::NotRunning => f.write_str(
-                "this board does not take part in the mesh now; `hedgerow status` says why",
-            ),
-            Self::NotRoot => f.write_str(
-                "the revocation is not signed with the root key of the mesh; run `hedgerow ticket \
-                 revoke` on the board that has the root key",
+            Self::NotRunning => {
+                write!(f, "this board does not take part in the mesh now; {status} says why",)
+            }
+            Self::NotRoot => write!(
+                f,
+                "the revocation is not signed with the root key of the mesh; run `{hedgerow} \
+                 ticket revoke` on the board that has the root key",
             ),
             Self::RevocationsFull => write!(
                 f,
@@ -27,68 +44,74 @@ impl fmt::Display for CommandError {
             Self::NotHere => f.write_str(
                 "an order of this kind is carried out only by the board on which it is given",
             ),
-            Self::NotRecovered(why) => why.fmt(f),
+            Self::NotRecovered(why) => fmt::Display::fmt(why, f),
             Self::NoObject(name) => write!(
                 f,
                 "no service and no member has the name `{name}`, and no member has an id that \
-                 begins with it; `hedgerow ps` and `hedgerow nodes` list the names"
+                 begins with it; {ps} and {nodes} list the names"
             ),
             Self::Ambiguous(name, count) => {
                 write!(f, "{count} members match `{name}`; give more of the id")
             }
             Self::NoBoard(node) => {
-                write!(f, "no board has the id {node}; `hedgerow nodes` lists the boards")
+                write!(f, "no board has the id {node}; {nodes} lists the boards")
             }
             Self::Leaving(name) => write!(
                 f,
                 "{name} is leaving the mesh, as ordered on that board; this cannot be cancelled \
                  from here"
             ),
-            Self::TooManyDrained => f.write_str(
-                "too many boards are drained; run `hedgerow undrain` for some of them first",
-            ),
+            Self::TooManyDrained => {
+                write!(f, "too many boards are drained; run {undrain} for some of them first",)
+            }
             Self::LeavingAlready => f.write_str("this board is already leaving the mesh"),
             Self::Forced => f.write_str("a later order makes this board leave by force"),
             Self::Stays(why, moved) => {
-                why.fmt(f)?;
+                why.explain(f, terms)?;
                 match moved {
                     Moved::Nothing => Ok(()),
-                    Moved::Some => f.write_str(
-                        ". Services that have moved meanwhile stay on their new boards: \
-                         `hedgerow ps`",
+                    Moved::Some => write!(
+                        f,
+                        ". Services that have moved meanwhile stay on their new boards: {ps}",
                     ),
                 }
             }
             Self::NotMaster => f.write_str("the board that was asked is not the master; try again"),
-            Self::NoMaster => f.write_str(
-                "this board cannot reach a master, so nothing can be changed now; `hedgerow \
-                 status` says why",
+            Self::NoMaster => write!(
+                f,
+                "this board cannot reach a master, so nothing can be changed now; {status} says \
+                 why",
             ),
-            Self::NotCarriedOut => f.write_str(
+            Self::NotCarriedOut => write!(
+                f,
                 "the board that must carry out the order did not do so in time: it cannot be \
-                 reached, or it cannot do this now; `hedgerow ps` shows whether it did so later",
+                 reached, or it cannot do this now; {ps} shows whether it did so later",
             ),
             Self::Conflict(Conflict::Once) => {
                 f.write_str("another change was made at the same time; try again")
             }
-            Self::Conflict(Conflict::Again) => f.write_str(
-                "other changes were made at the same time, again and again; look at `hedgerow ps` \
-                 and try again",
+            Self::Conflict(Conflict::Again) => write!(
+                f,
+                "other changes were made at the same time, again and again; look at {ps} and try \
+                 again",
             ),
-            Self::Conflict(Conflict::Moved) => f.write_str(
-                "another change was faster; `hedgerow ps` shows where the service runs now",
+            Self::Conflict(Conflict::Moved) => {
+                write!(f, "another change was faster; {ps} shows where the service runs now",)
+            }
+            Self::Unknown(Unanswered::Late) => write!(
+                f,
+                "no master has answered in time, so the order may or may not be carried out; {ps} \
+                 shows the result",
             ),
-            Self::Unknown(Unanswered::Late) => f.write_str(
-                "no master has answered in time, so the order may or may not be carried out; \
-                 `hedgerow ps` shows the result",
-            ),
-            Self::Unknown(Unanswered::MasterChanged) => f.write_str(
+            Self::Unknown(Unanswered::MasterChanged) => write!(
+                f,
                 "the master has changed meanwhile, so the order may or may not be carried out; \
-                 `hedgerow ps` shows the result",
+                 {ps} shows the result",
             ),
-            Self::TableFull => f.write_str(
-                "the table of the mesh is full: remove services, run `hedgerow undrain` for \
-                 drained boards, or wait a minute if many orders were given",
+            Self::TableFull => write!(
+                f,
+                "the table of the mesh is full: remove services, run {undrain} for drained boards, \
+                 or wait a minute if many orders were given",
             ),
             Self::Busy => f.write_str("too many orders are waiting; try again in a moment"),
             Self::PortTaken(port, other) => write!(
@@ -104,23 +127,23 @@ impl fmt::Display for CommandError {
             Self::NoRoom(reasons) => write!(
                 f,
                 "no board has room for the service: {reasons}. Add a board, stop another service, \
-                 or ask for less in the service file"
+                 or {ask_for_less}"
             ),
             Self::Told(_, text) => f.write_str(text),
             Self::NoService(name) => {
-                write!(f, "no service has the name `{name}`; `hedgerow ps` lists the services")
+                write!(f, "no service has the name `{name}`; {ps} lists the services")
             }
-            Self::NoPorts(name) => write!(f, "`{name}` runs, but its service file names no port"),
+            Self::NoPorts(name) => write!(f, "`{name}` runs, but {no_port}"),
             Self::NotServing(name) => {
-                write!(f, "`{name}` cannot be reached at the moment; `hedgerow ps` says why")
+                write!(f, "`{name}` cannot be reached at the moment; {ps} says why")
             }
             Self::NotRunningNow(name) => {
-                write!(f, "`{name}` does not run at the moment; `hedgerow ps` says why")
+                write!(f, "`{name}` does not run at the moment; {ps} says why")
             }
             Self::UpdateFirst(name, boards) => write!(
                 f,
-                "the file of `{name}` has a key that older boards cannot read (`about`): update \
-                 Hedgerow on {} first. If a board is gone for good, revoke it: `hedgerow ticket \
+                "the {file} of `{name}` has a key that older boards cannot read (`about`): update \
+                 Hedgerow on {} first. If a board is gone for good, revoke it: `{hedgerow} ticket \
                  revoke`",
                 boards.join(", ")
             ),
@@ -131,69 +154,71 @@ impl fmt::Display for CommandError {
                 );
                 write!(
                     f,
-                    "{board} has no {state} of `{name}`; `hedgerow states {name}` lists the states that \
-                     boards have"
+                    "{board} has no {state} of `{name}`; `{hedgerow} states {name}` lists the \
+                     states that boards have"
                 )
             }
             Self::BeingRemoved(name) => write!(
                 f,
-                "an earlier service `{name}` is still being removed; try again when `hedgerow ps` \
-                 does not list it any more"
+                "an earlier service `{name}` is still being removed; try again when {ps} does not \
+                 list it any more"
             ),
             Self::StateChanged(name, has_state) => write!(
                 f,
-                "`{name}` exists {} state, and the new file changes that: remove the service first \
-                 (`hedgerow rm {name}`)",
+                "`{name}` exists {} state, and the new {file} changes that: remove the service \
+                 first ({remove}{name}`)",
                 if *has_state { "without" } else { "with" }
             ),
             Self::Stopped(name) => {
-                write!(f, "`{name}` is stopped; run its service file again first")
+                write!(f, "`{name}` is stopped; {start_again} first")
             }
             Self::NotNeeded(name, active) => write!(
                 f,
-                "`{name}` runs on {active}, so there is nothing to recover. `hedgerow restore` \
-                 starts it from an older state, and `hedgerow failover` moves it to another board"
+                "`{name}` runs on {active}, so there is nothing to recover. `{hedgerow} restore` \
+                 starts it from an older state, and {failover} moves it to another board"
             ),
-            Self::NotReady(name) => write!(
-                f,
-                "no standby of `{name}` is ready to take over; wait until `hedgerow ps` shows one"
-            ),
+            Self::NotReady(name) => {
+                write!(f, "no standby of `{name}` is ready to take over; wait until {ps} shows one")
+            }
             Self::StandbyUnable(standby, name) => write!(
                 f,
                 "{standby} is the standby of `{name}` but could not start it, so the service stays \
-                 where it is; `hedgerow why {name}` on {standby} says what is missing there"
+                 where it is; {why_of}{name}` on {standby} says what is missing there"
             ),
         }
     }
 }
 
-impl fmt::Display for StayReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for StayReason {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { hedgerow, status, undrain, why_of, .. } = terms;
         match self {
-            Self::NoMaster => f.write_str(
+            Self::NoMaster => write!(
+                f,
                 "this board cannot reach a master, so nobody can say whether the others can decide \
-                 without it; `hedgerow status` says why. `hedgerow leave --force` leaves without \
-                 asking: if this board is a voter, the others may then be unable to change anything",
+                 without it; {status} says why. `{hedgerow} leave --force` leaves without asking: \
+                 if this board is a voter, the others may then be unable to change anything",
             ),
-            Self::Needed => f.write_str(
+            Self::Needed => write!(
+                f,
                 "this board is needed to decide: without it, nothing in the mesh could be changed. \
                  It may leave when there are three voters, and the other two are up and neither \
-                 drained nor leaving. Let more boards join, run `hedgerow undrain` for one, or wait \
-                 until a dead voter is replaced (`hedgerow status`). To end a whole mesh, let the other \
-                 boards leave first. `hedgerow leave --force` leaves without asking",
+                 drained nor leaving. Let more boards join, run {undrain} for one, or wait until a \
+                 dead voter is replaced ({status}). To end a whole mesh, let the other boards leave \
+                 first. `{hedgerow} leave --force` leaves without asking",
             ),
             Self::Service(name) => write!(
                 f,
                 "`{name}` needs this board: it runs here, or its newest state is here, and no \
-                 other board is ready to take over; `hedgerow why {name}` says why. Let a board \
-                 join that may run the service, start the service if it is stopped, or remove it. \
-                 `hedgerow leave --force` leaves without asking, and the mesh loses the state that \
-                 only this board has"
+                 other board is ready to take over; {why_of}{name}` says why. Let a board join that \
+                 may run the service, start the service if it is stopped, or remove it. `{hedgerow} \
+                 leave --force` leaves without asking, and the mesh loses the state that only this \
+                 board has"
             ),
-            Self::Slow => f.write_str(
+            Self::Slow => write!(
+                f,
                 "this board stays in the mesh, because the others did not manage to replace it in \
-                 time. Try again (`hedgerow status` shows the voters), or run `hedgerow leave \
-                 --force`",
+                 time. Try again ({status} shows the voters), or run `{hedgerow} leave --force`",
             ),
         }
     }

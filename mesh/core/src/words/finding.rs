@@ -2,15 +2,18 @@
 
 use core::fmt;
 
+use super::{Explain, Terms};
 use crate::interface::reason::{Finding, Reason, StandbyFinding};
 
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for Finding {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         match self {
-            Self::Service(state, active, why) if active.is_empty() => write!(f, "{state}: {why}"),
+            Self::Service(state, active, why) if active.is_empty() => {
+                write!(f, "{state}: {}", why.in_terms(terms))
+            }
             Self::Service(state, active, why) => match **why {
                 Reason::Nothing => write!(f, "{state} on {active}"),
-                _ => write!(f, "{state} on {active}: {why}"),
+                _ => write!(f, "{state} on {active}: {}", why.in_terms(terms)),
             },
             Self::About(about) => write!(f, "its service file says: {about}"),
             Self::Operator(key, ticket) => {
@@ -47,7 +50,7 @@ impl fmt::Display for Finding {
             }
             Self::Board(state, seconds, why) => match **why {
                 Reason::Nothing => write!(f, "{state} for {seconds} s"),
-                _ => write!(f, "{state}: {why}"),
+                _ => write!(f, "{state}: {}", why.in_terms(terms)),
             },
             Self::Answers(view) => {
                 write!(f, "it is the board that answers; its view of the mesh: {view}")

@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use super::{Explain, Terms};
 use crate::interface::reason::{BoardReason, Gap, MasterReason, Outdated, ViewReason};
 use crate::interface::views::ViewState;
 use crate::node::RecoverError;
@@ -9,13 +10,13 @@ use crate::policy::placement::NoRoom;
 use crate::wire::hello::Refusal;
 use crate::words::shell::quote;
 
-impl fmt::Display for MasterReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for MasterReason {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         match self {
             Self::RefusedAsDuplicate => {
                 f.write_str("the others refuse this board, so it knows nothing about them")
             }
-            Self::TooFewVoters { down, left } => too_few_voters(f, down, left),
+            Self::TooFewVoters { down, left } => too_few_voters(f, terms, down, left),
             Self::Down => f.write_str("the master is down; the other voters elect a new one"),
             Self::OneLossFromStop { up, voters } => write!(
                 f,
@@ -41,7 +42,12 @@ impl fmt::Display for MasterReason {
     }
 }
 
-fn too_few_voters(f: &mut fmt::Formatter<'_>, down: &[String], left: &[String]) -> fmt::Result {
+fn too_few_voters(
+    f: &mut fmt::Formatter<'_>,
+    Terms { hedgerow, .. }: &Terms,
+    down: &[String],
+    left: &[String],
+) -> fmt::Result {
     let (all_down, all_left) = (down.join(", "), left.join(", "));
     let (until, gone) = match (down, left) {
         ([], _) => (String::new(), format!("{all_left} left")),
@@ -59,17 +65,18 @@ fn too_few_voters(f: &mut fmt::Formatter<'_>, down: &[String], left: &[String]) 
     write!(
         f,
         "too few voters are up: nothing can be changed{until}. {gone}: \
-         `hedgerow recover {} --force`",
+         `{hedgerow} recover {} --force`",
         dead.join(" ")
     )
 }
 
-impl fmt::Display for ViewReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for ViewReason {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { hedgerow, invite, why_of, join_again, .. } = terms;
         match self {
             Self::WaitsForDisk => f.write_str("waiting for the disk"),
             Self::Halted(why) => write!(f, "{why}; restart this node"),
-            Self::Left => f.write_str("this node left; join again with `hedgerow join TICKET`"),
+            Self::Left => write!(f, "this node left; {join_again}"),
             Self::RefusedBy(name, refusal) => {
                 write!(f, "{name} refused this node: {}", refusal.advice())
             }
@@ -80,8 +87,9 @@ impl fmt::Display for ViewReason {
                 "no board named in the ticket answers yet; check that one of them is up and that its addresses \
                  can be reached from here",
             ),
-            Self::NobodyJoined => f.write_str(
-                "no other board has joined; make a ticket with `hedgerow ticket new` and run `hedgerow join \
+            Self::NobodyJoined => write!(
+                f,
+                "no other board has joined; make a ticket with {invite} and run `{hedgerow} join \
                  TICKET` on another board",
             ),
             Self::Isolated { silent, of } => write!(
@@ -89,16 +97,17 @@ impl fmt::Display for ViewReason {
                 "{silent} of the {of} watched members are silent: the fault may be on this side, so \
                  this node declares nobody down"
             ),
-            Self::AllGone => f.write_str(
-                "every other member is down or has left; `hedgerow why NODE` says more about each. \
-                 If they should be up and have new addresses, run `hedgerow ticket new` on one of them and \
-                 `hedgerow join TICKET` here",
+            Self::AllGone => write!(
+                f,
+                "every other member is down or has left; {why_of}NODE` says more about each. If \
+                 they should be up and have new addresses, run {invite} on one of them and \
+                 `{hedgerow} join TICKET` here",
             ),
             Self::Doubts(name) => write!(
                 f,
-                "{name} tells which board runs what, but the voters that this board knows have not signed \
-                 that. If this board was away for long, give it a new ticket: `hedgerow join TICKET`, then \
-                 restart it. If not, {name} may be in wrong hands"
+                "{name} tells which board runs what, but the voters that this board knows have not \
+                 signed that. If this board was away for long, give it a new ticket: `{hedgerow} \
+                 join TICKET`, then restart it. If not, {name} may be in wrong hands"
             ),
         }
     }
@@ -142,8 +151,9 @@ impl fmt::Display for ViewState {
     }
 }
 
-impl fmt::Display for BoardReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for BoardReason {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { undrain, .. } = terms;
         match self {
             Self::Leaving => f.write_str("leaving: its services move to other boards first"),
             Self::Volatile => f.write_str(
@@ -160,7 +170,7 @@ impl fmt::Display for BoardReason {
             Self::Left(ago) => write!(f, "left {ago} s ago"),
             Self::Revoked => f.write_str("revoked by the operator"),
             Self::Drained => {
-                f.write_str("drained: it hosts and decides nothing until `hedgerow undrain`")
+                write!(f, "drained: it hosts and decides nothing until {undrain}")
             }
             Self::StillDecides => f.write_str(
                 "it hosts nothing any more, and stays a voter until another board replaces it",
@@ -180,7 +190,7 @@ impl fmt::Display for BoardReason {
                     Some((service, reasons)) => write!(
                         f,
                         ", and no other board has room for {service} ({reasons}): add a board, run \
-                         `hedgerow undrain` for one, or stop another service"
+                     {undrain} for one, or stop another service"
                     ),
                 }
             }
@@ -236,20 +246,16 @@ impl fmt::Display for NoRoom {
     }
 }
 
-impl fmt::Display for RecoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoMesh => {
-                "this node belongs to no mesh yet: found one with `hedgerow init`, or join one with `hedgerow \
-                 join TICKET`"
-            }
-            Self::OtherMesh => {
+impl Explain for RecoverError {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { found_or_join, join_again, .. } = terms;
+        match self {
+            Self::NoMesh => write!(f, "this node belongs to no mesh yet: {found_or_join}"),
+            Self::OtherMesh => f.write_str(
                 "the ticket is for another mesh than this node: a node never changes its mesh. Use \
-                 another data folder, or move this one away"
-            }
-            Self::HasLeft => {
-                "this node has left its mesh: join again with `hedgerow join TICKET`"
-            }
-        })
+                 another data folder, or move this one away",
+            ),
+            Self::HasLeft => write!(f, "this node has left its mesh: {join_again}"),
+        }
     }
 }

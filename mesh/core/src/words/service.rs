@@ -2,20 +2,22 @@
 
 use core::fmt;
 
+use super::{Explain, Terms};
 use crate::interface::reason::{CommitBlocker, ServiceReason};
 
-impl fmt::Display for ServiceReason {
+impl Explain for ServiceReason {
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { hedgerow, status, undrain, failover, why_of, start_again, .. } = terms;
         match self {
             Self::Removing(active) => write!(
                 f,
                 "waiting until {active} reports that the service has stopped. If that board and \
-                 its standby are gone for good: `hedgerow rm --force`"
+                 its standby are gone for good: `{hedgerow} rm --force`"
             ),
             Self::Stopping => f.write_str("its board has the order to stop it"),
             Self::Stopped { only_on } => {
-                f.write_str("stopped by an operator; run its service file again to start it")?;
+                write!(f, "stopped by an operator; {start_again} to start it")?;
                 match only_on {
                     None => Ok(()),
                     Some(active) => write!(f, "; only {active} holds its state now"),
@@ -24,7 +26,7 @@ impl fmt::Display for ServiceReason {
             Self::DownUndecided(active) => write!(
                 f,
                 "its board {active} is down, and too few voters are up to let another board take \
-                 over: `hedgerow status`"
+                 over: {status}"
             ),
             Self::DownTakenOver(active) => write!(
                 f,
@@ -33,9 +35,9 @@ impl fmt::Display for ServiceReason {
             ),
             Self::DownUnable { active, service } => write!(
                 f,
-                "its board {active} is down, and its standby does not have the program: `hedgerow \
-                 why {service}` on the standby says what is missing. The service runs again when \
-                 {active} returns, when the standby has the program, or when a board with the \
+                "its board {active} is down, and its standby does not have the program: \
+                 {why_of}{service}` on the standby says what is missing. The service runs again \
+                 when {active} returns, when the standby has the program, or when a board with the \
                  program was given the state"
             ),
             Self::Down(active) => write!(
@@ -54,7 +56,7 @@ impl fmt::Display for ServiceReason {
                 match logs {
                     None => Ok(()),
                     Some((service, active)) => {
-                        write!(f, "; `hedgerow logs {service}` on {active} shows its output")
+                        write!(f, "; `{hedgerow} logs {service}` on {active} shows its output")
                     }
                 }
             }
@@ -68,15 +70,17 @@ impl fmt::Display for ServiceReason {
                  that board: {why}"
             ),
             Self::CommitWaits { seconds, blocked } => {
+                let blocked = blocked.in_terms(terms);
                 write!(f, "a commit has been waiting for another board for {seconds} s: {blocked}")
             }
             Self::Isolated => f.write_str(
                 "isolated: neither its standby nor a master answers; it runs on, because its \
                  service file says keep-running",
             ),
-            Self::OperatorRevoked => f.write_str(
+            Self::OperatorRevoked => write!(
+                f,
                 "the operator who ordered it was revoked later, so it runs on: check its service \
-                 file and give it to `hedgerow run` again, which starts the service anew",
+                 file and give it to `{hedgerow} run` again, which starts the service anew",
             ),
             Self::NoRoomForStandby(reasons) => write!(
                 f,
@@ -87,13 +91,13 @@ impl fmt::Display for ServiceReason {
             Self::StandbyReplaced => f.write_str("its standby is being replaced"),
             Self::StandbyUnable { standby, service } => write!(
                 f,
-                "its standby {standby} holds its state but could not start it: `hedgerow why \
-                 {service}` there says what is missing"
+                "its standby {standby} holds its state but could not start it: {why_of}{service}` \
+                 there says what is missing"
             ),
             Self::CopiedSeldom(seconds) => write!(
                 f,
-                "its state is copied only every {seconds} s, because it stands still while its large files \
-                 are read. `hedgerow failover` to a board with snapshots ends that"
+                "its state is copied only every {seconds} s, because it stands still while its \
+                 large files are read. {failover} to a board with snapshots ends that"
             ),
             Self::StandbyAway => f.write_str(
                 "unprotected: its standby is not up; another board replaces it if it stays away",
@@ -106,8 +110,8 @@ impl fmt::Display for ServiceReason {
             Self::StandbyStuck { standby, reasons } => write!(
                 f,
                 "its standby {standby} is drained or leaving, and no other board has room to \
-                 replace it ({reasons}): add a board, run `hedgerow undrain` for one, or stop \
-                 another service"
+                 replace it ({reasons}): add a board, run {undrain} for one, or stop another \
+                 service"
             ),
             Self::OlderStatesGone => f.write_str(
                 "the disk of this board is nearly full, so it removed older states that `keep_states` \
@@ -124,8 +128,9 @@ impl fmt::Display for ServiceReason {
     }
 }
 
-impl fmt::Display for CommitBlocker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Explain for CommitBlocker {
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
+        let Terms { undrain, .. } = terms;
         match self {
             Self::NoStandby => f.write_str("the service has no standby"),
             Self::StandbyAway(standby) => write!(f, "its standby {standby} is not up"),
@@ -140,8 +145,8 @@ impl fmt::Display for CommitBlocker {
             Self::DiskFullNoRoom { standby, reasons } => write!(
                 f,
                 "the disk of its standby {standby} is full or fails, and no other board has room \
-                 to replace it ({reasons}): make room on {standby}, add a board, or run `hedgerow \
-                 undrain` for one"
+                 to replace it ({reasons}): make room on {standby}, add a board, or run {undrain} \
+                 for one"
             ),
         }
     }

@@ -1,0 +1,123 @@
+//! Advice names a command for an operator, and a method for the author of an application.
+
+use core::fmt;
+
+/// How sentences name the things that their reader can do.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The beginning of a command that has no method.
+    pub(super) hedgerow: &'static str,
+    pub(super) ps: &'static str,
+    pub(super) status: &'static str,
+    pub(super) nodes: &'static str,
+    pub(super) undrain: &'static str,
+    pub(super) failover: &'static str,
+    pub(super) invite: &'static str,
+    /// These two are followed by a name and a backtick.
+    pub(super) why_of: &'static str,
+    pub(super) remove: &'static str,
+    pub(super) found_or_join: &'static str,
+    pub(super) join_again: &'static str,
+    pub(super) start_again: &'static str,
+    pub(super) no_port: &'static str,
+    pub(super) ask_for_less: &'static str,
+    /// What describes a service.
+    pub(super) file: &'static str,
+}
+
+impl Terms {
+    /// For people who run the `hedgerow` program.
+    pub const COMMANDS: &Self = &Self {
+        hedgerow: "hedgerow",
+        ps: "`hedgerow ps`",
+        status: "`hedgerow status`",
+        nodes: "`hedgerow nodes`",
+        undrain: "`hedgerow undrain`",
+        failover: "`hedgerow failover`",
+        invite: "`hedgerow ticket new`",
+        why_of: "`hedgerow why ",
+        remove: "`hedgerow rm ",
+        found_or_join: "found one with `hedgerow init`, or join one with `hedgerow join TICKET`",
+        join_again: "join again with `hedgerow join TICKET`",
+        start_again: "run its service file again",
+        no_port: "its service file names no port",
+        ask_for_less: "ask for less in the service file",
+        file: "file",
+    };
+
+    /// For people who embed a board in their program.
+    pub const METHODS: &Self = &Self {
+        hedgerow: "hedgerow --home DATA_DIR",
+        ps: "`Mesh::services`",
+        status: "`Mesh::status`",
+        nodes: "`Mesh::members`",
+        undrain: "`Mesh::undrain`",
+        failover: "`Service::hand_over`",
+        invite: "`Mesh::invite`",
+        why_of: "`Mesh::why` for `",
+        remove: "`Service::remove` for `",
+        found_or_join: "call `found(…)` for the first board of a mesh, or `ticket(…)` to join one",
+        join_again: "start it with a new ticket: `ticket(…)`",
+        start_again: "call `Service::start`",
+        no_port: "it has no port: call `port(…)` before `host(…)`",
+        ask_for_less: "ask for fewer labels",
+        file: "specification",
+    };
+}
+
+/// A code whose sentence gives advice. Its `Display` uses [`Terms::COMMANDS`].
+pub trait Explain {
+    /// Writes the sentence.
+    ///
+    /// # Errors
+    /// The formatter has failed.
+    fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result;
+
+    /// The sentence in these terms.
+    fn in_terms<'a>(&'a self, terms: &'a Terms) -> impl fmt::Display + 'a {
+        InTerms(self, terms)
+    }
+}
+
+struct InTerms<'a, T: ?Sized>(&'a T, &'a Terms);
+
+impl<T: Explain + ?Sized> fmt::Display for InTerms<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.explain(f, self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::interface::reason::{CommandError, Reason};
+
+    #[test]
+    fn applications_are_told_methods_instead_of_commands() {
+        let name = || "shop".to_owned();
+        let said = |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
+        assert_eq!(
+            said(CommandError::NotServing(name())),
+            "`shop` cannot be reached at the moment; `Mesh::services` says why"
+        );
+        assert_eq!(
+            said(CommandError::NoPorts(name())),
+            "`shop` runs, but it has no port: call `port(…)` before `host(…)`"
+        );
+        assert_eq!(
+            said(CommandError::StandbyUnable("barn".to_owned(), name())),
+            "barn is the standby of `shop` but could not start it, so the service stays where it is; `Mesh::why` for \
+             `shop` on barn says what is missing there"
+        );
+        let other = said(CommandError::NoState("barn".to_owned(), None, name()));
+        assert!(other.contains("`hedgerow --home DATA_DIR states shop`"), "{other}");
+    }
+
+    #[test]
+    fn a_name_that_looks_like_advice_stays_as_it_is() {
+        let error = CommandError::NoService("hedgerow ps".to_owned());
+        let said = error.in_terms(Terms::METHODS).to_string();
+        assert!(said.starts_with("no service has the name `hedgerow ps`;"), "{said}");
+    }
+}
