@@ -16,9 +16,10 @@ mod planner;
 mod recorder;
 pub(crate) mod remote;
 mod restart;
+#[cfg_attr(not(feature = "net"), path = "agent/no_services.rs")]
+pub(crate) mod services;
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,17 +28,14 @@ use hedgerow_core::base::id::{CellId, Keypair, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::{Config, MembershipTiming};
-use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::journal::{Durable, Record};
 use hedgerow_core::interface::recording::{self, Head};
-use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::{Board, Class, LABELS_MAX, Name};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
-use hedgerow_network::names::Names;
 use hedgerow_network::publish::Publisher;
 use hedgerow_network::swarm::{NatSettings, SwarmConfig, SwarmError};
-use hedgerow_network::{names, publish, swarm};
+use hedgerow_network::{publish, swarm};
 use hedgerow_sys::{clock, random_seed};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
@@ -53,15 +51,13 @@ use self::planner::Planner;
 pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
 use self::restart::Restart;
+use self::services::{Options, Services};
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::{Home, HomeError, HomeLock};
 use crate::board::journal::{Journal, JournalError};
 use crate::board::{facts, faults};
-use crate::copies::Copies;
-use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
-use crate::runtime::Workloads;
+#[cfg(feature = "net")]
 use crate::runtime::hosts::{Hosts, Overrun};
-use crate::updates::{Program, Updates};
 
 /// Commands that wait for the node.
 const REQUESTS_MAX: usize = 256;
@@ -111,9 +107,9 @@ pub struct Node {
     id: NodeId,
     client: Client,
     task: JoinHandle<Result<(), RunError>>,
+    #[cfg(feature = "net")]
     hosts: Hosts,
     _publisher: Publisher,
-    _names: Option<Names>,
     _lock: Arc<HomeLock>,
 }
 
@@ -123,48 +119,50 @@ impl Node {
     /// # Errors
     /// The data folder, the journal, the ticket or a listening address cannot be used; each has its
     /// own sentence.
+    #[cfg(feature = "net")]
     pub async fn start(settings: Settings) -> Result<Self, StartError> {
         Self::start_with(settings, NatSettings::default(), None).await
     }
 
     /// As [`Node::start`], with settings for a board behind a NAT. `installed` is the file of the program `hedgerow`, if the
-    /// caller is that program: only then the board installs [`updates`].
+    /// caller is that program: only then the board installs updates.
     ///
     /// # Errors
     /// As [`Node::start`].
+    #[cfg(feature = "net")]
     pub async fn start_with(
         settings: Settings,
         nat: NatSettings,
         installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        Self::start_hosting(settings, nat, Hosts::new(Overrun::Abort), None, installed).await
+        let options = Options { hosts: Hosts::new(Overrun::Abort), installed };
+        Self::start_hosting(settings, nat, options, None).await
     }
 
     /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer.
     pub(crate) async fn start_hosting(
         settings: Settings,
         nat: NatSettings,
-        hosts: Hosts,
+        options: Options,
         class: Option<Class>,
-        installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_soon(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
         let id = identity.public();
         let config = config(&settings, identity.clone(), facts::read(&home, class));
-        let (store_workers, held, dates) = open_shelves(home.path()).await?;
+        let (stores, held, dates) = services::open_stores(home.path()).await?;
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let begin = |path: PathBuf| {
             Recorder::begin(&path, &head).map_err(|source| StartError::Recording { path, source })
         };
-        let recorder = settings.record.map(begin).transpose()?;
+        let recorder = settings.record.clone().map(begin).transpose()?;
         let fronts = publish::hosts_of(&settings.listen);
         let swarm_config = SwarmConfig {
             identity: identity.clone(),
-            listen: settings.listen,
+            listen: settings.listen.clone(),
             mdns: settings.mdns,
             agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
         };
@@ -173,32 +171,27 @@ impl Node {
         let journal = journal
             .spawn(lock.clone())
             .map_err(|source| StartError::System { what: "a thread", source })?;
-        let (workloads, reported) =
-            Workloads::open(&settings.shim, home.path(), id, store_workers.clone(), hosts.clone())?;
-        let program = installed.map(|installed| Program { installed, running: settings.shim });
-        let updates = Updates::start((home.path(), &lock), identity, program, &workloads)
-            .map_err(|source| StartError::System { what: "the thread of updates", source })?;
-        let (copies, copied) = Copies::new(store_workers);
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
         let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
+        #[cfg(feature = "net")]
+        let hosts = options.hosts.clone();
+        let folder = (home.path(), &lock);
+        let services =
+            Services::start(&settings, options, folder, identity, stores, observer.places())?;
         let published = publish::Faults::default();
-        let names = settings.mdns.then(|| names::start(fronts.clone(), observer.places()));
         let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
         let tunnels = planner.tunnels.clone();
         let publisher =
             publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
         let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let client = Client {
-            efforts: copies.efforts(),
+            services: services.handle(),
             requests,
-            updates: updates.handle.clone(),
             remote,
             terms: Terms::COMMANDS,
             watcher: observer.watcher(),
-            workers: workloads.workers(),
             stop: stop.clone(),
             home: home.path().into(),
-            images: workloads.images().as_ref().map(Arc::downgrade),
             published,
             tunnels,
         };
@@ -208,26 +201,36 @@ impl Node {
             restart: Restart::new(swarm_config),
             swarm_events,
             journal,
-            workloads,
-            reported,
-            copies,
-            copied,
             requests: request_queue,
             stop,
             observer,
             recorder,
             planner,
             remote: remote::Remote::new(calls, client.clone()),
-            updates,
+            services,
             state: driver::State::beginning_with(dates),
         };
         let task = tokio::spawn(driver.run());
-        Ok(Self { id, client, task, hosts, _publisher: publisher, _names: names, _lock: lock })
+        Ok(Self {
+            id,
+            client,
+            task,
+            #[cfg(feature = "net")]
+            hosts,
+            _publisher: publisher,
+            _lock: lock,
+        })
     }
 
     /// Its id.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The services that are part of this program.
+    #[cfg(feature = "net")]
+    pub(crate) fn hosts(&self) -> Hosts {
+        self.hosts.clone()
     }
 
     /// A handle that can be cloned and shared.
@@ -259,6 +262,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         // First what it runs, so that nothing outlives it by a moment.
+        #[cfg(feature = "net")]
         self.hosts.crash();
         self.task.abort();
     }
@@ -300,22 +304,6 @@ fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> 
     }
     home.confirm_identity()?;
     Ok((journal, durable, identity))
-}
-
-/// Opens the stores, off the runtime: there may be much to read. Returns them with their states, and when each
-/// state came there.
-async fn open_shelves(home: &Path) -> Result<(StoreWorkers, Held, Vec<Input>), StartError> {
-    let home = home.to_owned();
-    let open = move || {
-        let (store_workers, held) = StoreWorkers::open(&home)?;
-        let dates = store_workers.dates();
-        Ok::<_, StoreWorkerError>((store_workers, held, dates))
-    };
-    let opened = tokio::task::spawn_blocking(open).await;
-    let failed = |source| StartError::System { what: "the stores of copies", source };
-    opened
-        .map_err(|error| failed(io::Error::other(error)))?
-        .map_err(|error| failed(io::Error::other(error)))
 }
 
 impl From<SwarmError> for ListenError {

@@ -1,7 +1,7 @@
 //! The public paths of inner parts. Programs that were written against a release use them, and so does the
 //! `hedgerow` program. rustdoc hides them, because an application needs none of them.
 
-#[cfg(feature = "net")]
+#[cfg(feature = "membership")]
 pub mod net;
 pub mod proto;
 

@@ -53,18 +53,18 @@
 //!
 //! `docs/design/architecture.md` describes the crates below this one, and the modules of this one.
 
-#[cfg(feature = "net")]
+#[cfg(feature = "membership")]
 mod agent;
 #[cfg(feature = "control")]
 mod api;
-#[cfg(feature = "net")]
+#[cfg(feature = "membership")]
 mod board;
 mod compat;
 #[cfg(feature = "net")]
 mod copies;
 #[cfg(feature = "hosted")]
 pub mod hosted;
-#[cfg(feature = "net")]
+#[cfg(feature = "membership")]
 pub mod mesh;
 #[cfg(feature = "net")]
 mod runtime;
@@ -74,7 +74,7 @@ mod updates;
 pub mod workload;
 
 /// Errors of starting and running a board.
-#[cfg(feature = "net")]
+#[cfg(feature = "membership")]
 pub mod error {
     pub use crate::agent::error::{Gone, RunError, StartError};
 }
@@ -82,9 +82,10 @@ pub mod error {
 #[doc(hidden)]
 pub use compat::*;
 #[cfg(feature = "net")]
+pub use mesh::{Active, Checkpoint, Hosted, Restored, Service};
+#[cfg(feature = "membership")]
 pub use mesh::{
-    Active, Builder, Checkpoint, Event, Hosted, Members, Mesh, MeshError, Meshes, OperatorKey,
-    Resolved, Restored, Service, Ticket, Topic,
+    Builder, Event, Members, Mesh, MeshError, Meshes, NodeId, OperatorKey, Resolved, Ticket, Topic,
 };
 
 /// Compiles the programs in docs/guides/embedding.md.

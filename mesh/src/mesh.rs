@@ -10,24 +10,26 @@
 
 mod builder;
 mod caller;
+#[cfg(feature = "net")]
 mod declared;
 mod error;
 mod events;
 mod founding;
+#[cfg(feature = "net")]
 mod guard;
 mod members;
 mod memory;
 mod operate;
 mod places;
+#[cfg(feature = "net")]
 mod service;
 mod topic;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_core::base::id::NodeId;
+pub use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, ViewState};
 pub use hedgerow_core::interface::io::{Event, InstanceView};
 pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
@@ -43,25 +45,32 @@ pub use self::caller::Caller;
 pub use self::error::MeshError;
 pub use self::events::Events;
 pub use self::founding::OperatorKey;
+#[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::Meshes;
 pub use self::places::Resolved;
+#[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
 use crate::agent::{Client, Node};
 pub use crate::agent::{Observed, Stamped, Status};
 #[cfg(feature = "control")]
 use crate::api::Control;
+#[cfg(feature = "net")]
 use crate::board::home::Home;
+#[cfg(feature = "net")]
 pub use crate::hosted::{
     Active, BoxFuture, Checkpoint, CommitError, Fault, Hosted, Lease, Restored, StateError,
 };
+#[cfg(feature = "net")]
 use crate::runtime::hosts::Hosts;
 
 /// How long a shutdown waits until the standbys have taken over.
+#[cfg(feature = "net")]
 const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// After that: how long a shutdown waits until services without a standby have ended.
+#[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// The time between two checks of a condition that has no notification.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
@@ -76,6 +85,7 @@ pub struct Mesh {
     name: String,
     home: PathBuf,
     operator: Option<OperatorKey>,
+    #[cfg(feature = "net")]
     hosts: Hosts,
     members: watch::Receiver<Members>,
 }
@@ -125,6 +135,7 @@ impl Mesh {
             name: self.name.clone(),
             home: self.home.clone(),
             operator: self.operator.clone(),
+            #[cfg(feature = "net")]
             hosts: self.hosts.clone(),
             members: self.members.clone(),
         }
@@ -191,6 +202,7 @@ impl Mesh {
 
     /// A service by its name: up to 63 lower-case letters, digits, `-`, `_` and `.`. Nothing happens until
     /// you call [`ServiceBuilder::host`].
+    #[cfg(feature = "net")]
     pub fn service(&self, name: &str) -> ServiceBuilder<'_> {
         ServiceBuilder::new(self, name)
     }
@@ -211,6 +223,13 @@ impl Mesh {
     }
 
     async fn stop(&mut self) {
+        #[cfg(feature = "net")]
+        self.stop_services().await;
+        self.end().await;
+    }
+
+    #[cfg(feature = "net")]
+    async fn stop_services(&self) {
         if !self.has_left().await {
             if !self.client.hand_over(HAND_OVER_MAX).await {
                 tracing::warn!("not every service has moved to its standby in time");
@@ -221,7 +240,6 @@ impl Mesh {
         self.hosts.close();
         let ended = self.wait(|mesh| mesh.hosts.running().is_empty());
         let _in_time = tokio::time::timeout(STOP_MAX, ended).await;
-        self.end().await;
     }
 
     /// Ends the board when nothing runs on it.
@@ -230,14 +248,17 @@ impl Mesh {
         if let Some(control) = self.alive.as_mut().and_then(|alive| alive.control.take()) {
             control.stop().await;
         }
+        #[cfg(feature = "net")]
         let left = self.has_left().await;
         self.client.stop().await;
         self.alive = None;
+        #[cfg(feature = "net")]
         if left {
             Home::at(&self.home).release();
         }
     }
 
+    #[cfg(feature = "net")]
     async fn has_left(&self) -> bool {
         matches!(self.client.status().await, Ok(status) if status.view == ViewState::Left)
     }
@@ -272,6 +293,7 @@ impl Mesh {
         self.alive = None;
     }
 
+    #[cfg(feature = "net")]
     async fn wait(&self, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -293,12 +315,7 @@ impl Mesh {
         }
     }
 
-    async fn start(
-        node: Node,
-        builder: Builder,
-        home: PathBuf,
-        hosts: Hosts,
-    ) -> Result<Self, MeshError> {
+    async fn start(node: Node, builder: Builder, home: PathBuf) -> Result<Self, MeshError> {
         let client = node.client().in_terms(Terms::METHODS);
         let (members, keeps_members) = members::keep(client.clone());
         #[cfg(feature = "control")]
@@ -315,12 +332,13 @@ impl Mesh {
         };
         let mesh = Self {
             id: alive.node.id(),
+            #[cfg(feature = "net")]
+            hosts: alive.node.hosts(),
             alive: Some(alive),
             client,
             name: builder.name,
             home,
             operator: builder.operator,
-            hosts,
             members,
         };
         mesh.has_begun().await?;
@@ -333,5 +351,6 @@ impl Mesh {
 const _: fn() = || {
     fn shared<T: Send + Sync>() {}
     shared::<Mesh>();
-    shared::<Arc<dyn Hosted>>();
+    #[cfg(feature = "net")]
+    shared::<std::sync::Arc<dyn Hosted>>();
 };

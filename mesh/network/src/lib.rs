@@ -2,9 +2,10 @@
 //!
 //! - [`swarm`]: connections to other boards through libp2p, also across NATs.
 //! - [`publish`]: ports on which every board answers for a service.
-//! - [`names`]: `NAME.local` on the LAN.
+//! - `names`: `NAME.local` on the LAN.
 //! - [`pace`]: flow control, so that large transfers do not delay heartbeats.
 
+#[cfg(feature = "services")]
 pub mod names;
 pub mod pace;
 pub mod publish;

@@ -19,7 +19,6 @@ use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_sys::clock;
 
 use self::lan::Link;
-pub use self::lan::{ip_of, is_floating};
 use super::client::{ClientError, Connection};
 use super::handle::ANSWER_WAIT;
 use super::instance::{Beside, Files};

@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::files::IMAGES;
 use rustix::fs::{CWD, Mode, OFlags, StatVfsMountFlags, openat, statvfs};
 use rustix::mount::{
     MountFlags, UnmountFlags, mount, mount_bind_recursive, mount_remount, unmount,
@@ -19,8 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use super::instance::{DataFolder, Files};
 
-/// The folder of the images of containers in the data folder.
-pub const IMAGES: &str = "images";
 /// The folder of the program that runs containers, in the folder of its service.
 pub const CONTAINERS: &str = ".hedgerow-containers";
 /// The word by which the program that runs containers is started, see [`super::dispatch`].

@@ -12,7 +12,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::service::containers::is_inside;
 use hedgerow_core::trust::ticket::{ADDRESSES_MAX, Address};
-use hedgerow_shim::address::{ip_of, is_floating};
+use hedgerow_sys::addresses::{ip_of, is_floating};
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage};

@@ -15,8 +15,6 @@ use hedgerow_core::interface::effects::Effects;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::node::Node;
-use hedgerow_core::service::order::Instance;
-use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::{FrameError, Message};
 use hedgerow_core::{wire, words};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
@@ -32,11 +30,9 @@ use super::planner::Planner;
 use super::recorder::Recorder;
 use super::remote::{self, Remote};
 use super::restart::Restart;
+use super::services::Services;
 use crate::agent::error::RunError;
 use crate::board::journal::Worker;
-use crate::copies::Copies;
-use crate::runtime::{Reported, Start, Workloads};
-use crate::updates::Updates;
 
 /// How often the board's clock of day and its interfaces are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,10 +54,6 @@ pub(crate) struct Driver {
     pub(super) restart: Restart,
     pub(crate) swarm_events: mpsc::Receiver<SwarmEvent>,
     pub(crate) journal: Worker,
-    pub(crate) workloads: Workloads,
-    pub(crate) reported: mpsc::Receiver<Reported>,
-    pub(crate) copies: Copies,
-    pub(crate) copied: mpsc::Receiver<Input>,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) stop: Arc<Notify>,
     pub(crate) observer: Observer,
@@ -69,7 +61,7 @@ pub(crate) struct Driver {
     pub(crate) recorder: Option<Recorder>,
     pub(crate) planner: Planner,
     pub(crate) remote: Remote,
-    pub(crate) updates: Updates,
+    pub(super) services: Services,
     pub(crate) state: State,
 }
 
@@ -126,12 +118,10 @@ impl Driver {
                     ready.get_inner_mut().clear();
                     ready.clear_ready();
                 }
-                Some((instance, report)) = self.reported.recv() => {
-                    self.input(Input::Workload { instance, report });
-                }
-                Some(outcome) = self.copied.recv() => self.input(outcome),
-                Some(call) = self.updates.call() => {
-                    self.state.members_changed |= call.answer(&self.node, &self.swarm);
+                news = self.services.next() => {
+                    let (input, moved) = self.services.on_news(news, &self.node, &self.swarm);
+                    self.state.backlog.extend(input);
+                    self.state.members_changed |= moved;
                 }
                 Some(started) = self.restart.finished() => {
                     (self.swarm, self.swarm_events) = started;
@@ -145,9 +135,7 @@ impl Driver {
                     // Another board may have another address, too.
                     self.state.members_changed = true;
                     self.observer.sum_up();
-                    if let Some(containers) = self.node.containers() {
-                        self.workloads.tidy(containers);
-                    }
+                    self.services.tidy(&self.node);
                 }
                 // These three take turns: a program that floods a topic must not keep heartbeats out.
                 work = async {
@@ -180,7 +168,7 @@ impl Driver {
                 if std::mem::take(&mut self.state.members_changed)
                     | self.observer.moved(self.node.moves())
                 {
-                    let everywhere = self.workloads.everywhere.published();
+                    let everywhere = self.services.everywhere_ports();
                     self.observer.published_ports([self.node.published(), everywhere].concat());
                     self.planner.on_moved(&self.node);
                 }
@@ -220,52 +208,13 @@ impl Driver {
                 Effect::Admit { peer } => {
                     // False if the peer has disconnected already; that comes as an input.
                     let _admitted_or_gone = self.swarm.admit(peer);
-                    self.copies.on_admitted(&peer);
+                    self.services.on_admitted(&peer);
                 }
                 Effect::Send { to, message } => self.send(to, &message),
                 Effect::Persist { op, record } => {
                     let told = self.journal.persist(op, record).into_iter();
                     let told = told.map(|(op, result)| Input::Persisted { op, result });
                     self.state.backlog.extend(told);
-                }
-                Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
-                    let (digest, spec) = (spec.digest(), self.node.decrypt(&instance, &spec));
-                    let on_trial = self.node.is_on_trial(&instance);
-                    let taken_over = self.node.was_taken_over(&instance);
-                    let start = Start {
-                        on_trial,
-                        taken_over,
-                        instance,
-                        epoch,
-                        until,
-                        kill_bound,
-                        digest,
-                        spec,
-                        begin,
-                    };
-                    self.workloads.start(start, &self.swarm);
-                }
-                Effect::Check { instance, order, spec } => {
-                    let spec = self.node.decrypt(&instance, &spec);
-                    self.workloads.check(instance, order, spec, &self.swarm);
-                }
-                Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
-                Effect::KeepAside { instance, epoch } => {
-                    let folder = self.workloads.folder(&instance);
-                    self.copies.keep_aside(&instance, folder, epoch);
-                }
-                Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
-                Effect::Capture { instance, id, freeze, unless } => {
-                    self.capture(instance, id, freeze, unless);
-                }
-                Effect::Thaw { instance } => self.workloads.thaw(&instance),
-                Effect::Serve { instance, to } => self.copies.serve(instance, to),
-                Effect::Fetch { instance, id, from, spec } => {
-                    self.copies.fetch(&self.swarm, instance, id, from, spec);
-                }
-                Effect::Keep { instance, states } => self.copies.keep(&instance, states),
-                Effect::Commit { instance, ticket, outcome } => {
-                    self.workloads.commit(&instance, ticket, outcome);
                 }
                 Effect::Reply { op, reply } => {
                     if let Some(answer) = self.state.waiting.remove(&op) {
@@ -274,6 +223,10 @@ impl Driver {
                     }
                 }
                 Effect::Event(event) => self.on_event(event),
+                effect => {
+                    let refused = self.services.carry_out(effect, &self.node, &self.swarm);
+                    self.state.backlog.extend(refused);
+                }
             }
         }
     }
@@ -287,7 +240,7 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         if matches!(event, Event::Left) || self.node.is_revoked() {
-            self.workloads.everywhere.stop();
+            self.services.stop_everywhere();
         }
         if let Event::Halted { why } = &event {
             self.state.halted = Some(why.clone());
@@ -298,21 +251,6 @@ impl Driver {
         );
         let text = self.told(&event);
         self.observer.event(event, text);
-    }
-
-    fn capture(
-        &mut self,
-        instance: Instance,
-        id: CheckpointId,
-        freeze: bool,
-        unless: Option<CheckpointId>,
-    ) {
-        let folder = self.workloads.folder(&instance);
-        let freezer = self.workloads.workers().freezer(&instance, freeze);
-        if let Err(why) = self.copies.capture(&instance, (id, unless), folder, freeze, freezer) {
-            let result = Err(why);
-            self.state.backlog.push_back(Input::Captured { instance, id, result });
-        }
     }
 
     fn send(&mut self, to: NodeId, message: &Message) {
@@ -378,13 +316,9 @@ impl Driver {
             SwarmEvent::Reachability => self.planner.read_interfaces(),
             SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
             SwarmEvent::Asked { .. } => {}
-            SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
-            SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
-            SwarmEvent::Parts { peer, stream } => {
-                if let Some(images) = self.workloads.images() {
-                    self.copies.answer(peer, images.serve(peer, stream));
-                }
+            SwarmEvent::Bulk { .. } | SwarmEvent::Updates { .. } | SwarmEvent::Parts { .. } => {
+                self.services.on_stream(event);
             }
             SwarmEvent::Failed { reason } => self.restart_swarm(&reason),
         }

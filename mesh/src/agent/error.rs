@@ -3,6 +3,7 @@
 use std::io;
 
 use hedgerow_core::node::RecoverError;
+#[cfg(feature = "net")]
 use hedgerow_shim::process::RuntimeError;
 
 use crate::agent::ListenError;
@@ -26,6 +27,7 @@ pub enum StartError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// The node cannot run services on this board.
+    #[cfg(feature = "net")]
     #[error("cannot run services on this board: {0}")]
     Runtime(#[from] RuntimeError),
     /// The recording that was asked for cannot be started.

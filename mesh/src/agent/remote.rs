@@ -12,6 +12,8 @@
 //! [judges](hedgerow_core::trust::remote) the request.
 
 mod channel;
+#[cfg(feature = "net")]
+mod logs;
 mod session;
 mod tasks;
 
@@ -27,8 +29,9 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 pub use self::channel::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
+#[cfg(feature = "net")]
+pub use self::logs::log_files;
 use self::session::Failure;
-pub use self::tasks::log_files;
 use super::Client;
 use super::observe::{Kind, Observer};
 use crate::agent::error::Gone;

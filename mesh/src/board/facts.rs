@@ -33,6 +33,9 @@ pub(crate) fn read(home: &Home, class: Option<Class>) -> Board {
         class: class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
         durable: outlives_power_cut(home.path()),
         runtimes: List::capped([
+            #[cfg(not(feature = "net"))]
+            (Name::capped(Board::NO_RUNTIME), Fidelity::DiskOnly),
+            #[cfg(feature = "net")]
             (Name::capped("process"), Fidelity::AppState),
             #[cfg(feature = "containers")]
             (Name::capped("oci"), containers_keep(home)),

@@ -21,7 +21,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::id::{Keypair, NodeId};
-pub(crate) use hedgerow_shim::view::IMAGES;
+pub(crate) use hedgerow_sys::files::IMAGES;
 use hedgerow_sys::files::{sync_folder, write_durably};
 use hedgerow_sys::random_seed;
 use rustix::fs::{FlockOperation, flock};
@@ -43,6 +43,7 @@ pub(crate) const HOSTED: &str = "hosted";
 /// The folder with the logs of services. If there is no tmpfs, their sockets are here, too.
 pub(crate) const RUN: &str = "run";
 /// The name of the link in [`RUN`] to the folder on tmpfs.
+#[cfg(feature = "net")]
 pub(crate) const LIVE: &str = "live";
 /// The folder of the updater.
 pub(crate) const UPDATES: &str = "updates";

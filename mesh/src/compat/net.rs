@@ -11,6 +11,7 @@ pub use crate::agent::{
 pub use crate::board::facts::outlives_power_cut;
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;
+#[cfg(feature = "net")]
 pub use crate::copies::efforts::DeltaView;
 
 /// Faults of this board's disk and clock.
@@ -24,6 +25,7 @@ pub mod remote {
 }
 
 /// Signed updates.
+#[cfg(feature = "net")]
 pub mod updates {
     pub use crate::updates::*;
 }

@@ -17,8 +17,10 @@ use tokio::time::sleep;
 use super::founding::{OperatorKey, found};
 use super::{Mesh, MeshError};
 use crate::agent::remote::Access;
+use crate::agent::services::Options;
 use crate::agent::{Node, Settings};
 use crate::board::home::Home;
+#[cfg(feature = "net")]
 use crate::runtime::hosts::{Hosts, Overrun};
 
 /// The time between two checks whether the last node in this process has released its folder.
@@ -48,6 +50,7 @@ pub struct Builder {
     class: Option<Class>,
     remote: Option<Access>,
     shim: PathBuf,
+    #[cfg(feature = "net")]
     may_overrun: bool,
     wait_for_folder: Duration,
 }
@@ -129,6 +132,7 @@ impl Builder {
     }
 
     /// Asks the router for a forwarded port by UPnP, if members in other networks cannot connect. The default is `false`.
+    #[cfg(feature = "net")]
     pub fn upnp(mut self, on: bool) -> Self {
         self.nat.upnp = on;
         self
@@ -170,8 +174,9 @@ impl Builder {
         self
     }
 
-    /// The program that runs services as processes, see [`workload::dispatch`](hedgerow_shim::dispatch).
+    /// The program that runs services as processes, see [`workload::dispatch`](crate::workload::dispatch).
     /// Without it, this board runs only services that are part of this program.
+    #[cfg(feature = "net")]
     pub fn shim(mut self, program: impl Into<PathBuf>) -> Self {
         self.shim = program.into();
         self
@@ -180,6 +185,7 @@ impl Builder {
     /// Keeps this program alive if one of its services runs beyond its lease. **Two boards may then run the
     /// service at once**, as long as one step of its `run` blocks. Without this setting the program is
     /// aborted at that moment, because nothing else stops code that does not yield.
+    #[cfg(feature = "net")]
     pub fn danger_keep_program_past_lease(mut self) -> Self {
         self.may_overrun = true;
         self
@@ -212,7 +218,6 @@ impl Builder {
         if self.operator.is_none() && OperatorKey::is_in(home.path()) {
             self.operator = Some(OperatorKey::read(home.path())?);
         }
-        let overrun = if self.may_overrun { Overrun::GoOn } else { Overrun::Abort };
         let settings = Settings {
             record: None,
             home: home.path().to_owned(),
@@ -228,30 +233,35 @@ impl Builder {
             preset: self.preset.unwrap_or(Preset::WAN),
             shim: std::mem::take(&mut self.shim),
         };
-        let (node, hosts) = self.start_node(settings, overrun).await?;
-        Mesh::start(node, self, home.path().to_owned(), hosts).await
+        let node = self.start_node(settings).await?;
+        Mesh::start(node, self, home.path().to_owned()).await
     }
 
-    async fn start_node(
-        &self,
-        mut settings: Settings,
-        overrun: Overrun,
-    ) -> Result<(Node, Hosts), MeshError> {
+    #[cfg(feature = "net")]
+    fn services(&self) -> Options {
+        let overrun = if self.may_overrun { Overrun::GoOn } else { Overrun::Abort };
+        Options { hosts: Hosts::new(overrun), installed: None }
+    }
+
+    #[cfg(not(feature = "net"))]
+    fn services(&self) -> Options {
+        Options
+    }
+
+    async fn start_node(&self, mut settings: Settings) -> Result<Node, MeshError> {
         let port = if settings.listen.is_empty() { kept_port(&settings.home).await } else { 0 };
         if settings.listen.is_empty() {
             settings.listen = everywhere(port);
         }
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
-            let hosts = Hosts::new(overrun);
-            match Node::start_hosting(settings.clone(), self.nat, hosts.clone(), self.class, None)
-                .await
+            match Node::start_hosting(settings.clone(), self.nat, self.services(), self.class).await
             {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.
                     keep_port(&settings.home, port);
                     node.client().allow_remote(self.remote.unwrap_or(Access::Read)).await;
-                    return Ok((node, hosts));
+                    return Ok(node);
                 }
                 Err(error) if tokio::time::Instant::now() >= deadline => return Err(error.into()),
                 Err(_) => tokio::time::sleep(FOLDER_STEP).await,

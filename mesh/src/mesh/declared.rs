@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow_core::interface::io::{Command, Reply, UNKNOWN};
-use hedgerow_core::service::order::{Action, SignedOrder};
+use hedgerow_core::service::order::Action;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::operate::{give, signed};
 use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey};
 use crate::agent::{AskError, Client};
 
@@ -160,30 +161,4 @@ pub(super) async fn view(client: &Client, name: &str) -> Result<Option<InstanceV
         Reply::Instances(all) => Ok(all.into_iter().find(|one| *one.instance == *name)),
         _ => Err(AskError::bug().into()),
     }
-}
-
-pub(super) fn signed(
-    operator: Option<&OperatorKey>,
-    nonce: [u8; 16],
-    action: Action,
-) -> Result<SignedOrder, MeshError> {
-    operator.ok_or(MeshError::NoOperator)?.sign(nonce, action)
-}
-
-/// Gives an order. While there is no master, waits for one.
-pub(super) async fn give(client: &Client, order: SignedOrder) -> Result<(), MeshError> {
-    loop {
-        let command = Command::Order(Box::new(order.clone()));
-        match client.answer(command).await {
-            Ok(_) => return Ok(()),
-            Err(AskError::Refused(error)) if may_pass(&error.code) => {
-                tokio::time::sleep(LOOK_AGAIN * 10).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-fn may_pass(code: &str) -> bool {
-    matches!(code, "no-master" | "not-master" | "not-running" | "busy" | "conflict")
 }

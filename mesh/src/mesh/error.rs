@@ -7,6 +7,7 @@ use hedgerow_core::words::{Explain as _, Terms};
 use crate::agent::AskError;
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::HomeError;
+#[cfg(feature = "net")]
 use crate::hosted::Fault;
 
 /// Why a call on a [`Mesh`](super::Mesh) failed.
@@ -78,6 +79,7 @@ pub enum MeshError {
     #[error(transparent)]
     Spec(#[from] SpecError),
     /// The first state of the service could not be written.
+    #[cfg(feature = "net")]
     #[error("the service cannot be checkpointed: {0}")]
     Checkpoint(Fault),
     /// The mesh refused.

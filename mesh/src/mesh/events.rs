@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use hedgerow_core::interface::io::Event;
 
-use super::BoxFuture;
 use crate::agent::{self, Observed};
 
 /// A bounded [`Stream`] of events; see [`Mesh::events`](super::Mesh::events). It ends when the node stops.

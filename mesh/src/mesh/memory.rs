@@ -9,7 +9,7 @@ use std::time::Duration;
 use hedgerow_network::swarm::fresh_memory_address;
 
 use super::{Class, LeasePreset, Mesh, MeshError, OperatorKey};
-use crate::board::home::{Home, HomeError};
+use crate::board::home::HomeError;
 
 /// The most boards of one mesh in memory.
 const BOARDS_MAX: usize = 64;
@@ -121,14 +121,16 @@ impl Meshes {
     }
 
     fn builder(&self, i: usize) -> super::Builder {
+        let builder = Mesh::builder();
         // Otherwise a simulated crash could abort the whole test program.
-        Mesh::builder()
+        #[cfg(feature = "net")]
+        let builder = builder.danger_keep_program_past_lease();
+        builder
             .name(&format!("board-{i}"))
             .data_dir(self.home(i))
             .listen(&self.addresses[i])
             .leases(LeasePreset::Lan)
             .class(Class::Hi)
-            .danger_keep_program_past_lease()
     }
 }
 
@@ -142,8 +144,9 @@ impl Index<usize> for Meshes {
 
 impl Drop for Folder {
     fn drop(&mut self) {
+        #[cfg(feature = "net")]
         for board in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            Home::at(&board.path()).release();
+            crate::board::home::Home::at(&board.path()).release();
         }
         // Threads of a dropped node may still write some files, so try again.
         for _ in 0..3 {

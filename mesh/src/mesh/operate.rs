@@ -5,12 +5,12 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Command;
+use hedgerow_core::service::order::SignedOrder;
 use hedgerow_sys::random_seed;
 use tokio::time::timeout;
 
-use super::declared::{give, signed};
-use super::{Action, Mesh, MeshError, OperatorKey, Status};
-use crate::agent::Client;
+use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, Status};
+use crate::agent::{AskError, Client};
 
 /// How long an order waits for a master.
 const MASTER_MAX: Duration = Duration::from_secs(30);
@@ -99,4 +99,30 @@ pub(super) async fn order(
         );
         Err(MeshError::Refused { code: "no-master".to_owned(), message })
     })
+}
+
+pub(super) fn signed(
+    operator: Option<&OperatorKey>,
+    nonce: [u8; 16],
+    action: Action,
+) -> Result<SignedOrder, MeshError> {
+    operator.ok_or(MeshError::NoOperator)?.sign(nonce, action)
+}
+
+/// Gives an order. While there is no master, waits for one.
+pub(super) async fn give(client: &Client, order: SignedOrder) -> Result<(), MeshError> {
+    loop {
+        let command = Command::Order(Box::new(order.clone()));
+        match client.answer(command).await {
+            Ok(_) => return Ok(()),
+            Err(AskError::Refused(error)) if may_pass(&error.code) => {
+                tokio::time::sleep(LOOK_AGAIN * 10).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn may_pass(code: &str) -> bool {
+    matches!(code, "no-master" | "not-master" | "not-running" | "busy" | "conflict")
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply};
@@ -18,7 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast;
 
-use super::{BoxFuture, MeshError};
+use super::MeshError;
 use crate::agent::{Client, Published, TryTellError};
 
 /// A topic with messages of type `T`; see [`Mesh::topic`](super::Mesh::topic). Cheap to clone.

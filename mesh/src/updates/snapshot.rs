@@ -38,7 +38,9 @@ impl MeshSnapshot {
         for (id, member) in members.iter() {
             if members.has_left(id) {
                 fleet.gone.insert(Id(id.0));
-            } else if member.record.board.wire.1 >= UPDATES_WIRE_VERSION {
+            } else if member.record.board.wire.1 >= UPDATES_WIRE_VERSION
+                && member.record.board.runs_services()
+            {
                 fleet.members.insert(Id(id.0), describe(&member.record, members.is_up(id)));
             }
         }

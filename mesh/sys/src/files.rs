@@ -5,6 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+/// The folder of container images in a data folder. The agent fills it, and the shim shows it to the supervisor.
+pub const IMAGES: &str = "images";
+
 /// Writes a whole file. After a crash, either the old file or the new one is there.
 ///
 /// # Errors

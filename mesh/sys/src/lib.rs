@@ -1,7 +1,8 @@
-//! What all processes of Hedgerow take from Linux: clocks, durable files and randomness.
+//! What all processes of Hedgerow take from Linux: clocks, durable files, addresses and randomness.
 //!
 //! Applications use the crate `hedgerow`.
 
+pub mod addresses;
 pub mod clock;
 pub mod files;
 

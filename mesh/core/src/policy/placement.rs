@@ -1,6 +1,6 @@
 //! Placement: which board runs a service, and which one stands by. Pure functions.
 //!
-//! A board must be up, have the wanted class and labels, have a durable disk if the service has state, and
+//! A board must be up, run services, have the wanted class and labels, have a durable disk if the service has state, and
 //! have room. Memory moves only between boards that can keep it and have the same kind of processor.
 //!
 //! Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
@@ -174,6 +174,9 @@ impl<'a> Needs<'a> {
     fn unfit(self, member: &Member) -> Option<&'static str> {
         let (spec, board) = (self.spec, &member.record.board);
         let labelled = |wanted| member.record.labels.iter().any(|label| label == wanted);
+        if !board.runs_services() {
+            return Some("built without services");
+        }
         if !spec.classes.is_empty() && !spec.classes.contains(&board.class) {
             return Some("of another class");
         }
@@ -233,6 +236,20 @@ mod tests {
     use crate::service::containers::{Container, Containers};
     use crate::service::order::samples::spec;
     use crate::state::table::samples::row;
+
+    #[test]
+    fn a_board_that_is_built_without_services_gets_none() {
+        let mut around = Surroundings::new();
+        let active = around.member(1, |_| ());
+        around.member(2, |config| {
+            let runtime = (Text::capped(Board::NO_RUNTIME), Fidelity::DiskOnly);
+            config.board.runtimes = List::capped([runtime]);
+        });
+        let (me, row) = (around.me.id(), row("a", active, None));
+        let (members, table) = (&around.members, Table::default());
+        let standby = choose_standby(&row, &spec(), members, &table, &me, &[me].into());
+        assert!(standby.unwrap_err().reasons.contains("1 built without services"));
+    }
 
     #[test]
     fn memory_goes_only_to_boards_that_can_restore_it() {

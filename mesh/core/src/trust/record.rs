@@ -78,6 +78,16 @@ pub struct Board {
     pub runtimes: List<(Name, Fidelity), 4>,
 }
 
+impl Board {
+    /// The only entry of [`Board::runtimes`] if the board's program is built without services.
+    pub const NO_RUNTIME: &str = "none";
+
+    /// Whether the board's program can run services and take updates.
+    pub fn runs_services(&self) -> bool {
+        self.runtimes.iter().all(|(name, _)| **name != *Self::NO_RUNTIME)
+    }
+}
+
 /// How much of a service's state a runtime moves to another board.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fidelity {

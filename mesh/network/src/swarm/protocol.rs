@@ -70,9 +70,11 @@ impl UpgradeInfo for Offer {
         let mut offered = vec![Protocol::Hello, Protocol::Control];
         if self.admitted {
             offered.extend(
-                [StreamKind::States, StreamKind::Paths, StreamKind::Tunnel].map(Protocol::Bulk),
+                [StreamKind::Paths, StreamKind::Tunnel, StreamKind::Remote].map(Protocol::Bulk),
             );
-            offered.extend([StreamKind::Remote, StreamKind::Updates].map(Protocol::Bulk));
+            if cfg!(feature = "services") {
+                offered.extend([StreamKind::States, StreamKind::Updates].map(Protocol::Bulk));
+            }
             if cfg!(feature = "parts") {
                 offered.push(Protocol::Bulk(StreamKind::Parts));
             }

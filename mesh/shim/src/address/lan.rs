@@ -5,10 +5,9 @@ use std::io;
 use std::net::IpAddr;
 
 use hedgerow_core::service::address::FloatingAddress;
+use hedgerow_sys::addresses::{ip_of, is_floating};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
-use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
-};
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -24,25 +23,6 @@ pub(super) struct Link {
     pub(super) index: u32,
     /// The hardware address. None on links that have no such addresses, such as tunnels.
     pub(super) mac: Option<[u8; 6]>,
-}
-
-/// Whether an interface has the address as [`put`] sets it: alone, without its LAN, and not for connections of the board.
-pub fn is_floating(address: &AddressMessage) -> bool {
-    let whole = if address.header.family == AddressFamily::Inet { 32 } else { 128 };
-    let unused = address.header.flags.contains(AddressHeaderFlags::Deprecated);
-    address.header.prefix_len == whole && unused
-}
-
-/// The board's own address. On a link between two points, `Address` is the other end.
-pub fn ip_of(address: &AddressMessage) -> Option<IpAddr> {
-    let find = |own: bool| {
-        address.attributes.iter().find_map(|attribute| match attribute {
-            AddressAttribute::Local(ip) if own => Some(*ip),
-            AddressAttribute::Address(ip) if !own => Some(*ip),
-            _ => None,
-        })
-    };
-    find(true).or_else(|| find(false))
 }
 
 /// The interface whose LAN contains the address. If several do, one with a connection.

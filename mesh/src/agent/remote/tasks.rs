@@ -1,13 +1,11 @@
 //! Carries out the task of an operator.
 
-use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::trust::remote::Task;
-use hedgerow_shim::instance::Files;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
@@ -15,7 +13,6 @@ use tokio::process::{Child, ChildStdin, Command};
 use super::session::Failure;
 use super::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::agent::Client;
-use crate::runtime::everywhere::ORDINALS;
 
 /// Kills the process group of a program that is dropped before its end.
 struct Program(Child);
@@ -28,40 +25,14 @@ pub(super) async fn run(task: Task, client: &Client, channel: &Channel) -> Resul
                 serde_json::to_vec(&client.status().await.map_err(failed)?).map_err(failed)?;
             send_all(&status[..], Frame::Output, channel).await.map(|()| 0)
         }
-        Task::Logs(service) => logs(&client.home, &service, channel).await.map(|()| 0),
+        #[cfg(feature = "net")]
+        Task::Logs(service) => super::logs::send(&client.home, &service, channel).await.map(|()| 0),
         Task::Exec(words) => {
             let words: Vec<&str> = words.iter().map(|word| &**word).collect();
             exec(start(&words, &client.home).await?, channel).await
         }
-        _ => Err(failed("this board does not know that task: update it")),
+        _ => Err(failed("the program on this board does not have that command")),
     }
-}
-
-/// The files in a data folder that may hold output of a service, oldest first.
-pub fn log_files(home: &Path, service: &str) -> Vec<PathBuf> {
-    let folder = |ordinal: u16| home.join("run").join(format!("{service}.{ordinal}"));
-    // A service that runs everywhere has two instances, which take turns.
-    let written = |it: &PathBuf| it.join(Files::LOG).metadata().and_then(|it| it.modified()).ok();
-    let folder =
-        ORDINALS.into_iter().chain([0]).map(folder).max_by_key(written).unwrap_or_default();
-    let older = (1..=OLDER_LOGS_MAX).rev().map(|number| format!("{}.{number}", Files::LOG));
-    older.chain([Files::LOG.to_owned()]).map(|name| folder.join(name)).collect()
-}
-
-async fn logs(home: &Path, service: &str, channel: &Channel) -> Result<(), Failure> {
-    // All files are opened first, because the shim may rename them while a slow link carries the first one.
-    let mut files = Vec::new();
-    for path in log_files(home, service) {
-        match tokio::fs::File::open(&path).await {
-            Ok(file) => files.push(file),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(format!("cannot read {}: {error}", path.display()))),
-        }
-    }
-    for file in files {
-        send_all(file, Frame::Output, channel).await?;
-    }
-    Ok(())
 }
 
 async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
@@ -111,7 +82,7 @@ async fn feed(mut pipe: Option<ChildStdin>, channel: &Channel) -> Failure {
     std::future::pending().await
 }
 
-async fn send_all(
+pub(super) async fn send_all(
     mut source: impl AsyncRead + Unpin,
     frame: fn(Blob<CHUNK_BYTES_MAX>) -> Frame,
     channel: &Channel,
@@ -123,7 +94,7 @@ async fn send_all(
     Ok(())
 }
 
-fn failed(why: impl ToString) -> Failure {
+pub(super) fn failed(why: impl ToString) -> Failure {
     Failure::new("failed", why)
 }
 
@@ -136,7 +107,5 @@ impl Drop for Program {
     }
 }
 
-/// A shim keeps three older files.
-const OLDER_LOGS_MAX: u32 = 9;
 /// The agent's other variables are settings of the agent and of its systemd unit.
 const INHERITED: [&str; 5] = ["PATH", "HOME", "USER", "LANG", "TZ"];

@@ -75,6 +75,7 @@ impl Swarm {
     }
 
     /// The peers that are admitted now, each with the cost of getting bytes from it.
+    #[cfg(feature = "services")]
     pub fn sources(&self) -> Vec<(NodeId, hedgerow_updates::Cost)> {
         let (plan, seen) = (self.plan(), self.seen());
         let cost = |peer: &NodeId| {

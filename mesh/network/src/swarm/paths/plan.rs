@@ -8,10 +8,12 @@ use std::time::Duration;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::policy::paths::is_private;
 use hedgerow_core::trust::record::Reachability;
+#[cfg(feature = "services")]
 use hedgerow_updates::Cost;
 use serde::{Deserialize, Serialize};
 
 /// Boards at one site answer each other within this time. A VPN over two mobile links looks like a LAN, but is slower.
+#[cfg(feature = "services")]
 const ONE_SITE_RTT: Duration = Duration::from_millis(15);
 
 /// How a board behaves behind a NAT.
@@ -94,7 +96,7 @@ pub struct Route {
     /// How often the two boards have tried to punch a hole.
     pub punches: u32,
     /// The shortest round trip so far.
-    pub(crate) shortest_rtt: Option<Duration>,
+    pub shortest_rtt: Option<Duration>,
 }
 
 /// The kind of a path.
@@ -133,6 +135,7 @@ impl Plan {
     }
 
     /// The cost of getting an image or a release from a peer.
+    #[cfg(feature = "services")]
     pub fn source_cost(&self, route: Option<&Route>, is_metered: bool) -> Cost {
         let cost = match route.map(|it| it.path) {
             Some(Path::Lan) => Cost::Lan,
@@ -166,7 +169,7 @@ impl Plan {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "services"))]
 mod tests {
     use super::*;
 

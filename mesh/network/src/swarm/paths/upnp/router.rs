@@ -1,0 +1,46 @@
+//! The requests to the router.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use igd_next::{AddPortError, Gateway, PortMappingProtocol, SearchOptions};
+
+use crate::swarm::paths::talk::Port;
+
+/// The router closes the port after so many seconds, so a board that is gone leaves nothing behind.
+const LEASE_SECONDS: u32 = 1800;
+/// How long a router may take to answer the search.
+const SEARCH_MAX: Duration = Duration::from_secs(4);
+/// The outside ports that are tried, from the board's own number upwards. Other boards may have the first ones.
+const PORTS_TRIED: u16 = 16;
+
+/// Returns the outside port that leads to all of `ports`. Blocks.
+pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, String> {
+    let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_MAX));
+    let search = SearchOptions { bind_addr, timeout, ..SearchOptions::default() };
+    let router = igd_next::search_gateway(search).map_err(|error| {
+        tracing::debug!(%error, "no router answers UPnP");
+        "no router answers"
+    })?;
+    let first = ports.first().map_or(0, |port| port.number());
+    for outside in first..first.saturating_add(PORTS_TRIED) {
+        match ports.iter().try_for_each(|port| add(&router, outside, ip, *port)) {
+            Ok(()) => return Ok(outside),
+            Err(AddPortError::PortInUse) => {}
+            Err(error) => {
+                let said: String = error.to_string().escape_debug().take(200).collect();
+                return Err(format!("the router refuses: {said}"));
+            }
+        }
+    }
+    Err("the router has no free port".into())
+}
+
+fn add(router: &Gateway, outside: u16, ip: IpAddr, port: Port) -> Result<(), AddPortError> {
+    let protocol = match port {
+        Port::Quic(_) => PortMappingProtocol::UDP,
+        Port::Tcp(_) => PortMappingProtocol::TCP,
+    };
+    let inside = SocketAddr::new(ip, port.number());
+    router.add_port(protocol, outside, inside, LEASE_SECONDS, "Hedgerow")
+}

@@ -1,0 +1,93 @@
+//! In the place of `services.rs`, for a program that wants only membership and topics.
+//!
+//! The record of such a board tells the master to give it no service. A master of release 0.3.0 does not
+//! read that, so the board also refuses each start.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use hedgerow_core::base::id::{Keypair, NodeId};
+use hedgerow_core::interface::io::{Effect, Exit, Input, NotFetched, PublishedView, Report};
+use hedgerow_core::node::Node;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_network::publish::Places;
+use hedgerow_network::swarm::{Swarm, SwarmEvent};
+use tokio::sync::watch;
+
+use super::Settings;
+use super::error::StartError;
+use crate::board::home::HomeLock;
+
+const NO_SERVICES: &str = "the program on this board is built without services";
+
+pub(super) struct Stores;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Options;
+
+#[derive(Clone, Debug)]
+pub(super) struct Handle;
+
+pub(super) struct Services;
+
+pub(super) enum News {}
+
+impl Services {
+    pub(super) fn start(
+        _: &Settings,
+        _: Options,
+        _: (&Path, &Arc<HomeLock>),
+        _: Keypair,
+        _: Stores,
+        _: watch::Receiver<Places>,
+    ) -> Result<Self, StartError> {
+        Ok(Self)
+    }
+
+    pub(super) fn handle(&self) -> Handle {
+        Handle
+    }
+
+    pub(super) async fn next(&mut self) -> News {
+        std::future::pending().await
+    }
+
+    pub(super) fn on_news(&self, news: News, _: &Node, _: &Swarm) -> (Option<Input>, bool) {
+        match news {}
+    }
+
+    pub(super) fn carry_out(&mut self, effect: Effect, _: &Node, _: &Swarm) -> Option<Input> {
+        let why = NO_SERVICES.to_owned();
+        Some(match effect {
+            Effect::Start { instance, epoch, .. } => {
+                let report = Report::Ended { epoch, exit: Exit::Failed { why } };
+                Input::Workload { instance, report }
+            }
+            Effect::Check { instance, order, .. } => {
+                Input::Workload { instance, report: Report::Checked { order, result: Err(why) } }
+            }
+            Effect::Fetch { instance, id, from, .. } => {
+                let result = Err(NotFetched { own_disk: true, why });
+                Input::Fetched { instance, id, from, result }
+            }
+            _ => return None,
+        })
+    }
+
+    pub(super) fn on_admitted(&self, _: &NodeId) {}
+
+    pub(super) fn on_stream(&mut self, _: SwarmEvent) {}
+
+    pub(super) fn tidy(&self, _: &Node) {}
+
+    pub(super) fn everywhere_ports(&self) -> Vec<PublishedView> {
+        Vec::new()
+    }
+
+    pub(super) fn stop_everywhere(&self) {}
+}
+
+#[expect(clippy::unused_async, reason = "the signature of the other module")]
+pub(super) async fn open_stores(_: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
+    Ok((Stores, Held::default(), Vec::new()))
+}

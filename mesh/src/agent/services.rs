@@ -1,0 +1,224 @@
+//! The driver's side of services: their runtime, their copies, their names on the LAN, and updates.
+//!
+//! A program without the feature `net` has `no_services.rs` in the place of this module.
+
+mod client;
+mod findings;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hedgerow_core::base::id::{Keypair, NodeId};
+use hedgerow_core::interface::io::{Effect, Input, PublishedView};
+use hedgerow_core::node::Node;
+use hedgerow_core::state::holdings::Held;
+use hedgerow_network::names::{self, Names};
+use hedgerow_network::publish::{self, Places};
+use hedgerow_network::swarm::{Swarm, SwarmEvent};
+use tokio::sync::{mpsc, watch};
+
+pub(super) use self::client::Handle;
+use super::Settings;
+use super::error::StartError;
+use crate::board::home::HomeLock;
+use crate::copies::Copies;
+use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
+use crate::runtime::hosts::Hosts;
+use crate::runtime::{Reported, Start, Workloads};
+use crate::updates::{self, Program, Updates};
+
+/// The stores of this board.
+pub(super) type Stores = StoreWorkers;
+
+/// What the program around a node gives to its services.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    /// The services that are part of this program.
+    pub(crate) hosts: Hosts,
+    /// The file of the program `hedgerow`, if this is that program.
+    pub(crate) installed: Option<PathBuf>,
+}
+
+/// See the module.
+pub(super) struct Services {
+    workloads: Workloads,
+    reported: mpsc::Receiver<Reported>,
+    copies: Copies,
+    copied: mpsc::Receiver<Input>,
+    updates: Updates,
+    _names: Option<Names>,
+}
+
+/// Something that the driver must pass to [`Services::on_news`].
+#[expect(clippy::large_enum_variant, reason = "it is handled at once, and never stored")]
+pub(super) enum News {
+    Input(Input),
+    Updates(updates::Call),
+}
+
+impl Services {
+    /// Adopts the instances that an earlier agent left running, and starts the thread of updates.
+    pub(super) fn start(
+        settings: &Settings,
+        Options { hosts, installed }: Options,
+        (home, lock): (&Path, &Arc<HomeLock>),
+        identity: Keypair,
+        stores: Stores,
+        places: watch::Receiver<Places>,
+    ) -> Result<Self, StartError> {
+        let (workloads, reported) =
+            Workloads::open(&settings.shim, home, identity.public(), stores.clone(), hosts)?;
+        let running = settings.shim.clone();
+        let program = installed.map(|installed| Program { installed, running });
+        let updates = Updates::start((home, lock), identity, program, &workloads)
+            .map_err(|source| StartError::System { what: "the thread of updates", source })?;
+        let (copies, copied) = Copies::new(stores);
+        let names =
+            settings.mdns.then(|| names::start(publish::hosts_of(&settings.listen), places));
+        Ok(Self { workloads, reported, copies, copied, updates, _names: names })
+    }
+
+    pub(super) fn handle(&self) -> Handle {
+        Handle {
+            workers: self.workloads.workers(),
+            efforts: self.copies.efforts(),
+            images: self.workloads.images().as_ref().map(Arc::downgrade),
+            updates: self.updates.handle.clone(),
+        }
+    }
+
+    /// Waits for news. Nothing is lost if the future is dropped.
+    pub(super) async fn next(&mut self) -> News {
+        tokio::select! {
+            biased;
+            Some((instance, report)) = self.reported.recv() => {
+                News::Input(Input::Workload { instance, report })
+            }
+            Some(outcome) = self.copied.recv() => News::Input(outcome),
+            Some(call) = self.updates.call() => News::Updates(call),
+            else => std::future::pending().await,
+        }
+    }
+
+    /// Returns the input for the node, and whether the published ports may have changed.
+    pub(super) fn on_news(&self, news: News, node: &Node, swarm: &Swarm) -> (Option<Input>, bool) {
+        match news {
+            News::Input(input) => (Some(input), false),
+            News::Updates(call) => (None, call.answer(node, swarm)),
+        }
+    }
+
+    /// Carries out an effect about an instance or its states. Returns the result if it is known at once.
+    pub(super) fn carry_out(
+        &mut self,
+        effect: Effect,
+        node: &Node,
+        swarm: &Swarm,
+    ) -> Option<Input> {
+        match effect {
+            Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
+                let (digest, spec) = (spec.digest(), node.decrypt(&instance, &spec));
+                let on_trial = node.is_on_trial(&instance);
+                let taken_over = node.was_taken_over(&instance);
+                let start = Start {
+                    on_trial,
+                    taken_over,
+                    instance,
+                    epoch,
+                    until,
+                    kill_bound,
+                    digest,
+                    spec,
+                    begin,
+                };
+                self.workloads.start(start, swarm);
+            }
+            Effect::Check { instance, order, spec } => {
+                let spec = node.decrypt(&instance, &spec);
+                self.workloads.check(instance, order, spec, swarm);
+            }
+            Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
+            Effect::KeepAside { instance, epoch } => {
+                let folder = self.workloads.folder(&instance);
+                self.copies.keep_aside(&instance, folder, epoch);
+            }
+            Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
+            Effect::Capture { instance, id, freeze, unless } => {
+                let folder = self.workloads.folder(&instance);
+                let freezer = self.workloads.workers().freezer(&instance, freeze);
+                let begun = self.copies.capture(&instance, (id, unless), folder, freeze, freezer);
+                return begun.err().map(|why| Input::Captured { instance, id, result: Err(why) });
+            }
+            Effect::Thaw { instance } => self.workloads.thaw(&instance),
+            Effect::Serve { instance, to } => self.copies.serve(instance, to),
+            Effect::Fetch { instance, id, from, spec } => {
+                self.copies.fetch(swarm, instance, id, from, spec);
+            }
+            Effect::Keep { instance, states } => self.copies.keep(&instance, states),
+            Effect::Commit { instance, ticket, outcome } => {
+                self.workloads.commit(&instance, ticket, outcome);
+            }
+            Effect::Connect { .. }
+            | Effect::Disconnect { .. }
+            | Effect::Admit { .. }
+            | Effect::Send { .. }
+            | Effect::Persist { .. }
+            | Effect::Reply { .. }
+            | Effect::Event(_) => unreachable!("the driver carries these out"),
+        }
+        None
+    }
+
+    /// A peer was admitted on a new connection.
+    pub(super) fn on_admitted(&self, peer: &NodeId) {
+        self.copies.on_admitted(peer);
+    }
+
+    /// Serves a stream for states, updates or parts of images.
+    pub(super) fn on_stream(&mut self, event: SwarmEvent) {
+        match event {
+            SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
+            SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
+            SwarmEvent::Parts { peer, stream } => {
+                if let Some(images) = self.workloads.images() {
+                    self.copies.answer(peer, images.serve(peer, stream));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Removes the images that no service needs. Called now and then.
+    pub(super) fn tidy(&self, node: &Node) {
+        if let Some(containers) = node.containers() {
+            self.workloads.tidy(containers);
+        }
+    }
+
+    /// The published ports of the services that run on every board.
+    pub(super) fn everywhere_ports(&self) -> Vec<PublishedView> {
+        self.workloads.everywhere.published()
+    }
+
+    /// Stops the services that run on every board: this board is not a member any longer.
+    pub(super) fn stop_everywhere(&self) {
+        self.workloads.everywhere.stop();
+    }
+}
+
+/// Opens the stores, off the runtime: there may be much to read. Returns them with their states, and when each
+/// state came there.
+pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
+    let home = home.to_owned();
+    let open = move || {
+        let (store_workers, held) = StoreWorkers::open(&home)?;
+        let dates = store_workers.dates();
+        Ok::<_, StoreWorkerError>((store_workers, held, dates))
+    };
+    let opened = tokio::task::spawn_blocking(open).await;
+    let failed = |source| StartError::System { what: "the stores of copies", source };
+    opened
+        .map_err(|error| failed(io::Error::other(error)))?
+        .map_err(|error| failed(io::Error::other(error)))
+}

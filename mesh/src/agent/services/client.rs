@@ -1,0 +1,160 @@
+//! The methods of a [`Client`] that deal with the services of its board.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+use std::time::Duration;
+
+use hedgerow_core::interface::io::{Command, InstanceView, Reply};
+use hedgerow_core::service::containers::{Image, Logins, Seed};
+use tokio::sync::oneshot;
+
+use crate::agent::Client;
+use crate::agent::error::Gone;
+use crate::copies::efforts::Efforts;
+use crate::runtime::{Images, NO_CONTAINERS, Workers};
+
+/// How often a change is looked for that nothing announces.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a master may take to find another standby.
+const FOUND_MAX: Duration = Duration::from_secs(2);
+/// How long the new standby may take to get the state.
+const REPLACED_MAX: Duration = Duration::from_secs(6);
+
+/// The way from a [`Client`] to the services.
+#[derive(Clone, Debug)]
+pub(in crate::agent) struct Handle {
+    pub(super) workers: Workers,
+    pub(super) efforts: Efforts,
+    /// They are closed when the node stops. None if this program is built without containers.
+    pub(super) images: Option<Weak<Images>>,
+    pub(super) updates: crate::updates::Handle,
+}
+
+impl Client {
+    /// The way to the signed updates of this board.
+    pub fn updates(&self) -> &crate::updates::Handle {
+        &self.services.updates
+    }
+
+    /// Hands over every service that runs here and has a standby. Returns false if that took longer than
+    /// `within`, or if no other board is up. The services that are left are taken over when their leases end.
+    pub async fn hand_over(&self, within: Duration) -> bool {
+        // A standby that is missing or not ready may be replaced meanwhile by one that is ready.
+        let leaves = |view: &InstanceView| {
+            let wanted = !matches!(view.state, "stopping" | "stopped" | "removing");
+            view.lease_ms.is_some() && view.standby.is_some() && wanted
+        };
+        let all_gone = async {
+            while let Ok(Reply::Instances(all)) = self.ask(Command::Instances).await {
+                if !all.iter().any(leaves) {
+                    return true;
+                }
+                if self.is_alone().await {
+                    return false;
+                }
+                // Repeated, since a handover that is impossible now may soon be possible.
+                let _ = self.ask(Command::HandOver).await;
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            true
+        };
+        tokio::time::timeout(within, all_gone).await.unwrap_or(false)
+    }
+
+    /// Waits until other boards are the standbys in place of this one, which is called `name` and starts nothing more. Does
+    /// not wait for services that no other board can protect.
+    pub(crate) async fn be_replaced(&self, name: &str) {
+        let began = tokio::time::Instant::now();
+        let needs = |view: &InstanceView| {
+            let wanted = !matches!(view.state, "stopping" | "stopped" | "removing");
+            // The master has found another board, or may still find one.
+            let hopes = view.fill.is_some() || began.elapsed() < FOUND_MAX;
+            wanted && view.standby.as_deref() == Some(name) && hopes
+        };
+        while let Ok(Reply::Instances(all)) = self.ask(Command::Instances).await
+            && all.iter().any(needs)
+            && self.others_up().await > 1
+            && began.elapsed() < REPLACED_MAX
+        {
+            // Makes this board tell the master that it starts nothing more.
+            let _ = self.ask(Command::HandOver).await;
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// How many other boards are up.
+    async fn others_up(&self) -> usize {
+        match self.ask(Command::Nodes).await {
+            Ok(Reply::Nodes(all)) => all.iter().filter(|it| !it.me && it.state == "up").count(),
+            _ => 0,
+        }
+    }
+
+    /// Whether no other board is up.
+    async fn is_alone(&self) -> bool {
+        self.others_up().await == 0
+    }
+
+    /// Takes in the container image in an archive or a folder of this board, so that all boards can get it from here. Returns
+    /// its digest.
+    ///
+    /// # Errors
+    /// There is no image, or no room for it, for users.
+    pub async fn import_image(&self, path: PathBuf) -> Result<String, String> {
+        self.with_images(move |images| images.import(&path)).await
+    }
+
+    /// Packs a file or folder of this board, so that a volume on any board can begin with it.
+    ///
+    /// # Errors
+    /// The files cannot be read, change meanwhile, or have no room, for users.
+    pub async fn import_files(&self, path: PathBuf) -> Result<Seed, String> {
+        self.with_images(move |images| images.pack(&path)).await
+    }
+
+    /// Gets an image from other boards or its registry, so that all boards can get it from here. `progress` gets the bytes that are here,
+    /// and all bytes.
+    ///
+    /// # Errors
+    /// The registry does not give the image for this board, or the image has no room, for users.
+    pub async fn pull_image(
+        &self,
+        image: Image,
+        logins: Logins,
+        progress: impl Fn(u64, u64) + Send + 'static,
+    ) -> Result<(), String> {
+        let swarm = self.tunnels.swarm();
+        self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
+    }
+
+    async fn with_images<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Images) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let images = self.services.images.as_ref().ok_or(NO_CONTAINERS)?;
+        let images = images.upgrade().ok_or_else(|| Gone.to_string())?;
+        // A runtime that stops would wait for a blocking task, and a download can take an hour.
+        let (done, result) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
+        thread.spawn(move || done.send(work(&images))).map_err(|error| error.to_string())?;
+        result.await.unwrap_or_else(|error| Err(error.to_string()))
+    }
+
+    /// The services here that can reach the keys and the other services' data on this board. Each has a
+    /// sentence that says why, and what to do.
+    pub fn exposed(&self) -> BTreeMap<String, &'static str> {
+        self.services.workers.exposed()
+    }
+
+    /// The services here that have a limit which is not enforced. Each has a sentence that says why.
+    pub fn unlimited(&self) -> BTreeMap<String, &'static str> {
+        self.services.workers.unlimited()
+    }
+
+    /// The services here that cannot write their state, because they have changed their user themselves. Each has
+    /// a sentence that says why, and what to do. `home` is the data folder of this node. Blocks.
+    pub fn locked_out(&self, home: &Path) -> BTreeMap<String, String> {
+        self.services.workers.locked_out(home)
+    }
+}

@@ -1,0 +1,125 @@
+//! What this board sees of its services beyond the answers of its node.
+
+use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
+
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, UNKNOWN};
+use hedgerow_core::service::order::Update;
+use hedgerow_core::words::plain::{clean, date};
+use tokio::task::spawn_blocking;
+
+use crate::agent::{AskError, Client};
+use crate::board::home::Home;
+use crate::copies::efforts::DeltaView;
+
+impl Client {
+    /// How this board packs the deltas for these members.
+    pub(in crate::agent) fn deltas(&self, nodes: &[NodeView]) -> Vec<DeltaView> {
+        self.services.efforts.views(|peer| {
+            let node = nodes.iter().find(|node| node.node == *peer);
+            node.map_or_else(|| peer.short(), |node| node.name.clone())
+        })
+    }
+
+    /// Adds the services that run on every board, and the problems that only this board sees.
+    pub(in crate::agent) async fn complete(
+        &self,
+        mut views: Vec<InstanceView>,
+    ) -> Vec<InstanceView> {
+        views.extend(self.services.updates.everywhere.instances());
+        let locked_out = self.locked_out_soon().await;
+        for view in &mut views {
+            let known = Some(std::mem::take(&mut view.why)).filter(|why| !why.is_empty());
+            let all: Vec<String> =
+                known.into_iter().chain(self.seen_here(view, &locked_out)).collect();
+            view.why = all.join("; ");
+        }
+        views
+    }
+
+    /// The findings about a service that the node does not have.
+    pub(in crate::agent) async fn service_findings(
+        &self,
+        name: &str,
+    ) -> Result<Vec<String>, AskError> {
+        let mut findings = Vec::new();
+        if let Reply::Instances(all) = self.answer(Command::Instances).await? {
+            let locked_out = self.locked_out_soon().await;
+            let of_it = all.iter().filter(|it| it.instance == name);
+            for it in of_it {
+                findings.extend(reach(it));
+                findings.extend(self.seen_here(it, &locked_out));
+            }
+            findings.extend(Home::at(&self.home).engine_of_state(name));
+        }
+        Ok(findings)
+    }
+
+    /// The problems of a service on this board that the node's own answers do not contain.
+    fn seen_here(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<String> {
+        let known = [self.exposed(), self.unlimited()];
+        let known = known.iter().filter_map(|all| all.get(&view.instance));
+        // The active tells all members why it cannot copy the state.
+        let runs_here = view.starts.is_some();
+        let failing = self.failing_copies().remove(&view.instance).filter(|_| !runs_here);
+        let failing = failing.map(|why| format!("this board cannot fetch its state: {why}"));
+        let home = Home::at(&self.home);
+        // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
+        let newest = || home.newest_state(&view.instance);
+        let newest = (view.state == UNKNOWN).then(newest).flatten();
+        let since = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let state = since.map(|since| {
+            format!("its newest state on this board is from {} UTC", date(since.as_secs()))
+        });
+        let places = self.places();
+        let closed = places.iter().filter(|place| place.service == view.instance);
+        let closed = closed.filter_map(|place| self.published.of(place.port));
+        let address = Some(view.address_fault.clone()).filter(|why| !why.is_empty());
+        let folder = home.fault_of_state(&view.instance);
+        let emptied = home.emptied_state(&view.instance, runs_here);
+        let locked_out = locked_out.get(&view.instance).cloned();
+        let known =
+            known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
+        let known =
+            known.chain(self.services.workers.remark(&view.instance)).chain(failed_drill(view));
+        #[cfg(feature = "containers")]
+        let known = {
+            let runs = runs_here && view.state == "running";
+            known.chain(runs.then(|| home.late_containers(&view.instance)).into_iter().flatten())
+        };
+        let known = known.chain(view.update.as_ref().map(update));
+        known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
+    }
+
+    /// The services here that cannot write their state, and why. A disk that hangs does not stop the other answers.
+    async fn locked_out_soon(&self) -> BTreeMap<String, String> {
+        let this = self.clone();
+        spawn_blocking(move || this.locked_out(&this.home)).await.unwrap_or_default()
+    }
+}
+
+/// How clients reach a service that do not know which board runs it.
+fn reach(view: &InstanceView) -> Vec<String> {
+    let ports = view.published.iter().filter_map(|port| port.split_once('='));
+    let ports = ports
+        .map(|(name, port)| format!("every board answers on port {port} for its port `{name}`"));
+    let addresses = view.addresses.iter();
+    ports.chain(addresses.map(|address| format!("its address is {address}"))).collect()
+}
+
+/// Why the standby could not start its copy when it tried that last.
+fn failed_drill(view: &InstanceView) -> Option<String> {
+    let fault = &view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?.fault;
+    let (name, standby) = (&view.instance, view.standby.as_ref()?);
+    Some(format!(
+        "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}.0 in the data folder there",
+        clean(fault)
+    ))
+}
+
+fn update(update: &Update) -> String {
+    match update {
+        Update::OnTrial => "its new version is on trial".to_owned(),
+        Update::Reverted(why) => format!("its last update was taken back: {}", clean(why)),
+    }
+}
