@@ -33,6 +33,35 @@ pub type Fault = Box<dyn std::error::Error + Send + Sync>;
 /// On a board, Hedgerow first calls [`restore`](Self::restore) with the newest state. Then it polls
 /// [`run`](Self::run) while the board has a lease, and calls [`checkpoint`](Self::checkpoint) again and again
 /// meanwhile. When the board dies, the standby does the same with the newest state that it holds.
+///
+/// ```
+/// use std::sync::Arc;
+/// use std::sync::atomic::{AtomicU64, Ordering};
+///
+/// use hedgerow::hosted::{Active, BoxFuture, Checkpoint, Fault, Hosted, Restored};
+///
+/// /// Counts its own starts, on all boards together.
+/// struct Starts(AtomicU64);
+///
+/// impl Hosted for Starts {
+///     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
+///         Ok(out.put_value("starts", &self.0.load(Ordering::SeqCst))?)
+///     }
+///
+///     fn restore(from: &Restored) -> Result<Self, Fault> {
+///         Ok(Self(AtomicU64::new(from.value("starts")?)))
+///     }
+///
+///     fn run(self: Arc<Self>, ctx: Active) -> BoxFuture<'static, Result<(), Fault>> {
+///         Box::pin(async move {
+///             self.0.fetch_add(1, Ordering::SeqCst);
+///             ctx.commit().await?; // a second board has the new number on its disk
+///             ctx.fenced().await;
+///             Ok(())
+///         })
+///     }
+/// }
+/// ```
 pub trait Hosted: Send + Sync + 'static {
     /// Writes everything that [`restore`](Self::restore) needs. It is called while `run` works, on a thread
     /// that may block. All values must be of the same moment, so hold a lock while you copy them. Do not wait

@@ -47,7 +47,18 @@
 //!   otherwise](mesh::Builder::danger_keep_program_past_lease)).
 //! - After [`Active::commit`](mesh::Active::commit) has returned `Ok`, the state is on the disk of a second
 //!   board. If the board dies, changes since the last checkpoint that were not committed may be lost.
-//! - Members trust each other not to lie about the master and its decisions. Other computers get no access.
+//! - Only boards with a ticket become members. The voters, three of them, are trusted: they decide which board runs what.
+//!
+//! # Features
+//!
+//! | feature | what it adds |
+//! |---|---|
+//! | `membership` | a [`Mesh`] with members, events and topics, which finds services but runs none |
+//! | `net` (default) | a whole board: also hosted services, their copies, signed updates and UPnP |
+//! | `control` (default) | the control socket, so that `hedgerow --home DATA_DIR …` works beside the application |
+//! | `containers` | services made of containers |
+//! | `hosted` | only the trait [`Hosted`] and its types, for a service that is tested in the simulator |
+//! | `workloads` | only [`workload::dispatch`], for a program that is nothing but a shim |
 //!
 //! # Inside
 //!

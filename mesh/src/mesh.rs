@@ -107,6 +107,20 @@ impl Drop for Alive {
 
 impl Mesh {
     /// Starts a board in this process.
+    ///
+    /// ```no_run
+    /// # async fn example() -> anyhow::Result<()> {
+    /// use hedgerow::{Mesh, Ticket};
+    ///
+    /// // The first board founds the mesh, and makes a ticket that is valid for an hour.
+    /// let first = Mesh::builder().name("barn").data_dir("/var/lib/farm").found("farm").start().await?;
+    /// let ticket: Ticket = first.invite(Some(std::time::Duration::from_secs(3600)))?;
+    ///
+    /// // Every other board joins with that ticket.
+    /// let second = Mesh::builder().name("shed").data_dir("/var/lib/farm").ticket(ticket).start().await?;
+    /// second.joined().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn builder() -> Builder {
         Builder::default()
     }
@@ -117,6 +131,15 @@ impl Mesh {
     ///
     /// The boards run the same code as real ones, with the same delays: it takes some seconds until a crash
     /// is noticed.
+    ///
+    /// ```no_run
+    /// # async fn example() -> anyhow::Result<()> {
+    /// let mut meshes = hedgerow::Mesh::memory(3).await?;
+    /// meshes.crash(2);
+    /// meshes.meet(2).await?; // the other two have noticed
+    /// meshes.restart(2).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// The temporary folder cannot be written, or the boards do not meet within a minute.
@@ -164,6 +187,15 @@ impl Mesh {
 
     /// Waits until `condition` is true for [`Mesh::members`]. There is no time limit.
     ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
+    /// let members = mesh.until(|members| members.up() >= 3).await?;
+    /// for member in members.iter() {
+    ///     println!("{} is {:?}", member.name, member.standing);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// [`MeshError::Gone`]: this node has stopped.
     pub async fn until(
@@ -194,6 +226,22 @@ impl Mesh {
     /// A topic by its name of at most 128 bytes. By convention, names look like `telemetry:BOARD:METRIC`. All
     /// boards must use the topic with types that have the same JSON form.
     ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
+    /// use futures::StreamExt;
+    /// use hedgerow::mesh::Heard;
+    ///
+    /// mesh.topic::<f64>("telemetry:barn:temp")?.publish(&21.5).await?;
+    ///
+    /// let mut heard = mesh.topic::<f64>("telemetry:*:temp")?.subscribe();
+    /// while let Some(item) = heard.next().await {
+    ///     if let Heard::Message(from, celsius) = item {
+    ///         println!("{}: {celsius} °C", from.short());
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// [`MeshError::Name`]: the name is empty or too long.
     pub fn topic<T>(&self, name: &str) -> Result<Topic<T>, MeshError> {
@@ -202,6 +250,13 @@ impl Mesh {
 
     /// A service by its name: up to 63 lower-case letters, digits, `-`, `_` and `.`. Nothing happens until
     /// you call [`ServiceBuilder::host`].
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh, first: impl hedgerow::Hosted) -> anyhow::Result<()> {
+    /// let shop = mesh.service("shop").port("http", 0).publish("http", 8080).host(first).await?;
+    /// shop.declared().await?; // every board now answers on port 8080
+    /// # Ok(()) }
+    /// ```
     #[cfg(feature = "net")]
     pub fn service(&self, name: &str) -> ServiceBuilder<'_> {
         ServiceBuilder::new(self, name)

@@ -29,6 +29,15 @@ pub struct Caller {
 
 impl Mesh {
     /// A client of a service. It finds the board that runs the service, and the next one after a takeover.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
+    /// use tokio::io::AsyncWriteExt;
+    ///
+    /// let mut stream = mesh.client("ledger").port("orders").connect().await?;
+    /// stream.write_all(b"next\n").await?;
+    /// # Ok(()) }
+    /// ```
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
         Caller { client: self.client.clone(), service, port: None, patience: PATIENCE }

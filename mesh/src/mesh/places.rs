@@ -53,6 +53,17 @@ impl Mesh {
 
     /// Returns the address of a service now, and again after each change. The stream ends when this node
     /// stops.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
+    /// use futures::StreamExt;
+    ///
+    /// let mut places = mesh.follow("shop");
+    /// while let Some(place) = places.next().await {
+    ///     println!("shop runs on {}: {}", place.board, place.url());
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn follow(&self, service: &str) -> BoxStream<'static, Resolved> {
         let (client, name) = (self.client.clone(), Name::capped(service));
         let (mut moves, members) = (client.moves(), self.members.clone());
