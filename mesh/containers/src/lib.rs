@@ -9,6 +9,8 @@
 //! state work as for processes, and all containers die with the shim. Nothing that the supervisor makes outlives it: mounts
 //! and networks are in namespaces, and cables end with their networks.
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
+
 mod bundle;
 mod cgroup;
 mod container;

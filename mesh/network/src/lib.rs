@@ -5,6 +5,8 @@
 //! - `names`: `NAME.local` on the LAN.
 //! - [`pace`]: flow control, so that large transfers do not delay heartbeats.
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
+
 #[cfg(feature = "services")]
 pub mod names;
 pub mod pace;

@@ -37,6 +37,8 @@
 //! One shim is one run: a restart is a new shim in the same folder. It checks no health and makes no
 //! checkpoints. It freezes the service, but does not copy its files. The agent feeds the board's watchdog.
 
+#![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
+
 pub mod client;
 pub mod handle;
 pub mod instance;
