@@ -5,8 +5,10 @@
 pub mod net;
 pub mod proto;
 
+#[doc(hidden)]
 pub use hedgerow_core::words;
 #[cfg(feature = "workloads")]
+#[doc(hidden)]
 pub use hedgerow_sys::clock;
 
 /// The control socket.
