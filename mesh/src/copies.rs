@@ -27,10 +27,10 @@ mod spool;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
@@ -43,7 +43,7 @@ use hedgerow_network::swarm::{BulkStream, Swarm};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use self::capture::{Freezer, capture_as};
+use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
 use self::efforts::Efforts;
 use self::fetch::{FetchError, Fetcher, Job};
 use self::messages::WireError;
@@ -65,6 +65,8 @@ pub(crate) struct Copies {
     /// Transfers. They are aborted when the driver drops this.
     tasks: JoinSet<()>,
     inputs: mpsc::Sender<Input>,
+    /// The results in the queue for which [`Copies::take_too_early`] is true.
+    too_early: Arc<Mutex<BTreeSet<(Instance, CheckpointId)>>>,
 }
 
 impl Copies {
@@ -79,6 +81,7 @@ impl Copies {
             fetching: BTreeMap::new(),
             tasks: JoinSet::new(),
             inputs,
+            too_early: Arc::default(),
         };
         (copies, outcomes)
     }
@@ -94,18 +97,21 @@ impl Copies {
         folder: PathBuf,
         last: bool,
         freezer: impl Freezer + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> Result<(), CaptureFailure> {
         let (inputs, of) = (self.inputs.clone(), instance.clone());
+        let too_early = self.too_early.clone();
         let job = move |worker: &mut StoreWorker| {
             // The node waits for a result, also after a panic. The store's thread survives the panic.
             let captured =
                 AssertUnwindSafe(|| capture_as(worker, &folder, (id, unless), last, &freezer));
             let (result, panic) = match catch_unwind(captured) {
-                Ok(result) => (result.map_err(|error| error.to_string()), None),
-                Err(panic) => {
-                    (Err("the capture failed badly: see the log".to_owned()), Some(panic))
-                }
+                Ok(result) => (result, None),
+                Err(panic) => (Err(CaptureFailure::Panicked), Some(panic)),
             };
+            if matches!(result, Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted))) {
+                too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
+            }
+            let result = result.map_err(|error| error.to_string());
             worker.watch_room();
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Captured { instance: of, id, result });
@@ -113,11 +119,16 @@ impl Copies {
                 resume_unwind(panic);
             }
         };
-        match self.store_workers.of(instance) {
-            Ok(queue) if queue.put(job) => Ok(()),
-            Ok(_) => Err("the disk does not keep up".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        self.store_workers.of(instance)?.put(job).then_some(()).ok_or(CaptureFailure::Behind)
+    }
+
+    /// Whether a capture has failed only because its service was being started. Call it once for each
+    /// [`Input::Captured`], which has a text and no code.
+    pub(crate) fn take_too_early(&self, instance: &Instance, id: CheckpointId) -> bool {
+        self.too_early
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&(instance.clone(), id))
     }
 
     /// Notes that the state in `folder` is to be kept aside.

@@ -9,6 +9,7 @@ mod checks;
 #[cfg(feature = "containers")]
 mod containers;
 mod drills;
+mod error;
 pub(crate) mod everywhere;
 mod freezer;
 mod gate;
@@ -52,6 +53,7 @@ use self::checks::Checks;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::images::Images;
 use self::drills::Drills;
+use self::error::StartError;
 use self::everywhere::Everywhere;
 use self::gate::Gate;
 use self::hosts::Hosts;
@@ -64,7 +66,6 @@ pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
 use crate::copies::store_worker::StoreWorkers;
 
-const NO_KEY: &str = "no board that is up has the key for its secrets: start the board on which it was ordered, or `hedgerow run` its file again";
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// Reports that wait for the driver.
 pub(crate) const REPORTS_MAX: usize = 256;
@@ -231,8 +232,10 @@ impl Workloads {
         }
         self.checks.spawn(instance.clone(), move || {
             let result = match &job {
-                Ok((backend, job)) => backend.check(job),
-                Err(why) => Some(Err(why.clone())),
+                Ok((backend, job)) => {
+                    backend.check(job).map(|it| it.map_err(|why| why.to_string()))
+                }
+                Err(why) => Some(Err(why.to_string())),
             };
             let Some(result) = result else { return };
             if let (Ok(()), Ok((_, job))) = (&result, &job) {
@@ -247,8 +250,8 @@ impl Workloads {
         instance: &Instance,
         spec: Option<ServiceSpec>,
         swarm: &Swarm,
-    ) -> Result<(Arc<dyn Backend>, Job), String> {
-        let (spec, folder) = (Box::new(spec.ok_or(NO_KEY)?), self.folder(instance));
+    ) -> Result<(Arc<dyn Backend>, Job), StartError> {
+        let (spec, folder) = (Box::new(spec.ok_or(StartError::NoKey)?), self.folder(instance));
         Ok((
             self.backends.of(&spec)?,
             Job { instance: instance.clone(), spec, folder, swarm: swarm.clone() },

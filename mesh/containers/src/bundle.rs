@@ -11,6 +11,7 @@ use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
 use super::cgroup::Parent;
+use super::error::SetupError;
 use super::plan::Planned;
 use super::user::User;
 
@@ -101,13 +102,13 @@ const READ_ONLY: [&str; 5] =
 ///
 /// # Errors
 /// It cannot run on this board, for users.
-pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Value, String> {
+pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Value, SetupError> {
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
     let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
     let argv = planned.argv();
     if argv.is_empty() {
-        return Err("neither the image nor the file names a program: add `command`".to_owned());
+        return Err(SetupError::NoProgram);
     }
     let mut namespaces = vec![
         json!({"type": "pid"}),
@@ -288,10 +289,10 @@ fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
 }
 
 /// The devices of the board that a container gets, and the rules that allow their use.
-fn devices(wanted: &[Device]) -> Result<(Vec<Value>, Vec<Value>), String> {
+fn devices(wanted: &[Device]) -> Result<(Vec<Value>, Vec<Value>), SetupError> {
     let (mut all, mut allowed) = (Vec::new(), vec![json!({"allow": false, "access": "rwm"})]);
     for device in wanted {
-        let missing = |error| format!("this board has no {} ({error})", device.board);
+        let missing = |source| SetupError::NoDevice { path: device.board.clone(), source };
         let meta = fs::metadata(&device.board).map_err(missing)?;
         let mut files = vec![(PathBuf::from(&device.board), PathBuf::from(&device.container))];
         if meta.is_dir() {

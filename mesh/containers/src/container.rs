@@ -14,6 +14,7 @@ use tokio::process::Child;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
+use super::error::HealthError;
 use super::news::{Failure, News};
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
@@ -102,7 +103,7 @@ pub(super) struct Container {
 /// How one run of a container ended.
 enum End {
     Code(u8),
-    Unhealthy { why: String, has_passed: bool },
+    Unhealthy { why: HealthError, has_passed: bool },
     Stopped,
 }
 
@@ -228,7 +229,7 @@ impl Container {
     }
 
     /// Checks the container again and again. Returns the last error when it does not work.
-    async fn check(&self) -> String {
+    async fn check(&self) -> HealthError {
         let Some(health) = self.planned.health() else {
             let all = self.group.plan.containers.iter().map(|planned| &planned.container);
             if is_awaited(all, &self.planned.container) {
@@ -266,7 +267,7 @@ impl Container {
         }
     }
 
-    fn tell_late(&self, why: &str) {
+    fn tell_late(&self, why: &HealthError) {
         let name = &self.runc.name;
         let mut text = format!("container {name} has not passed its health check yet: {why}");
         for Planned { container: other, .. } in &self.group.plan.containers {

@@ -14,6 +14,7 @@
 mod bundle;
 mod cgroup;
 mod container;
+mod error;
 pub mod memory;
 mod names;
 mod network;

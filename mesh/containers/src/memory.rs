@@ -33,6 +33,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::container::{Group, State, States};
+use super::error::{DumpError, InContainer, RuncError};
 use super::pages;
 use super::plan::{FOLDER, Plan};
 use super::runc::{self, Runc};
@@ -113,7 +114,10 @@ impl Memory {
     }
 
     /// Lets the containers continue that ran when their memory was written. Returns their runc by name.
-    pub(super) async fn restore(&self, group: &Group) -> Result<BTreeMap<String, Child>, String> {
+    pub(super) async fn restore(
+        &self,
+        group: &Group,
+    ) -> Result<BTreeMap<String, Child>, InContainer<RuncError>> {
         let running = group.running(&group.states.borrow());
         let restore = async |runc: &Runc| {
             let restored = self.restore_one(runc, group.has_several()).await;
@@ -125,10 +129,10 @@ impl Memory {
         join_all(running.iter().map(restore)).await.into_iter().collect()
     }
 
-    async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, String> {
+    async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, RuncError> {
         let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
         let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
-        unpacked.map_err(|error| format!("its memory cannot be read: {error}"))?;
+        unpacked.map_err(RuncError::Images)?;
         runc.start(Some(&self.images(runc)), labelled).await
     }
 
@@ -141,7 +145,8 @@ impl Memory {
             let states = group.states.borrow().clone();
             let mut dumps: Vec<_> =
                 group.running(&states).into_iter().map(|it| (it, None)).collect();
-            let written = self.stop_and_write(&mut dumps, states).await;
+            let written =
+                self.stop_and_write(&mut dumps, states).await.map_err(|it| it.to_string());
             let answer = written.as_ref().map_or_else(String::as_bytes, |()| STILL);
             if agent.write_all(answer).await.is_ok() && written.is_ok() {
                 // The agent hangs up when it has read the files, or when it dies.
@@ -156,28 +161,28 @@ impl Memory {
     }
 
     /// Stops the containers, all at once, and writes their memory into the state folder.
-    async fn stop_and_write(&self, dumps: &mut [Dump], states: States) -> Result<(), String> {
+    async fn stop_and_write(&self, dumps: &mut [Dump], states: States) -> Result<(), DumpError> {
         if dumps.is_empty() {
-            return Err("no container runs".to_owned());
+            return Err(DumpError::NoContainer);
         }
-        fs::write(self.hold(), "").map_err(|error| error.to_string())?;
+        fs::write(self.hold(), "")?;
         let written = join_all(dumps.iter_mut().map(|dump| self.write_one(dump))).await;
         written.into_iter().collect::<Result<(), _>>()?;
         if !all_hold(dumps) {
-            return Err("CRIU was killed: the board may lack memory".to_owned());
+            return Err(DumpError::Killed);
         }
         let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
-        fs::write(folder(&self.service).join(WHOLE), whole).map_err(|error| error.to_string())
+        Ok(fs::write(folder(&self.service).join(WHOLE), whole)?)
     }
 
-    async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), String> {
+    async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), DumpError> {
         let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
         let begun = fs::create_dir_all(&images).and_then(|()| runc.checkpoint(&images));
-        let child = child.insert(begun.map_err(|error| error.to_string())?);
+        let child = child.insert(begun?);
         let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_MAX).await;
         dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
         let packed = off_thread(move || pages::pack(&images, &packed, &NOTES)).await;
-        packed.map_err(|error| format!("cannot write the memory of {}: {error}", runc.name))
+        packed.map_err(|source| DumpError::Pack { name: runc.name.clone(), source })
     }
 
     /// Lets the containers go on, whatever has happened.
@@ -240,8 +245,8 @@ async fn off_thread(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> i
 }
 
 /// The log of CRIU says more about a failure than runc does.
-fn explain(runc: &Runc, log: &Path, why: String) -> String {
-    format!("container {}: {}", runc.name, first_error(log).unwrap_or(why))
+fn explain(runc: &Runc, log: &Path, why: RuncError) -> InContainer<RuncError> {
+    InContainer { name: runc.name.clone(), source: first_error(log).map_or(why, RuncError::Criu) }
 }
 
 /// The first error in a log of CRIU. Later ones follow from it.
@@ -251,7 +256,7 @@ fn first_error(log: &Path) -> Option<String> {
     // CRIU tries features of the kernel first, and goes on without those that fail.
     let mut errors =
         errors.filter(|(place, said)| !place.contains("kerndat") && !said.starts_with("rlimit"));
-    errors.next().map(|(_, said)| format!("CRIU says: {said}"))
+    errors.next().map(|(_, said)| said.to_owned())
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
+use super::error::NetworkError;
+
 /// The addresses of containers, see [`hedgerow_core::service::containers::is_inside`].
 const FIRST: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 0);
 const ALL: &str = "198.19.0.0/16";
@@ -37,7 +39,7 @@ pub(super) struct Network {
 
 impl Network {
     /// Makes a network in which `ip` is the container's address.
-    pub(super) fn new(ip: Ipv4Addr) -> Result<Self, String> {
+    pub(super) fn new(ip: Ipv4Addr) -> Result<Self, NetworkError> {
         let made = || -> io::Result<Self> {
             let space = apart(None, || File::open("/proc/thread-self/ns/net"))?;
             let outside = format!("hedge-{:x}", u32::from(ip) - u32::from(FIRST));
@@ -65,7 +67,7 @@ impl Network {
             })?;
             Ok(Self { space })
         };
-        made().map_err(|error| format!("cannot make a network for the container: {error}"))
+        made().map_err(NetworkError::Create)
     }
 
     /// The path by which runc finds it.
@@ -75,10 +77,9 @@ impl Network {
 }
 
 /// Addresses that no container on this board has.
-pub(super) fn free_addresses(service: &str, count: usize) -> Result<Vec<Ipv4Addr>, String> {
+pub(super) fn free_addresses(service: &str, count: usize) -> Result<Vec<Ipv4Addr>, NetworkError> {
     let routes = ask(RouteNetlinkMessage::GetRoute(RouteMessage::default()), NLM_F_DUMP);
-    let routes =
-        routes.map_err(|error| format!("cannot read the routes of this board: {error}"))?;
+    let routes = routes.map_err(NetworkError::Routes)?;
     let destination = |message: &RouteNetlinkMessage| match message {
         RouteNetlinkMessage::NewRoute(route) => route.attributes.iter().find_map(|it| match it {
             RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(*ip),
@@ -97,9 +98,8 @@ pub(super) fn free_addresses(service: &str, count: usize) -> Result<Vec<Ipv4Addr
 }
 
 /// Lets containers reach other computers, under the board's address. The rule is the same for all of them, so it stays.
-pub(super) fn open_the_way_out() -> Result<(), String> {
-    fs::write("/proc/sys/net/ipv4/ip_forward", "1")
-        .map_err(|error| format!("this board may not forward packets ({error})"))?;
+pub(super) fn open_the_way_out() -> Result<(), NetworkError> {
+    fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(NetworkError::Forwarding)?;
     // All cables have the same address on the board. The kernel drops its own packets to them if it must translate those.
     let rules = format!(
         "add table ip hedgerow\n\
@@ -112,11 +112,12 @@ pub(super) fn open_the_way_out() -> Result<(), String> {
         .stdin(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(|error| format!("`nft` does not start ({error}): install the package nftables"))?;
+        .map_err(NetworkError::NftMissing)?;
     let given = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
-    let done = given.and_then(|()| nft.wait_with_output()).map_err(|error| error.to_string())?;
+    let done = given.and_then(|()| nft.wait_with_output()).map_err(NetworkError::NftPipe)?;
     if !done.status.success() {
-        return Err(format!("`nft` refuses: {}", String::from_utf8_lossy(&done.stderr).trim()));
+        let stderr = String::from_utf8_lossy(&done.stderr).trim().to_owned();
+        return Err(NetworkError::NftRefused { stderr });
     }
     let_through();
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Container, ContainerHealth};
@@ -62,9 +63,21 @@ pub struct Defaults {
     pub health: Option<ContainerHealth>,
 }
 
+/// Why the plan at this path cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PlanError {
+    /// The file cannot be read.
+    #[error("{}: {}", .0.display(), .1)]
+    Io(PathBuf, #[source] io::Error),
+    /// The file is no plan.
+    #[error("{}: {}", .0.display(), .1)]
+    Json(PathBuf, #[source] serde_json::Error),
+}
+
 impl Plan {
     /// Writes the plan into the folder of the service, and removes what an earlier run has left there.
-    pub fn save(&self, service: &Path) -> std::io::Result<()> {
+    pub fn save(&self, service: &Path) -> io::Result<()> {
         let folder = service.join(FOLDER);
         if folder.exists() {
             fs::remove_dir_all(&folder)?;
@@ -86,10 +99,10 @@ impl Plan {
     }
 
     /// Reads the plan in the folder of a service.
-    pub fn load(service: &Path) -> Result<Self, String> {
+    pub fn load(service: &Path) -> Result<Self, PlanError> {
         let path = service.join(FOLDER).join(FILE);
-        let text = fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
+        let text = fs::read(&path).map_err(|error| PlanError::Io(path.clone(), error))?;
+        serde_json::from_slice(&text).map_err(|error| PlanError::Json(path, error))
     }
 }
 

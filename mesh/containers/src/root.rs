@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
+use super::error::SetupError;
 use super::plan::Planned;
 use super::user::open_in;
 
@@ -35,21 +36,22 @@ pub(super) fn mount_root(
     bundle: &Path,
     planned: &Planned,
     kept: bool,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, SetupError> {
     let root = bundle.join("root");
     // The layer and its work folder must be on one file system, and the state may have one of its own.
     let layer = match kept {
-        true => kept_layer(service, planned).map_err(|error| format!("its layer: {error}"))?,
+        true => kept_layer(service, planned).map_err(SetupError::Layer)?,
         false => bundle.to_owned(),
     };
     let [upper, work] = ["upper", "work"].map(|name| layer.join(name));
     for path in [&root, &upper, &work] {
-        fs::create_dir_all(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        fs::create_dir_all(path)
+            .map_err(|source| SetupError::Folder { path: path.clone(), source })?;
     }
     // The folder above decides who may enter the root: as the image says.
     let mode = fs::metadata(&planned.root).map(|meta| meta.permissions());
     let _ = mode.and_then(|mode| fs::set_permissions(&upper, mode));
-    overlay::mount(&planned.root, &upper, &work, &root).map_err(|error| error.to_string())?;
+    overlay::mount(&planned.root, &upper, &work, &root)?;
     Ok(root)
 }
 
@@ -72,9 +74,9 @@ pub(super) fn volume(
     planned: &Planned,
     name: &str,
     target: &str,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, SetupError> {
     let volumes = service.join(VOLUMES);
-    let failed = |error: io::Error| format!("volume {name}: {error}");
+    let failed = |source| SetupError::Volume { name: name.to_owned(), source };
     if let Some((volume, inside)) = name.split_once('/') {
         // A program in the volume may have made a link there, which would lead to files of the board.
         let volume = volumes.join(volume);
@@ -90,9 +92,7 @@ pub(super) fn volume(
     }
     let volume = volumes.join(name);
     if volume.is_symlink() {
-        return Err(format!(
-            "volume {name}: it is a symbolic link, which could lead to files of the board"
-        ));
+        return Err(SetupError::VolumeIsLink { name: name.to_owned() });
     }
     fs::create_dir_all(&volume).map_err(failed)?;
     if fs::read_dir(&volume).map_err(failed)?.next().is_some() {
@@ -106,7 +106,10 @@ pub(super) fn volume(
         Command::new("cp").args(["-a", "--", &from]).arg(&volume).output().map_err(failed)?;
     match copied.status.success() {
         true => Ok(volume),
-        false => Err(format!("volume {name}: {}", String::from_utf8_lossy(&copied.stderr).trim())),
+        false => Err(SetupError::VolumeNotFilled {
+            name: name.to_owned(),
+            stderr: String::from_utf8_lossy(&copied.stderr).trim().to_owned(),
+        }),
     }
 }
 

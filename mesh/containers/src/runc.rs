@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::{HealthError, RuncError};
 use super::output;
 use super::plan::FOLDER;
 
@@ -40,7 +41,7 @@ impl Runc {
         &self,
         images: Option<&Path>,
         labelled: bool,
-    ) -> Result<Child, String> {
+    ) -> Result<Child, RuncError> {
         if self.notes.join(&self.name).exists() {
             // A runc that was killed has left its notes.
             self.tell(&["delete", "--force", &self.name]).await;
@@ -55,9 +56,7 @@ impl Runc {
         if labelled {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
-        let mut runc = command.spawn().map_err(|error| {
-            format!("`runc` does not start ({error}): install the package runc on this board")
-        })?;
+        let mut runc = command.spawn().map_err(RuncError::Missing)?;
         output::pass_on(&mut runc, &self.name);
         self.wait_for(&mut runc, &started, START_MAX).await.map(|()| runc)
     }
@@ -74,32 +73,36 @@ impl Runc {
         runc: &mut Child,
         file: &Path,
         longest: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), RuncError> {
         let began = Instant::now();
         loop {
-            let ended = runc.try_wait().map_err(|error| error.to_string())?;
+            let ended = runc.try_wait()?;
             if file.exists() {
                 return Ok(());
             }
             if let Some(status) = ended {
-                return Err(self.last_error().unwrap_or_else(|| format!("runc failed: {status}")));
+                return Err(self.last_error().map_or(RuncError::Failed(status), RuncError::Logged));
             }
             if began.elapsed() > longest {
                 kill(runc).await;
-                return Err(format!("runc did not finish within {longest:?}"));
+                return Err(RuncError::Timeout(longest));
             }
             sleep(LOOK_AGAIN).await;
         }
     }
 
-    /// Runs a health check in the container. The error does not show the arguments, which may have a password.
-    pub(super) async fn check(&self, words: &[String], longest: Duration) -> Result<(), String> {
+    /// Runs a health check in the container.
+    pub(super) async fn check(
+        &self,
+        words: &[String],
+        longest: Duration,
+    ) -> Result<(), HealthError> {
         let started = self.bundle.join("check.pid");
         let _ = fs::remove_file(&started);
         let mut command = self.command();
         command.args(["exec", "--pid-file"]).arg(&started).arg(&self.name).args(words);
         let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let mut runc = spawned.map_err(|error| error.to_string())?;
+        let mut runc = spawned?;
         let Ok(ended) = timeout(longest, runc.wait()).await else {
             // The check is no child of the container, so it would be in the way of each later checkpoint.
             let id = fs::read_to_string(&started).ok().and_then(|id| id.trim().parse().ok());
@@ -107,15 +110,15 @@ impl Runc {
                 let _ = kill_process_group(id, Signal::KILL);
                 let _ = kill_process(id, Signal::KILL);
             }
-            return Err(format!("the command did not end within {longest:?}"));
+            return Err(HealthError::Timeout(longest));
         };
-        match ended.map_err(|error| error.to_string())? {
+        match ended? {
             status if status.success() => Ok(()),
             _ if !started.exists() => {
-                let program = words.first().map_or("", String::as_str);
-                Err(format!("the container cannot run `{program}`"))
+                let program = words.first().cloned().unwrap_or_default();
+                Err(HealthError::NotStarted { program })
             }
-            status => Err(format!("the command failed ({status})")),
+            status => Err(HealthError::Failed(status)),
         }
     }
 

@@ -8,6 +8,7 @@ use hedgerow_core::service::containers::Source;
 
 use super::bundle::{self, Surroundings};
 use super::cgroup::Parent;
+use super::error::{InContainer, SetupError};
 use super::memory::Memory;
 use super::network::Network;
 use super::plan::{Plan, Planned};
@@ -26,15 +27,15 @@ pub(super) struct Setup<'a> {
 
 impl Setup<'_> {
     /// Prepares all containers. Their networks must be kept for as long as a container may be started.
-    pub(super) fn all(&self) -> Result<Vec<Option<Network>>, String> {
+    pub(super) fn all(&self) -> Result<Vec<Option<Network>>, InContainer<SetupError>> {
         let one = |(planned, ip): (&Planned, &Ipv4Addr)| {
-            let name = &planned.container.name;
-            self.one(planned, *ip).map_err(|why| format!("container {name}: {why}"))
+            let name = planned.container.name.clone();
+            self.one(planned, *ip).map_err(|source| InContainer { name, source })
         };
         self.plan.containers.iter().zip(self.ips).map(one).collect()
     }
 
-    fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, String> {
+    fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, SetupError> {
         let (service, plan, container) = (self.service, self.plan, &planned.container);
         let runc = Runc::new(service, &container.name);
         let root = root::mount_root(service, &runc.bundle, planned, plan.memory || plan.disk)?;
@@ -44,7 +45,7 @@ impl Setup<'_> {
                 Source::Volume(name) => Some(root::volume(service, planned, name, &mount.target)?),
                 Source::Board(path) if Path::new(path).exists() => Some(PathBuf::from(path)),
                 Source::Board(_) if mount.source.is_optional() => continue,
-                Source::Board(path) => return Err(format!("this board has no {path}")),
+                Source::Board(path) => return Err(SetupError::NoPath(path.clone())),
                 Source::Tmpfs(_) => None,
             };
             mounts.push((mount, place));
@@ -55,11 +56,11 @@ impl Setup<'_> {
         };
         let write = |name: &str, text: String| {
             let path = runc.bundle.join(name);
-            fs::write(&path, text).map(|()| path).map_err(|error| error.to_string())
+            fs::write(&path, text).map(|()| path)
         };
         let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
         let given = Surroundings {
-            criu: criu.map_err(|error| error.to_string())?,
+            criu: criu?,
             root: &root,
             mounts: &mounts,
             network: network.as_ref().map(Network::path),

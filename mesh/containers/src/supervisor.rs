@@ -40,9 +40,9 @@ pub fn main(service: &Path) -> ExitCode {
 async fn supervise(service: &Path) -> Result<(), Failure> {
     let cannot = |what: &str, error| Failure::NotStarted(format!("cannot {what}: {error}"));
     let mut stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
-    let plan = Plan::load(service).map_err(Failure::NotStarted)?;
+    let plan = Plan::load(service).map_err(not_started)?;
     let ips = network::free_addresses(&plan.service, plan.containers.len());
-    let ips = ips.map_err(Failure::NotStarted)?;
+    let ips = ips.map_err(not_started)?;
     let ports = Ports::open(&plan, &ips);
     let cgroup = Parent::prepare(&plan);
     let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
@@ -52,14 +52,16 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
         .map_err(|error| cannot("write the files of the volumes", error))?;
     let way_out = spawn_blocking(network::open_the_way_out);
     let setup = Setup { service, plan: &plan, ips: &ips, cgroup, memory: memory.as_ref() };
-    let _networks = setup.all().map_err(Failure::NotStarted)?;
+    let _networks = setup.all().map_err(not_started)?;
     let news = News::of(service);
     ips.iter().take(1).for_each(|ip| news.tell_address(*ip));
 
     let group = Arc::new(Group::new(service, plan, saved));
     // No client is served until all memory is back: after a failure, the agent tries another state.
     let mut restored = match &memory {
-        Some(memory) => memory.restore(&group).await.map_err(Failure::NotRestored)?,
+        Some(memory) => {
+            memory.restore(&group).await.map_err(|it| Failure::NotRestored(it.to_string()))?
+        }
         None => Default::default(),
     };
     if let Ok(Err(why)) = way_out.await {
@@ -92,4 +94,8 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
             _ = stop.recv() => group.stop(),
         }
     }
+}
+
+fn not_started(error: impl std::error::Error) -> Failure {
+    Failure::NotStarted(error.to_string())
 }

@@ -7,6 +7,8 @@ use std::path::Path;
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
 
+use super::error::SetupError;
+
 /// The numbers of a user.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct User {
@@ -19,11 +21,15 @@ pub(super) struct User {
 
 impl User {
     /// Looks up `user` or `user:group` in the files of the image at `root`.
-    pub(super) fn find(root: &Path, wanted: &str, more_groups: &[String]) -> Result<Self, String> {
+    pub(super) fn find(
+        root: &Path,
+        wanted: &str,
+        more_groups: &[String],
+    ) -> Result<Self, SetupError> {
         Self::among(&read(root, "etc/passwd"), &read(root, "etc/group"), wanted, more_groups)
     }
 
-    fn among(users: &str, groups: &str, wanted: &str, more: &[String]) -> Result<Self, String> {
+    fn among(users: &str, groups: &str, wanted: &str, more: &[String]) -> Result<Self, SetupError> {
         let (name, group) = match wanted.split_once(':') {
             Some((name, group)) => (name, Some(group)),
             None => (wanted, None),
@@ -32,11 +38,11 @@ impl User {
         let known = line(users, name);
         let uid = match known.as_ref().and_then(|fields| fields.get(2)?.parse().ok()) {
             Some(uid) => uid,
-            None => name.parse().map_err(|_| format!("the image has no user `{name}`"))?,
+            None => name.parse().map_err(|_| SetupError::NoUser(name.to_owned()))?,
         };
         let gid_of = |group: &str| {
             let known = line(groups, group).and_then(|fields| fields.get(2)?.parse().ok());
-            known.or(group.parse().ok()).ok_or_else(|| format!("the image has no group `{group}`"))
+            known.or(group.parse().ok()).ok_or_else(|| SetupError::NoGroup(group.to_owned()))
         };
         let own_gid = || known.as_ref().and_then(|fields| fields.get(3)?.parse().ok());
         let gid = match group {
@@ -99,10 +105,10 @@ mod tests {
         let find = |wanted: &str| User::among(USERS, GROUPS, wanted, &[]);
         let home = Some("/home/node".to_owned());
         let node = User { uid: 1000, gid: 1001, groups: vec![20], home };
-        assert_eq!(find("node"), Ok(node.clone()));
-        assert_eq!(find("1000"), Ok(node.clone()));
-        assert_eq!(find("node:audio"), Ok(User { gid: 29, ..node }));
-        assert_eq!(find("7:8"), Ok(User { uid: 7, gid: 8, ..User::default() }));
+        assert_eq!(find("node").unwrap(), node.clone());
+        assert_eq!(find("1000").unwrap(), node.clone());
+        assert_eq!(find("node:audio").unwrap(), User { gid: 29, ..node });
+        assert_eq!(find("7:8").unwrap(), User { uid: 7, gid: 8, ..User::default() });
         assert_eq!(find("").unwrap().home.unwrap(), "/root");
         assert!(find("nobody").is_err() && find("node:nobody").is_err());
         let more = User::among(USERS, GROUPS, "0", &["audio".to_owned()]).unwrap();

@@ -53,7 +53,7 @@ use hedgerow_core::policy::paths::PathNews;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
-pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, Seen};
+pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
 use self::peers::{Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};

@@ -8,6 +8,7 @@
 //! itself. For the last one, the keeper gives the address a lifetime that ends with the lease, and renews it.
 
 mod announce;
+mod error;
 mod lan;
 
 use std::path::Path;
@@ -18,11 +19,12 @@ use std::time::Duration;
 use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_sys::clock;
 
+use self::error::AddressError;
 use self::lan::Link;
 use super::client::{ClientError, Connection};
 use super::handle::ANSWER_WAIT;
-use super::instance::{Beside, Files};
-use super::lease::LeaseFile;
+use super::instance::{Beside, Files, InstanceError};
+use super::lease::{LeaseError, LeaseFile};
 use super::wire::{Notice, Request};
 
 const MS: u64 = 1_000_000;
@@ -58,7 +60,7 @@ struct One {
     taken_since: Option<u64>,
     /// How long an answer is waited for.
     patience: u64,
-    fault: Option<String>,
+    fault: Option<AddressError>,
 }
 
 #[derive(Debug)]
@@ -140,7 +142,7 @@ impl One {
         }
     }
 
-    fn act(&mut self, now: u64, valid_until: u64) -> Result<(), String> {
+    fn act(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
         match &self.stage {
             Stage::Away => {
                 let link = lan::find(&self.address)?;
@@ -164,13 +166,10 @@ impl One {
         }
     }
 
-    fn on_taken(&mut self, now: u64, owner: &str) -> Result<(), String> {
+    fn on_taken(&mut self, now: u64, owner: &str) -> Result<(), AddressError> {
         let since = *self.taken_since.get_or_insert(now);
         if now - since >= TAKEN_AFTER_NS {
-            return Err(format!(
-                "another machine on the LAN has this address ({owner}): change the address there, or `address` in \
-                 the service file"
-            ));
+            return Err(AddressError::Taken { mac: owner.to_owned() });
         }
         self.leave();
         self.next = now + RETRY_TAKEN_NS;
@@ -178,7 +177,7 @@ impl One {
     }
 
     /// Renews the lifetime of the address, and tells the LAN.
-    fn stay(&mut self, now: u64, valid_until: u64) -> Result<(), String> {
+    fn stay(&mut self, now: u64, valid_until: u64) -> Result<(), AddressError> {
         let Stage::Here { link, since, renew_at, announced, ask_at } = &mut self.stage else {
             return Ok(());
         };
@@ -206,12 +205,7 @@ impl One {
         }
         if ANNOUNCE_AT_NS.get(*announced).is_some_and(|after| now >= *since + after) {
             *announced += 1;
-            self.fault = announce::send(link, ip).err().map(|error| {
-                format!(
-                    "machines that know its former board look for it there for up to a minute, because this board \
-                     cannot tell them ({error}): run the agent as root, or give it the capability CAP_NET_RAW"
-                )
-            });
+            self.fault = announce::send(link, ip).err().map(AddressError::Announce);
         }
         let announce_at = ANNOUNCE_AT_NS.get(*announced).map(|after| *since + after);
         self.next = announce_at.map_or(*renew_at, |at| at.min(*renew_at));
@@ -264,6 +258,15 @@ impl Keeper {
     }
 }
 
+/// Why the keeper beside a shim cannot begin.
+#[derive(Debug, thiserror::Error)]
+enum KeeperError {
+    #[error(transparent)]
+    Instance(#[from] InstanceError),
+    #[error(transparent)]
+    Lease(#[from] LeaseError),
+}
+
 /// `shim --dir FOLDER --address`: the keeper beside a shim.
 pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-lan");
@@ -276,10 +279,10 @@ pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
     }
 }
 
-fn keep(dir: &Path) -> Result<(), String> {
-    let files = Files::find(dir).map_err(|error| error.to_string())?;
-    let beside = Beside::load(&files).map_err(|error| error.to_string())?;
-    let lease = LeaseFile::open(&files.lease()).map_err(|error| error.to_string())?;
+fn keep(dir: &Path) -> Result<(), KeeperError> {
+    let files = Files::find(dir)?;
+    let beside = Beside::load(&files)?;
+    let lease = LeaseFile::open(&files.lease())?;
     let mut floating = Floating::new(beside.addresses);
     let began = clock::now_ns();
     floating.ask(began);

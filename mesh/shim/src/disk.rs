@@ -48,22 +48,29 @@ pub(crate) struct Disk {
     gone: bool,
 }
 
+/// Why the files of an instance were not prepared.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiskError {
+    #[error("cannot reach the process that writes logs: {0}")]
+    Unreachable(#[from] io::Error),
+    #[error("the disk with the logs did not answer within {PREPARE_WAIT:?}")]
+    Timeout,
+}
+
 impl Disk {
     /// Lets the writer at file descriptor 0 prepare the files. The start of a service may wait for the disk,
     /// since the service is there, too.
-    pub(crate) fn open() -> Result<Self, String> {
-        let failed =
-            |error: io::Error| format!("cannot reach the process that writes logs: {error}");
-        let socket = gate().map_err(failed)?;
-        socket.set_nonblocking(true).map_err(failed)?;
+    pub(crate) fn open() -> Result<Self, DiskError> {
+        let socket = gate()?;
+        socket.set_nonblocking(true)?;
         let (unsent, gone) = (Vec::new(), false);
         let mut disk = Self { socket, unsent, lost: 0, unheard: 0, gone };
         disk.push(BEGIN, &[]);
-        if !ready_before(&disk.socket, PollFlags::IN, after(PREPARE_WAIT)).map_err(failed)? {
-            return Err(format!("the disk with the logs did not answer within {PREPARE_WAIT:?}"));
+        if !ready_before(&disk.socket, PollFlags::IN, after(PREPARE_WAIT))? {
+            return Err(DiskError::Timeout);
         }
         let mut count = [0; COUNT_BYTES];
-        disk.socket.read_exact(&mut count).map_err(failed)?;
+        disk.socket.read_exact(&mut count)?;
         Ok(disk)
     }
 

@@ -203,11 +203,11 @@ fn become_service(release: &Release) -> Report {
             .as_ref()
             .and_then(|owner| owner.reaches(&release.folder, release.data.as_deref()).err());
         let cannot = || format!("cannot enter {}: {error}", release.folder.display());
-        return Report::Failed(closed.unwrap_or_else(cannot));
+        return Report::Failed(closed.map_or_else(cannot, |closed| closed.to_string()));
     }
     let path = release.env.get("PATH").map(String::as_str);
     if let Err(fault) = program::without_fault(program, &release.folder, path) {
-        return Report::Failed(fault);
+        return Report::Failed(fault.to_string());
     }
     // Its own session and process group: the group is what `Stop` signals.
     let _ = rustix::process::setsid();

@@ -76,6 +76,8 @@ use std::process::ExitCode;
 
 use rustix::process::Pid;
 
+pub use self::rehearsal::CheckError;
+
 /// Runs one of the hidden subcommands (`shim`, `shim-init`, `shim-exec`), if `args` names one, and returns its exit code.
 pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let mut args = args.map(|arg| arg.to_string_lossy().into_owned());

@@ -32,12 +32,67 @@ pub struct Owner {
     home: PathBuf,
 }
 
+/// Why a service cannot run as its user on this board.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OwnerError {
+    /// The agent is neither root nor the user of the service.
+    #[error(
+        "the agent of this board runs as {agent}, so it cannot start a service as {wanted}: run the agent as \
+         root, or as that user and group"
+    )]
+    NotRoot {
+        /// The user and group of the agent.
+        agent: String,
+        /// The user and group of the service.
+        wanted: String,
+    },
+    /// The database of users and groups does not answer.
+    #[error("cannot look up the {what} `{name}` on this board: {source}")]
+    Lookup {
+        /// `user` or `group`.
+        what: &'static str,
+        /// The name that was looked up.
+        name: String,
+        /// What the system said.
+        source: nix::Error,
+    },
+    /// This board has no such user or group.
+    #[error("this board has no {what} `{name}`: create it, or install the program that does")]
+    Unknown {
+        /// `user` or `group`.
+        what: &'static str,
+        /// The name that was looked up.
+        name: String,
+    },
+    /// The data folder is closed to the user, and the service gets no view of its own.
+    #[error(
+        "user `{user}` cannot reach the service's folder, because this system allows no namespaces: allow them, \
+         or run the agent as that user"
+    )]
+    NoNamespaces {
+        /// The name of the user.
+        user: String,
+    },
+    /// A folder above the service's folder is closed to the user.
+    #[error(
+        "user `{user}` cannot reach the service's folder, because {} is closed to it: chmod o+x {}",
+        folder.display(), shell::quoted(folder)
+    )]
+    Closed {
+        /// The name of the user.
+        user: String,
+        /// The first closed folder.
+        folder: PathBuf,
+    },
+}
+
 impl Owner {
     /// The owner that a service file names. `None` if it names none.
     ///
     /// # Errors
     /// This board has no such user, or its agent may not start a service as that user. For users.
-    pub fn find(user: &str, group: &str) -> Result<Option<Self>, String> {
+    pub fn find(user: &str, group: &str) -> Result<Option<Self>, OwnerError> {
         if user.is_empty() && group.is_empty() {
             return Ok(None);
         }
@@ -47,21 +102,13 @@ impl Owner {
             return Ok(Some(owner));
         }
         let [agent, wanted] = [own, (owner.uid, owner.gid)].map(|(uid, gid)| described(uid, gid));
-        Err(format!(
-            "the agent of this board runs as {agent}, so it cannot start a service as {wanted}: run the \
-             agent as root, or as that user and group"
-        ))
+        Err(OwnerError::NotRoot { agent, wanted })
     }
 
-    fn look_up(user: &str, group: &str) -> Result<Self, String> {
-        let failed = |what: &str, name: &str, error: nix::Error| {
-            format!("cannot look up the {what} `{name}` on this board: {error}")
-        };
-        let lacks = |what: &str, name: &str| {
-            format!(
-                "this board has no {what} `{name}`: create it, or install the program that does"
-            )
-        };
+    fn look_up(user: &str, group: &str) -> Result<Self, OwnerError> {
+        let failed =
+            |what, name: &str, source| OwnerError::Lookup { what, name: name.to_owned(), source };
+        let lacks = |what, name: &str| OwnerError::Unknown { what, name: name.to_owned() };
         let number = if user.is_empty() { Some(geteuid().as_raw()) } else { number(user) };
         let account = match number {
             Some(uid) => User::from_uid(uid.into()),
@@ -129,7 +176,7 @@ impl Owner {
     ///
     /// # Errors
     /// Which folder is closed to the user, and what to do. For users.
-    pub(crate) fn reaches(&self, folder: &Path, data: Option<&Path>) -> Result<(), String> {
+    pub(crate) fn reaches(&self, folder: &Path, data: Option<&Path>) -> Result<(), OwnerError> {
         match fs::metadata(folder.join(".")) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             _ => return Ok(()),
@@ -138,17 +185,10 @@ impl Owner {
         way.reverse();
         let closed = way.into_iter().find(|at| access(*at, Access::EXEC_OK).is_err());
         let closed = closed.unwrap_or(folder);
-        let user = &self.name;
+        let user = self.name.clone();
         Err(match data.is_some_and(|data| closed.starts_with(data)) {
-            true => format!(
-                "user `{user}` cannot reach the service's folder, because this system allows no namespaces: \
-                 allow them, or run the agent as that user"
-            ),
-            false => format!(
-                "user `{user}` cannot reach the service's folder, because {} is closed to it: chmod o+x {}",
-                closed.display(),
-                shell::quoted(closed)
-            ),
+            true => OwnerError::NoNamespaces { user },
+            false => OwnerError::Closed { user, folder: closed.to_owned() },
         })
     }
 
@@ -209,9 +249,9 @@ mod tests {
             ("daemon", "no-such-group", "no group `no-such-group`"),
             ("4294967295", "", "no user `4294967295`"),
         ] {
-            let told = Owner::look_up(user, group).unwrap_err();
+            let told = Owner::look_up(user, group).unwrap_err().to_string();
             assert!(told.contains(lacks), "{told}");
         }
-        assert_eq!(Owner::find("", ""), Ok(None));
+        assert_eq!(Owner::find("", "").unwrap(), None);
     }
 }

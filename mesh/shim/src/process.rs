@@ -24,6 +24,7 @@ use hedgerow_core::service::health::Health;
 use rustix::event::PollFlags;
 use rustix::process::geteuid;
 
+use super::CheckError;
 use super::cgroup::{self, Cgroup};
 use super::client::{ClientError, Connection, after, ready_before};
 use super::handle::{ANSWER_WAIT, Handle};
@@ -300,13 +301,13 @@ impl ProcessRuntime {
     ///
     /// # Errors
     /// Why it could not, for users.
-    pub fn check(&self, sought: Sought, files: &Files) -> Result<(), String> {
+    pub fn check(&self, sought: Sought, files: &Files) -> Result<(), CheckError> {
         match self.owner.clone() {
             Some(owner) if geteuid().is_root() => {
                 let (data, sockets) = (self.data.clone(), files.dir().to_owned());
                 Rehearsal { owner, data, sockets, sought }.run(&self.program)
             }
-            _ => sought.find(),
+            _ => Ok(sought.find()?),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! the service's own folder, any other one along `PATH`. A program that is found may still fail. One that is
 //! not found never runs.
 
+use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Access, access};
@@ -24,12 +25,48 @@ pub struct Sought {
     pub path: Option<String>,
 }
 
+/// Why the program of a service cannot be started.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProgramError {
+    /// No folder of `PATH` has the program.
+    #[error("cannot run {command}: no such program in {path}")]
+    NotInPath {
+        /// The program, as the specification names it.
+        command: String,
+        /// The value of `PATH`.
+        path: String,
+    },
+    /// The file is missing, or cannot be executed.
+    #[error("cannot run {command}{}: {source}", looked_up(folder.as_deref()))]
+    NotExecutable {
+        /// The program, as the specification names it.
+        command: String,
+        /// The folder in which a relative path was looked up.
+        folder: Option<PathBuf>,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// The program is a script without an interpreter.
+    #[error("cannot run {command}: {fault}")]
+    Script {
+        /// The program, as the specification names it.
+        command: String,
+        /// What is wrong with the script.
+        fault: String,
+    },
+}
+
+fn looked_up(folder: Option<&Path>) -> String {
+    folder.map(|folder| format!(" (looked up in {})", folder.display())).unwrap_or_default()
+}
+
 impl Sought {
     /// Whether this process could start it.
     ///
     /// # Errors
     /// As [`find`].
-    pub(crate) fn find(&self) -> Result<(), String> {
+    pub(crate) fn find(&self) -> Result<(), ProgramError> {
         find(&self.program, &self.folder, self.state.as_deref(), self.path.as_deref())
     }
 }
@@ -46,7 +83,7 @@ fn find(
     folder: &Path,
     state: Option<&str>,
     path: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), ProgramError> {
     let plain = |path: &Path| -> PathBuf {
         path.components().filter(|part| *part != Component::CurDir).collect()
     };
@@ -62,19 +99,20 @@ fn find(
         };
         return match along(path, folder, Path::new(command)) {
             Some(_) => without_fault(command, folder, Some(path)),
-            None => Err(format!("cannot run {command}: no such program in {path}")),
+            None => {
+                Err(ProgramError::NotInPath { command: command.to_owned(), path: path.to_owned() })
+            }
         };
     }
     let inside = |state: &str| plain(&folder.join(command)).starts_with(plain(&folder.join(state)));
     if state.is_some_and(inside) {
         return Ok(());
     }
-    let looked = match command.starts_with('/') {
-        true => String::new(),
-        false => format!(" (looked up in {})", folder.display()),
-    };
-    can_run(&folder.join(command))
-        .map_err(|error| format!("cannot run {command}{looked}: {error}"))?;
+    can_run(&folder.join(command)).map_err(|source| ProgramError::NotExecutable {
+        command: command.to_owned(),
+        folder: (!command.starts_with('/')).then(|| folder.to_owned()),
+        source,
+    })?;
     without_fault(command, folder, path)
 }
 
@@ -86,7 +124,7 @@ pub(crate) fn without_fault(
     command: &str,
     folder: &Path,
     path: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), ProgramError> {
     let own = std::env::var("PATH").ok();
     let Some(path) = path.or(own.as_deref()) else { return Ok(()) };
     let found = match command.contains('/') {
@@ -95,7 +133,7 @@ pub(crate) fn without_fault(
     };
     let is_program = |name: &Path| along(path, folder, name).is_some();
     match found.and_then(|found| script::fault(&found, is_program)) {
-        Some(fault) => Err(format!("cannot run {command}: {fault}")),
+        Some(fault) => Err(ProgramError::Script { command: command.to_owned(), fault }),
         None => Ok(()),
     }
 }
@@ -106,9 +144,9 @@ fn along(path: &str, folder: &Path, program: &Path) -> Option<PathBuf> {
     places.find(|place| can_run(place).is_ok())
 }
 
-fn can_run(program: &Path) -> std::io::Result<()> {
+fn can_run(program: &Path) -> io::Result<()> {
     if program.is_dir() {
-        return Err(std::io::Error::from(std::io::ErrorKind::IsADirectory));
+        return Err(io::Error::from(io::ErrorKind::IsADirectory));
     }
     Ok(access(program, Access::EXEC_OK)?)
 }
@@ -134,19 +172,19 @@ mod tests {
         let at = folder.join("tool");
         let found = |command: &str| find(command, &folder, Some("state"), None);
 
-        assert!(found("./tool").unwrap_err().contains("No such file"));
+        assert!(found("./tool").unwrap_err().to_string().contains("No such file"));
         fs::write(&at, "#!/bin/sh\n").unwrap();
         fs::set_permissions(&at, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(found("./tool").unwrap_err().contains("denied"));
+        assert!(found("./tool").unwrap_err().to_string().contains("denied"));
         fs::set_permissions(&at, fs::Permissions::from_mode(0o755)).unwrap();
-        assert_eq!(found("./tool"), Ok(()));
-        assert!(found("..").unwrap_err().contains("no such program"));
-        assert!(found("./").unwrap_err().contains("directory"));
+        found("./tool").unwrap();
+        assert!(found("..").unwrap_err().to_string().contains("no such program"));
+        assert!(found("./").unwrap_err().to_string().contains("directory"));
 
-        assert_eq!(found("sh"), Ok(()));
+        found("sh").unwrap();
         let nowhere = find("sh", &folder, None, Some("/nonexistent"));
-        assert!(nowhere.unwrap_err().contains("/nonexistent"));
-        assert_eq!(find("tool", &folder, None, Some(".")), Ok(()));
+        assert!(nowhere.unwrap_err().to_string().contains("/nonexistent"));
+        find("tool", &folder, None, Some(".")).unwrap();
         fs::remove_dir_all(&folder).unwrap();
     }
 
@@ -154,12 +192,12 @@ mod tests {
     fn what_comes_with_the_state_is_not_looked_for() {
         let folder = scratch("state");
         let found = |state| find("./state/bin/tool", &folder, state, None);
-        assert_eq!(found(Some("state")), Ok(()));
-        assert_eq!(found(Some("./state/")), Ok(()));
+        found(Some("state")).unwrap();
+        found(Some("./state/")).unwrap();
         assert!(found(Some("stat")).is_err());
         let absolute = folder.join("state/tool").display().to_string();
-        assert_eq!(find(&absolute, &folder, Some("state"), None), Ok(()));
-        assert_eq!(find("${HOME}/tool", &folder, None, None), Ok(()));
+        find(&absolute, &folder, Some("state"), None).unwrap();
+        find("${HOME}/tool", &folder, None, None).unwrap();
         assert!(found(None).is_err());
         fs::remove_dir_all(&folder).unwrap();
     }

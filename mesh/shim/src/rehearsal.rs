@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::contain::Own;
 use super::instance::{DataFolder, Files};
-use super::owner::Owner;
-use super::program::Sought;
+use super::owner::{Owner, OwnerError};
+use super::program::{ProgramError, Sought};
 use super::view::View;
 
 /// What a start would need.
@@ -26,14 +26,37 @@ pub(crate) struct Rehearsal {
     pub(crate) sought: Sought,
 }
 
+/// Why a service could not be started on this board.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    /// Its program cannot be started.
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+    /// Its user cannot reach its folder.
+    #[error(transparent)]
+    Owner(#[from] OwnerError),
+    /// The process that tries it as this user gave no result.
+    #[error("cannot try it as user `{0}`: {1}")]
+    NoResult(String, #[source] io::Error),
+    /// That process could not become this user.
+    #[error("cannot become user `{0}`: {1}")]
+    Assume(String, #[source] io::Error),
+    /// That process could not read its input.
+    #[error("not a rehearsal: {0}")]
+    Input(#[source] serde_json::Error),
+    /// One of the other errors, as that process has printed it.
+    #[error("{0}")]
+    Reported(String),
+}
+
 impl Rehearsal {
     /// Blocks until the other process has ended. `shim`: the program of the shims.
     ///
     /// # Errors
     /// Why the service could not be started, for users.
-    pub(crate) fn run(&self, shim: &Path) -> Result<(), String> {
-        let failed =
-            |error: io::Error| format!("cannot try it as user `{}`: {error}", self.owner.name());
+    pub(crate) fn run(&self, shim: &Path) -> Result<(), CheckError> {
+        let failed = |error| CheckError::NoResult(self.owner.name().to_owned(), error);
         let mut child = Command::new(shim)
             .args(["shim", "--rehearse"])
             .stdin(Stdio::piped())
@@ -46,12 +69,12 @@ impl Rehearsal {
             let _ = stdin.write_all(serde_json::json!(self).to_string().as_bytes());
         }
         let ended = child.wait_with_output().map_err(failed)?;
-        serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| {
-            Err(failed(io::Error::other(format!("it ended with {}", ended.status))))
-        })
+        let result: Result<(), _> = serde_json::from_slice(&ended.stdout)
+            .map_err(|_| failed(io::Error::other(format!("it ended with {}", ended.status))))?;
+        result.map_err(CheckError::Reported)
     }
 
-    fn perform(&self) -> Result<(), String> {
+    fn perform(&self) -> Result<(), CheckError> {
         let view = self.data.as_ref().and_then(|data| {
             let files = Files::new(&self.sockets).ok()?;
             Some(View::of(
@@ -61,13 +84,12 @@ impl Rehearsal {
                 std::slice::from_ref(&self.sought.program),
             ))
         });
-        let cannot =
-            |error: io::Error| format!("cannot become user `{}`: {error}", self.owner.name());
+        let cannot = |error| CheckError::Assume(self.owner.name().to_owned(), error);
         Own::take(view.as_ref()).map_err(cannot)?;
         self.owner.assume(false).map_err(cannot)?;
         let data = self.data.as_ref().map(|data| data.path.as_path());
         self.owner.reaches(&self.sought.folder, data)?;
-        self.sought.find()
+        Ok(self.sought.find()?)
     }
 }
 
@@ -75,8 +97,8 @@ impl Rehearsal {
 pub(crate) fn main() -> ExitCode {
     let result = match serde_json::from_reader::<_, Rehearsal>(io::stdin()) {
         Ok(rehearsal) => rehearsal.perform(),
-        Err(error) => Err(format!("not a rehearsal: {error}")),
+        Err(error) => Err(CheckError::Input(error)),
     };
-    println!("{}", serde_json::json!(result));
+    println!("{}", serde_json::json!(result.map_err(|error| error.to_string())));
     ExitCode::SUCCESS
 }

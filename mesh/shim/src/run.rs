@@ -18,7 +18,7 @@ use super::cgroup::Cgroup;
 use super::contain;
 use super::frames::{Frames, frame};
 use super::init::{GATE_BYTES_MAX, Gate, Release, Report, SELF};
-use super::instance::{Files, Instance};
+use super::instance::{Files, Instance, InstanceError};
 use super::peers::would_wait;
 use super::tree;
 use super::view::View;
@@ -51,16 +51,39 @@ pub(crate) enum Source {
     Err,
 }
 
+/// Why the process of a service was not started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SpawnError {
+    #[error("the user namespace was made but could not be set up: {0}")]
+    UserNamespace(#[source] io::Error),
+    #[error("no socket for the init: {0}")]
+    Socket(#[source] io::Error),
+    #[error("cannot spawn shim-init: {0}")]
+    Init(#[source] io::Error),
+    #[error("shim-init has no output pipes")]
+    NoPipes,
+    #[error("no pidfd for shim-init (Linux 5.3 has them): {0}")]
+    Pidfd(#[source] rustix::io::Errno),
+    #[error("shim-init does not listen: {0}")]
+    Prepare(#[source] io::Error),
+    #[error(transparent)]
+    Command(#[from] InstanceError),
+    #[error("lease file: {0}")]
+    Lease(#[source] io::Error),
+    #[error("the command does not fit through the gate: {0}")]
+    Release(#[source] io::Error),
+}
+
 impl Run {
     /// Creates the namespaces, the cgroup and the init, and tells the init to create the held process.
     ///
-    /// `other_user`: the service may run as another user than the shim. The error says what was tried.
+    /// `other_user`: the service may run as another user than the shim.
     pub(crate) fn spawn(
         instance: &Instance,
         files: &Files,
         view: Option<View>,
         other_user: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SpawnError> {
         // The cgroup comes before the user namespace: afterwards the host's files may be out of reach.
         let name =
             format!("{}-{}-{}", instance.service, instance.ordinal, getpid().as_raw_nonzero());
@@ -81,28 +104,27 @@ impl Run {
         cgroup: Option<Cgroup>,
         view: Option<View>,
         other_user: bool,
-    ) -> Result<Self, String> {
-        let failed = |what: &'static str| move |error| format!("{what}: {error}");
-        let mut containment = contain::enter(instance.isolate_pids, other_user)
-            .map_err(failed("the user namespace was made but could not be set up"))?;
-        let (mut gate, theirs) = UnixStream::pair().map_err(failed("no socket for the init"))?;
+    ) -> Result<Self, SpawnError> {
+        let mut containment =
+            contain::enter(instance.isolate_pids, other_user).map_err(SpawnError::UserNamespace)?;
+        let (mut gate, theirs) = UnixStream::pair().map_err(SpawnError::Socket)?;
         let mut command = Command::new(SELF);
         command.arg("shim-init").stdin(OwnedFd::from(theirs));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         if containment.pid_namespace {
             command.arg("--contained");
         }
-        let mut child = command.spawn().map_err(failed("cannot spawn shim-init"))?;
+        let mut child = command.spawn().map_err(SpawnError::Init)?;
         let init = Pid::from_child(&child);
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
-            return Err("shim-init has no output pipes".to_owned());
+            return Err(SpawnError::NoPipes);
         };
         let unblocked = rustix::io::ioctl_fionbio(&out, true)
             .and_then(|()| rustix::io::ioctl_fionbio(&err, true))
             .and_then(|()| rustix::io::ioctl_fionbio(&gate, true));
         let init_fd = unblocked
             .and_then(|()| pidfd_open(init, PidfdFlags::empty()))
-            .map_err(|error| format!("no pidfd for shim-init (Linux 5.3 has them): {error}"))?;
+            .map_err(SpawnError::Pidfd)?;
         // The init joins the cgroup before it spawns anything, so its children are in the cgroup too.
         let cgroup = cgroup.filter(|cgroup| match cgroup.add(init) {
             Ok(()) => true,
@@ -116,8 +138,7 @@ impl Run {
             containment.memory_limited = cgroup.memory_limited;
             containment.pids_limited = cgroup.pids_limited;
         }
-        gate.write_all(&frame(&Gate::Prepare(view)))
-            .map_err(failed("shim-init does not listen"))?;
+        gate.write_all(&frame(&Gate::Prepare(view))).map_err(SpawnError::Prepare)?;
         let frames = Frames::new(GATE_BYTES_MAX);
         Ok(Self {
             init,
@@ -172,11 +193,9 @@ impl Run {
     }
 
     /// Lets the held process run, unless the lease clock has reached `run_until_ns`.
-    pub(crate) fn release(&mut self, release: Release) -> Result<(), String> {
+    pub(crate) fn release(&mut self, release: Release) -> Result<(), SpawnError> {
         self.released = true;
-        self.gate
-            .write_all(&frame(&Gate::Release(release)))
-            .map_err(|error| format!("the command does not fit through the gate: {error}"))
+        self.gate.write_all(&frame(&Gate::Release(release))).map_err(SpawnError::Release)
     }
 
     /// Reads once from one source; `None` if there is nothing now, or never again.

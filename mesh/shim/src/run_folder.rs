@@ -21,18 +21,34 @@ use rustix::process::geteuid;
 use super::instance::LOCK;
 use super::scope::SYSTEMD;
 
-/// Makes the folder for the agent with this data folder and node id, or finds it. The error says why there is
-/// none.
-pub fn open(data: &Path, node: &str) -> Result<PathBuf, String> {
-    let name = name(data, node).map_err(|error| format!("{}: {error}", data.display()))?;
-    let mut why = Vec::new();
+/// Why there is no folder on tmpfs.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunFolderError {
+    /// The data folder, from which the name comes, cannot be read.
+    #[error("{}: {}", .0.display(), .1)]
+    DataFolder(PathBuf, #[source] io::Error),
+    /// Each place that was tried, with its error.
+    #[error("{}", list(.0))]
+    NoPlace(Vec<(&'static str, io::Error)>),
+}
+
+fn list(tried: &[(&str, io::Error)]) -> String {
+    tried.iter().map(|(place, error)| format!("{place}: {error}")).collect::<Vec<_>>().join("; ")
+}
+
+/// Makes the folder for the agent with this data folder and node id, or finds it.
+pub fn open(data: &Path, node: &str) -> Result<PathBuf, RunFolderError> {
+    let name =
+        name(data, node).map_err(|error| RunFolderError::DataFolder(data.to_owned(), error))?;
+    let mut tried = Vec::new();
     for place in places() {
         match open_in(Path::new(place), &name) {
             Ok(folder) => return Ok(folder),
-            Err(error) => why.push(format!("{place}: {error}")),
+            Err(error) => tried.push((place, error)),
         }
     }
-    Err(why.join("; "))
+    Err(RunFolderError::NoPlace(tried))
 }
 
 /// Whether a shim still runs that has its files in this folder.

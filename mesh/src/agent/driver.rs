@@ -32,7 +32,7 @@ use super::remote::{self, Remote};
 use super::restart::Restart;
 use super::services::Services;
 use crate::agent::error::RunError;
-use crate::board::journal::Worker;
+use crate::board::journal::{Persisted, Worker};
 
 /// How often the board's clock of day and its interfaces are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
@@ -76,6 +76,8 @@ pub(crate) struct State {
     connected: BTreeSet<NodeId>,
     /// A member is up or down, so services may be reached or not.
     members_changed: bool,
+    /// Whether the input that is being handled [is routine](Services::is_routine).
+    is_routine: bool,
     halted: Option<String>,
 }
 
@@ -110,9 +112,7 @@ impl Driver {
                     self.swarm.shutdown().await;
                     return Ok(());
                 }
-                Some((op, result)) = self.journal.answer() => {
-                    self.input(Input::Persisted { op, result });
-                }
+                Some(answer) = self.journal.answer() => self.input(persisted(answer)),
                 ready = timer.readable_mut() => {
                     let mut ready = ready.map_err(RunError::Timer)?;
                     ready.get_inner_mut().clear();
@@ -184,8 +184,10 @@ impl Driver {
     fn input(&mut self, input: Input) {
         let now = Time(clock::now_ns());
         self.record(now, Some(&input));
+        self.state.is_routine = self.services.is_routine(&input);
         self.node.handle_input(now, input, &mut self.state.effects);
         self.carry_out();
+        self.state.is_routine = false;
     }
 
     fn record(&mut self, now: Time, input: Option<&Input>) {
@@ -213,8 +215,7 @@ impl Driver {
                 Effect::Send { to, message } => self.send(to, &message),
                 Effect::Persist { op, record } => {
                     let told = self.journal.persist(op, record).into_iter();
-                    let told = told.map(|(op, result)| Input::Persisted { op, result });
-                    self.state.backlog.extend(told);
+                    self.state.backlog.extend(told.map(persisted));
                 }
                 Effect::Reply { op, reply } => {
                     if let Some(answer) = self.state.waiting.remove(&op) {
@@ -250,7 +251,7 @@ impl Driver {
             Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
         );
         let text = self.told(&event);
-        self.observer.event(event, text);
+        self.observer.event(event, text, self.state.is_routine);
     }
 
     fn send(&mut self, to: NodeId, message: &Message) {
@@ -374,4 +375,8 @@ fn readable(timer: clock::Timer) -> std::io::Result<AsyncFd<clock::Timer>> {
     // SAFETY: the timer owns its descriptor, always returns that one, and is owned by the `AsyncFd`,
     // which deregisters it before dropping it.
     Ok(unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) }?)
+}
+
+fn persisted((op, result): Persisted) -> Input {
+    Input::Persisted { op, result: result.map_err(|error| error.to_string()) }
 }

@@ -56,6 +56,10 @@ impl Services {
         match news {}
     }
 
+    pub(super) fn is_routine(&self, _: &Input) -> bool {
+        false
+    }
+
     pub(super) fn carry_out(&mut self, effect: Effect, _: &Node, _: &Swarm) -> Option<Input> {
         let why = NO_SERVICES.to_owned();
         Some(match effect {

@@ -10,8 +10,6 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Event, PublishedView};
-use hedgerow_core::interface::report::BEING_STARTED;
-use hedgerow_core::service::exit::Exit;
 use hedgerow_network::publish::Places;
 use serde::Serialize;
 use tokio::sync::{broadcast, watch};
@@ -141,11 +139,12 @@ impl Observer {
         self.moves.send_if_modified(|known| std::mem::replace(known, moves) != moves)
     }
 
-    /// Tells everybody who listens. `text` is the event as a sentence.
-    pub(crate) fn event(&self, event: Event, text: String) {
+    /// Tells everybody who listens. `text` is the event as a sentence. `is_routine`: the cause of the event
+    /// belongs to each planned move.
+    pub(crate) fn event(&self, event: Event, text: String, is_routine: bool) {
         match Kind::of(&event) {
-            Some((kind, node)) => self.log_rarely(level(&event), kind, node, &text),
-            None => log(level(&event), &text),
+            Some((kind, node)) => self.log_rarely(level(&event, is_routine), kind, node, &text),
+            None => log(level(&event, is_routine), &text),
         }
         if let Event::Topic { topic, from, body } = &event {
             self.published(topic, *from, body, false);
@@ -307,11 +306,10 @@ fn is_alike(new: &Event, old: &Event) -> bool {
 }
 
 /// How much an event matters to whoever reads the log.
-fn level(event: &Event) -> Level {
+fn level(event: &Event, is_routine: bool) -> Level {
     match event {
-        // These two belong to each planned move.
-        Event::Ended { why, .. } if *why == Exit::Stopped.to_string() => Level::INFO,
-        Event::CopyFailed { why, .. } if why.ends_with(BEING_STARTED) => Level::DEBUG,
+        Event::Ended { .. } if is_routine => Level::INFO,
+        Event::CopyFailed { .. } if is_routine => Level::DEBUG,
         Event::Halted { .. }
         | Event::SplitRan { .. }
         | Event::Orphaned { .. }
@@ -394,7 +392,7 @@ mod tests {
     #[test]
     fn a_copy_each_second_displaces_nothing_else_from_what_is_kept() {
         let observer = Observer::new();
-        let tell = |event| observer.event(event, String::new());
+        let tell = |event| observer.event(event, String::new(), false);
         let copied = |seq, by| Event::Copied { instance: "kv".to_owned(), epoch: 1, seq, by };
         let (one, two) =
             (Keypair::from_seed(&[1; 32]).public(), Keypair::from_seed(&[2; 32]).public());
@@ -414,7 +412,7 @@ mod tests {
     #[test]
     fn copies_that_fail_again_and_again_are_told_until_one_arrives() {
         let observer = Observer::new();
-        let tell = |event| observer.event(event, String::new());
+        let tell = |event| observer.event(event, String::new(), false);
         let fails = |why: usize| {
             let (instance, why) = ("kv".to_owned(), format!("the disk is full {why}"));
             tell(Event::CopyFailed { instance, why });

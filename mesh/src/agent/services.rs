@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hedgerow_core::base::id::{Keypair, NodeId};
-use hedgerow_core::interface::io::{Effect, Input, PublishedView};
+use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::node::Node;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_network::names::{self, Names};
@@ -109,6 +109,16 @@ impl Services {
         }
     }
 
+    /// Whether this input is an end or a failed capture that belongs to each planned move. The event that follows from
+    /// it has only a text. Call it once for each input.
+    pub(super) fn is_routine(&self, input: &Input) -> bool {
+        match input {
+            Input::Captured { instance, id, .. } => self.copies.take_too_early(instance, *id),
+            Input::Workload { report: Report::Ended { exit, .. }, .. } => *exit == Exit::Stopped,
+            _ => false,
+        }
+    }
+
     /// Carries out an effect about an instance or its states. Returns the result if it is known at once.
     pub(super) fn carry_out(
         &mut self,
@@ -148,7 +158,8 @@ impl Services {
                 let folder = self.workloads.folder(&instance);
                 let freezer = self.workloads.workers().freezer(&instance, freeze);
                 let begun = self.copies.capture(&instance, (id, unless), folder, freeze, freezer);
-                return begun.err().map(|why| Input::Captured { instance, id, result: Err(why) });
+                let result = Err(begun.err()?.to_string());
+                return Some(Input::Captured { instance, id, result });
             }
             Effect::Thaw { instance } => self.workloads.thaw(&instance),
             Effect::Serve { instance, to } => self.copies.serve(instance, to),

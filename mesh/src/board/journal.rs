@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use hedgerow_core::base::id::OpId;
@@ -24,7 +24,19 @@ pub(crate) const QUEUE_MAX: usize = 8192;
 const BATCH_MAX: usize = 256;
 
 /// An answer of the worker: the record of this operation is durable, or never will be.
-pub(crate) type Persisted = (OpId, Result<(), String>);
+pub(crate) type Persisted = (OpId, Result<(), PersistError>);
+
+/// Why a record will never be durable.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum PersistError {
+    #[error("the disk does not keep up")]
+    Behind,
+    #[error("its thread has ended")]
+    Ended,
+    /// All records of a batch share the error.
+    #[error("{}: {source}; {}", path.display(), next_step(source))]
+    Write { path: PathBuf, source: Arc<io::Error> },
+}
 
 /// The driver's handle of a running worker.
 #[derive(Debug)]
@@ -40,9 +52,9 @@ impl Worker {
         let gone = match self.records.try_send((op, record)) {
             Ok(()) => return Vec::new(),
             Err(TrySendError::Full(_)) => {
-                return vec![(op, Err("the disk does not keep up".into()))];
+                return vec![(op, Err(PersistError::Behind))];
             }
-            Err(TrySendError::Closed(_)) => (op, Err("its thread has ended".into())),
+            Err(TrySendError::Closed(_)) => (op, Err(PersistError::Ended)),
         };
         let mut told: Vec<Persisted> =
             std::iter::from_fn(|| self.answers.try_recv().ok()).collect();
@@ -152,7 +164,10 @@ impl Journal {
         let mut batch = Vec::new();
         while queue.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
             let (ops, records): (Vec<OpId>, Vec<Record>) = batch.drain(..).unzip();
-            let result = self.append(&records).map_err(|error| describe(&self.path, &error));
+            let result = self.append(&records).map_err(|error| PersistError::Write {
+                path: self.path.clone(),
+                source: Arc::new(error),
+            });
             let failed = result.is_err();
             for op in ops {
                 if answers.blocking_send((op, result.clone())).is_err() {
@@ -177,14 +192,13 @@ impl Journal {
     }
 }
 
-fn describe(path: &Path, error: &io::Error) -> String {
-    let next = match error.kind() {
+fn next_step(error: &io::Error) -> &'static str {
+    match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "free some space and start this node again; nothing that was promised is lost"
         }
         _ => "check the disk and start this node again",
-    };
-    format!("{}: {error}; {next}", path.display())
+    }
 }
 
 #[cfg(test)]
@@ -241,11 +255,13 @@ mod tests {
         let (records, queue) = mpsc::channel(1);
         let (answer, answers) = mpsc::channel(2);
         let mut worker = Worker { records, answers };
-        assert_eq!(worker.persist(OpId(1), record(1)), []);
-        answer.try_send((OpId(1), Err("the disk is full".to_owned()))).unwrap();
+        assert!(worker.persist(OpId(1), record(1)).is_empty());
+        let source = Arc::new(io::ErrorKind::StorageFull.into());
+        let full = PersistError::Write { path: "journal".into(), source };
+        answer.try_send((OpId(1), Err(full))).unwrap();
         drop(queue);
         let told = worker.persist(OpId(2), record(2));
-        assert_eq!(told[0], (OpId(1), Err("the disk is full".to_owned())));
+        assert!(matches!(told[0], (OpId(1), Err(PersistError::Write { .. }))), "{told:?}");
         assert_eq!(told.len(), 2, "the second one is answered, too");
     }
 

@@ -10,6 +10,7 @@ mod snapshot;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use hedgerow_containers::memory::still::StillError;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
@@ -18,12 +19,17 @@ use hedgerow_replication::capture::{CaptureError, CaptureReport, Look, OpenFiles
 use hedgerow_replication::manifest::ManifestError;
 use hedgerow_replication::store::{Draft, StoreError};
 use hedgerow_replication::{Layer, SealedManifest};
+use hedgerow_shim::client::ClientError;
+use hedgerow_shim::handle::START_WAIT;
+#[cfg(feature = "containers")]
+use hedgerow_shim::wire::{Refusal, Reply};
 
 use self::priority::Raised;
 use super::emptied::Weight;
 use super::folder::{FolderError, Mark, in_use};
 use super::snapshots::{NoSnapshot, leads_here};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+use crate::hosted::Fault;
 
 /// Freezes a service.
 pub(crate) trait Freezer {
@@ -33,7 +39,7 @@ pub(crate) trait Freezer {
     ///
     /// # Errors
     /// Why the service runs on, for users.
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String>;
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError>;
 }
 
 /// A frozen service.
@@ -44,6 +50,43 @@ pub(crate) trait Frozen {
     fn stays(&self) -> bool;
     /// Lets the service go on.
     fn thaw(&self);
+}
+
+/// Why a service runs on although a capture needs it frozen.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FreezeError {
+    /// This is no fault: the next capture follows soon.
+    #[error("it is being started")]
+    BeingStarted,
+    #[error("it is busy with other orders")]
+    Busy,
+    #[error("it is no process")]
+    NoProcess,
+    #[error("its shim did not answer within {START_WAIT:?}")]
+    Timeout,
+    #[error(transparent)]
+    Shim(ClientError),
+    #[error("{0}")]
+    Refused(Refusal),
+    #[error("its shim answered {0:?}")]
+    Unexpected(Box<Reply>),
+    #[error("its checkpoint failed: {0}")]
+    Checkpoint(#[source] Fault),
+    #[error("its checkpoint panicked")]
+    CheckpointPanicked,
+    #[cfg(feature = "containers")]
+    #[error(transparent)]
+    Containers(StillError),
+}
+
+#[cfg(feature = "containers")]
+impl From<StillError> for FreezeError {
+    fn from(error: StillError) -> Self {
+        match error {
+            StillError::BeingStarted => Self::BeingStarted,
+            error => Self::Containers(error),
+        }
+    }
 }
 
 /// Why there is no new state.
@@ -58,10 +101,16 @@ pub(crate) enum CaptureFailure {
     LostPower,
     /// The service could not be frozen.
     #[error("it could not be frozen: {0}")]
-    NotFrozen(String),
+    NotFrozen(#[source] FreezeError),
     /// The service ran while its files were read.
     #[error("{0}")]
     Moved(String),
+    /// The queue of the store is full.
+    #[error("the disk does not keep up")]
+    Behind,
+    /// The capture has panicked.
+    #[error("the capture failed badly: see the log")]
+    Panicked,
     /// The mark could not be read.
     #[error(transparent)]
     Folder(#[from] FolderError),

@@ -28,8 +28,8 @@ use tokio::sync::{Notify, Semaphore};
 use super::capture::state_bytes;
 use super::emptied::Weight;
 use super::messages::{
-    HELD_MAX, HeldState, Incoming, ONLY_SEGMENTS, Outgoing, Request, Response, SILENCE_MAX,
-    VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
+    HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_MAX, VERSION,
+    VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, named};
@@ -311,11 +311,12 @@ impl Channel {
             (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
             let want = Want { version: self.version, ..want.clone() };
             self.outgoing.send(&Request::Want(Box::new(want))).await?;
-            match self.answer(first_wait).await? {
-                Response::Refused(why) if self.version == VERSION && &*why == ONLY_SEGMENTS => {
+            let answer = self.answer(first_wait).await?;
+            match answer.refusal() {
+                Some(RefusalCode::OnlySegments) if self.version == VERSION => {
                     self.version = VERSION_OF_SEGMENTS;
                 }
-                answer => return Ok(answer),
+                _ => return Ok(answer),
             }
         }
     }

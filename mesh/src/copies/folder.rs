@@ -89,6 +89,12 @@ pub(crate) enum FolderError {
     /// The folder is not the one in which the service ran.
     #[error("{0}")]
     Missing(String),
+    /// The folder is not there for a start that is still to come.
+    #[error("its state cannot get to its place: {0}")]
+    Unreachable(String),
+    /// The folder is a link to this path, whose parent is missing.
+    #[error("its state folder is a link to {}, and its disk is missing", .0.display())]
+    BrokenLink(PathBuf),
     /// A disk is mounted on the folder, so its files cannot be renamed.
     #[error(
         "{folder} has files of {whose}, and they cannot be set aside because a disk is mounted there: copy what you \

@@ -118,6 +118,26 @@ pub(super) enum Response {
     },
 }
 
+/// The code of a [`Response::Refused`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RefusalCode {
+    /// The peer knows only [`VERSION_OF_SEGMENTS`].
+    OnlySegments,
+    /// A reason that is only shown.
+    Other,
+}
+
+impl Response {
+    /// The code of a refusal. Released boards send only a text, so this is the one place that reads it.
+    pub(super) fn refusal(&self) -> Option<RefusalCode> {
+        match self {
+            Self::Refused(why) if &**why == ONLY_SEGMENTS => Some(RefusalCode::OnlySegments),
+            Self::Refused(_) => Some(RefusalCode::Other),
+            _ => None,
+        }
+    }
+}
+
 /// Why a stream cannot be used any more.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -23,7 +23,7 @@ use hedgerow_replication::delta::{DeltaError, Index};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::{ManifestHash, SealedManifest, Store};
 use hedgerow_sys::clock;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::efforts::Efforts;
@@ -41,7 +41,21 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 const WAIT_EVERY: Duration = Duration::from_millis(500);
 /// Bytes written at once. A heartbeat may always have to wait for so many.
 const PIECE_BYTES: usize = 16 << 10;
-const NOT_ALLOWED: &str = "this board gives no states of that instance to you now";
+
+/// Why a request is refused. The peer gets the text.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("this board speaks version {VERSION} of the bulk protocol")]
+    Version,
+    #[error("this board gives no states of that instance to you now")]
+    NotAllowed,
+    #[error("there are no states of that instance here")]
+    NoStates,
+    #[error(transparent)]
+    Closed(#[from] AcquireError),
+    #[error(transparent)]
+    Pack(#[from] PackError),
+}
 
 /// Why a state cannot be sent.
 #[derive(Debug, thiserror::Error)]
@@ -130,16 +144,16 @@ impl Server {
     }
 
     /// Waits for the turn of a request, or says why it is refused.
-    async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, String> {
+    async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, Refusal> {
         if want.version < VERSION_OF_SEGMENTS {
-            return Err(format!("this board speaks version {VERSION} of the bulk protocol"));
+            return Err(Refusal::Version);
         }
         if !self.may(&want.instance, &peer) {
-            return Err(NOT_ALLOWED.to_owned());
+            return Err(Refusal::NotAllowed);
         }
-        let _turn = self.turns.acquire().await.map_err(|error| error.to_string())?;
+        let _turn = self.turns.acquire().await?;
         let Some(queue) = self.store_workers.known(&want.instance) else {
-            return Err("there are no states of that instance here".to_owned());
+            return Err(Refusal::NoStates);
         };
         Ok(Sending { server: self, peer, want, queue, _turn })
     }
@@ -180,7 +194,7 @@ impl Sending<'_> {
     async fn pack<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut StoreWorker) -> Result<T, PackError> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, Refusal> {
         let id = self.want.id;
         let packed = self.queue.run(move |worker| {
             let packed = work(worker);
@@ -189,7 +203,7 @@ impl Sending<'_> {
             }
             packed
         });
-        packed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        Ok(packed.await.map_err(PackError::from)??)
     }
 }
 
@@ -204,8 +218,8 @@ pub(super) fn states_of(
     Ok((new, common.and_then(|state| store.manifest(STATES, state.ckpt).ok())))
 }
 
-async fn refuse(outgoing: &mut Outgoing, why: &str) -> Result<(), WireError> {
-    outgoing.send(&Response::Refused(Text::capped(why))).await
+async fn refuse(outgoing: &mut Outgoing, why: &Refusal) -> Result<(), WireError> {
+    outgoing.send(&Response::Refused(Text::capped(&why.to_string()))).await
 }
 
 /// Receives credit until the peer has consumed these bytes.

@@ -71,7 +71,7 @@ impl Freezer for NothingRuns {
         OpenFiles::none()
     }
 
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String> {
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, super::capture::FreezeError> {
         Ok(None)
     }
 }

@@ -17,22 +17,22 @@ use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance;
 use hedgerow_shim::view::RUNS_CONTAINERS;
 
+use super::Images;
+use super::error::StartError;
 use super::in_process::{self, InProcess};
 use super::processes::Processes;
 use super::shims::Shims;
 use super::state::State;
 use super::worker::Thread;
-use super::{Images, NO_CONTAINERS};
 use crate::runtime::hosts::Hosts;
 
-const NO_SHIM: &str = "the program on this board runs no processes: it was started without a shim";
 /// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
 pub(super) const STEADY: Duration = Duration::from_secs(2);
 
 /// One way to run services. Each call has a thread of its own, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
     /// Finds out whether this board could start the service, and fetches what a start needs. None: that is not known yet.
-    fn check(&self, job: &Job) -> Option<Result<(), String>>;
+    fn check(&self, job: &Job) -> Option<Result<(), StartError>>;
 
     /// Runs the service from its start to its end. It must be dead when its lease ends.
     ///
@@ -78,13 +78,13 @@ pub(super) enum NotRun {
     Lost,
     /// The disk with its state is missing, and may come back. The text is for users.
     Missing(String),
-    /// Any other reason, for users.
-    Failed(String),
+    /// Any other reason.
+    Failed(StartError),
 }
 
-impl From<String> for NotRun {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+impl<E: Into<StartError>> From<E> for NotRun {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
     }
 }
 
@@ -102,16 +102,16 @@ pub(super) struct Backends {
 
 impl Backends {
     /// The runtime of a service. The error says why this program has none.
-    pub(super) fn of(&self, spec: &ServiceSpec) -> Result<Arc<dyn Backend>, String> {
+    pub(super) fn of(&self, spec: &ServiceSpec) -> Result<Arc<dyn Backend>, StartError> {
         if in_process::is_meant(spec) {
             let (hosts, tasks) = (self.hosts.clone(), self.shims.tasks.clone());
             Ok(Arc::new(InProcess { hosts, tasks }))
         } else if !self.has_shim {
-            Err(NO_SHIM.to_owned())
+            Err(StartError::NoShim)
         } else if spec.later.containers.is_empty() {
             Ok(Arc::new(Processes(self.shims.clone())))
         } else {
-            self.oci().ok_or_else(|| NO_CONTAINERS.to_owned())
+            self.oci().ok_or(StartError::NoContainers)
         }
     }
 

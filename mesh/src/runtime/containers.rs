@@ -22,6 +22,7 @@ use self::fallback::Fallback;
 use self::images::Images;
 use self::pause::WithMemory;
 use super::backend::{Backend, Job, NotRun, Run};
+use super::error::{OciError, StartError};
 use super::health::Target;
 use super::shims::{Shims, ports_of};
 use super::state::State;
@@ -34,8 +35,13 @@ pub(super) struct Oci {
 }
 
 impl Backend for Oci {
-    fn check(&self, job: &Job) -> Option<Result<(), String>> {
-        Some(self.fitting(job).and_then(|all| self.images.get(&all, &job.swarm)).map(drop))
+    fn check(&self, job: &Job) -> Option<Result<(), StartError>> {
+        Some(
+            self.fitting(job)
+                .and_then(|all| self.images.get(&all, &job.swarm))
+                .map(drop)
+                .map_err(Into::into),
+        )
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
@@ -47,7 +53,7 @@ impl Backend for Oci {
         state.prepare(job, None, thread.launch())?;
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(&job.spec, &job.folder, &job.swarm);
-        let what = self.shims.describe(job, run, plan()?).map_err(|error| error.to_string())?;
+        let what = self.shims.describe(job, run, plan()?)?;
         loop {
             fallback::note_start(&job.folder, run);
             let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
@@ -96,8 +102,8 @@ impl Backend for Oci {
 
 impl Oci {
     /// The containers of a service, if this board has the devices, the paths and the CRIU that they need.
-    fn fitting(&self, job: &Job) -> Result<Containers, String> {
-        let all = Containers::parse(&job.spec.later.containers).map_err(|it| it.to_string())?;
+    fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
+        let all = Containers::parse(&job.spec.later.containers)?;
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
             let paths = container.mounts.iter().filter_map(|mount| match &mount.source {
@@ -105,7 +111,10 @@ impl Oci {
                 Source::Volume(_) | Source::Tmpfs(_) => None,
             });
             if let Some(path) = devices.chain(paths).find(|path| !Path::new(path).exists()) {
-                return Err(format!("container {}: this board has no {path}", container.name));
+                return Err(OciError::NoPath {
+                    container: container.name.clone(),
+                    path: path.clone(),
+                });
             }
         }
         if all.memory {

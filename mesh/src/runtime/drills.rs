@@ -115,7 +115,7 @@ impl Drills {
             _ if self.cancelled.load(Ordering::Acquire) => return,
             Ok(Outcome::NoCopy) => return,
             Ok(Outcome::Works(since)) => (since, String::new(), every),
-            Err(why) => (Instant::now(), why, every.min(AGAIN_AFTER)),
+            Err(why) => (Instant::now(), why.to_string(), every.min(AGAIN_AFTER)),
         };
         let took_ms = u32::try_from((ended - began).as_millis()).unwrap_or(u32::MAX);
         match fault.is_empty() {

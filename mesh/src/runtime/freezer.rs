@@ -10,12 +10,15 @@ use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::tree;
 
 use super::workers::{Order, Worker, Workers};
-use crate::copies::capture::{Freezer, Frozen};
+use crate::copies::capture::{FreezeError, Freezer, Frozen};
 
 /// A runtime's own way to hold a service still. Without one, the shim freezes the service.
 pub(super) trait Pause: Debug + Send + Sync {
     /// As [`Freezer::freeze`]. `stays` is true as long as the service must not go on after the capture.
-    fn freeze(self: Arc<Self>, stays: Arc<AtomicBool>) -> Result<Option<Box<dyn Frozen>>, String>;
+    fn freeze(
+        self: Arc<Self>,
+        stays: Arc<AtomicBool>,
+    ) -> Result<Option<Box<dyn Frozen>>, FreezeError>;
 
     /// The service need not stay frozen.
     fn release(&self) {}
@@ -47,14 +50,14 @@ impl Freezer for OneFreezer {
         })
     }
 
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String> {
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         let Some(worker) = self.workers.launched(&self.instance) else { return Ok(None) };
         if let Some(pause) = worker.shared.pause.get() {
             return pause.clone().freeze(self.stays.clone());
         }
         let (answer, stands) = sync::sync_channel(1);
         if !worker.tell(Order::Freeze(answer)) {
-            return Err("it is busy with other orders".to_owned());
+            return Err(FreezeError::Busy);
         }
         match stands.recv_timeout(START_WAIT) {
             Ok(Ok(still)) => {
@@ -66,7 +69,7 @@ impl Freezer for OneFreezer {
             Err(sync::RecvTimeoutError::Disconnected) => Ok(None),
             Err(sync::RecvTimeoutError::Timeout) => {
                 // If it is frozen after all, its thread finds no waiting caller, and lets it go on.
-                Err(format!("its shim did not answer within {START_WAIT:?}"))
+                Err(FreezeError::Timeout)
             }
         }
     }

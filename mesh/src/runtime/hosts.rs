@@ -26,10 +26,24 @@ pub(crate) use self::live::{End, Live, Start};
 use crate::board::home::HOSTED;
 use crate::hosted::{Checkpoint, Fault, Hosted, Restored, StateError};
 
-/// Why a board that ends starts no service.
-pub(crate) const CLOSING: &str = "the program on this board is about to end";
 /// How long a program that has just started has time to register its services.
 const REGISTER_WAIT: Duration = Duration::from_secs(10);
+
+/// Why this program cannot host a service.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HostError {
+    #[error("the program on this board is about to end")]
+    Closing,
+    #[error(
+        "the program on this board hosts no service called `{name}`: let it call mesh.service(\"{name}\").host(…) \
+         when it starts, or keep the service to boards that do, by labels"
+    )]
+    Unknown { name: String },
+    #[error("it cannot be restored from its state: {0}")]
+    Restore(#[source] Fault),
+    #[error("it panicked while it was restored from its state")]
+    RestorePanicked,
+}
 
 /// What happens if a service does not stop before its lease ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,7 +106,7 @@ impl Hosts {
         restore: impl Fn(&Restored) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<(), Fault> {
         if self.is_closing() {
-            return Err(CLOSING.into());
+            return Err(HostError::Closing.into());
         }
         let folder = home.join(HOSTED).join(name);
         fs::create_dir_all(&folder).map_err(|error| StateError::io(&folder, error))?;
@@ -107,7 +121,7 @@ impl Hosts {
         let mut services = locked(&self.0.services);
         // A service may hold its `Mesh`, which holds this value. `crash` has cleared the map.
         if self.has_crashed() {
-            return Err(CLOSING.into());
+            return Err(HostError::Closing.into());
         }
         services.insert(name.to_owned(), Arc::new(service));
         self.0.registered.notify_all();
@@ -119,18 +133,18 @@ impl Hosts {
         &self,
         name: &str,
         go_on: impl Fn() -> bool,
-    ) -> Result<Arc<Service>, String> {
+    ) -> Result<Arc<Service>, HostError> {
         const STEP: Duration = Duration::from_millis(50);
         let mut services = locked(&self.0.services);
         loop {
             if self.is_closing() {
-                return Err(CLOSING.to_owned());
+                return Err(HostError::Closing);
             }
             if let Some(service) = services.get(name) {
                 return Ok(service.clone());
             }
             if self.0.opened.elapsed() > REGISTER_WAIT || !go_on() {
-                return Err(Self::lacks(name));
+                return Err(HostError::Unknown { name: name.to_owned() });
             }
             let waited = self.0.registered.wait_timeout(services, STEP);
             services = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -141,13 +155,6 @@ impl Hosts {
     pub(crate) fn hosts(&self, name: &str) -> Option<bool> {
         let hosts = locked(&self.0.services).contains_key(name);
         (hosts || self.0.opened.elapsed() > REGISTER_WAIT).then_some(hosts)
-    }
-
-    /// The message about a service that this program does not host.
-    pub(crate) fn lacks(name: &str) -> String {
-        format!(
-            "the program on this board hosts no service called `{name}`: let it call mesh.service(\"{name}\").host(…) when it starts, or keep the service to boards that do, by labels"
-        )
     }
 
     /// Whether no service is started any more.
@@ -203,7 +210,7 @@ impl Hosts {
 
 impl Service {
     /// Makes the service from the state in its folder. If there is none, it begins with the first state.
-    pub(crate) fn begin(&self, folder: &Path) -> Result<Arc<dyn Hosted>, String> {
+    pub(crate) fn begin(&self, folder: &Path) -> Result<Arc<dyn Hosted>, HostError> {
         let begin = || -> Result<Arc<dyn Hosted>, Fault> {
             if Restored::open(&folder.join(STATE))?.names().is_empty() {
                 let mut out = Checkpoint::begin(folder)?;
@@ -217,8 +224,8 @@ impl Service {
         };
         match catch_unwind(AssertUnwindSafe(begin)) {
             Ok(Ok(service)) => Ok(service),
-            Ok(Err(error)) => Err(format!("it cannot be restored from its state: {error}")),
-            Err(_) => Err("it panicked while it was restored from its state".to_owned()),
+            Ok(Err(error)) => Err(HostError::Restore(error)),
+            Err(_) => Err(HostError::RestorePanicked),
         }
     }
 }

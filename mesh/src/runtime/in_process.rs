@@ -22,13 +22,14 @@ use rustix::event::{PollFd, PollFlags, poll};
 use tokio::runtime::Handle;
 
 use super::backend::{Backend, Job, NotRun, Run};
+use super::error::StartError;
 use super::freezer::Pause;
 use super::state::State;
 use super::worker::{Thread, report_address};
 use super::workers::Order;
-use crate::copies::capture::Frozen;
+use crate::copies::capture::{FreezeError, Frozen};
 use crate::copies::store_worker::Queue;
-use crate::runtime::hosts::{self, CLOSING, End, Hosts, Live, Overrun};
+use crate::runtime::hosts::{self, End, HostError, Hosts, Live, Overrun};
 
 /// How long a service may take to end by itself when it is stopped and its lease holds.
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -46,13 +47,14 @@ pub(super) struct InProcess {
 }
 
 impl Backend for InProcess {
-    fn check(&self, Job { instance, .. }: &Job) -> Option<Result<(), String>> {
+    fn check(&self, Job { instance, .. }: &Job) -> Option<Result<(), StartError>> {
         if self.hosts.is_closing() {
-            return Some(Err(CLOSING.to_owned()));
+            return Some(Err(HostError::Closing.into()));
         }
         // A program that has just started may still register the service.
         let is_hosted = self.hosts.hosts(&instance.service)?;
-        Some(if is_hosted { Ok(()) } else { Err(Hosts::lacks(&instance.service)) })
+        let unknown = || HostError::Unknown { name: instance.service.to_string() }.into();
+        Some(is_hosted.then_some(()).ok_or_else(unknown))
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
@@ -64,9 +66,8 @@ impl Backend for InProcess {
         // Nothing freezes the service before it runs: it is launched below.
         state.prepare(job, None, || ())?;
         let (says_ready, folder) = (service.says_ready, job.folder.clone());
-        let service =
-            queue.wait(move |_| service.begin(&folder)).map_err(|it| it.to_string())??;
-        let ports = ports_of(&job.spec).map_err(|error| format!("no free port: {error}"))?;
+        let service = queue.wait(move |_| service.begin(&folder))??;
+        let ports = ports_of(&job.spec).map_err(StartError::NoPort)?;
         let bound = u64::try_from(run.kill_bound.as_nanos()).unwrap_or(u64::MAX);
         let valid_until = until().saturating_sub(bound);
         if thread.was_stopped() || valid_until <= clock::now_ns() || hosts.is_closing() {
@@ -95,7 +96,10 @@ impl Backend for InProcess {
 }
 
 impl Pause for Live {
-    fn freeze(self: Arc<Self>, stays: Arc<AtomicBool>) -> Result<Option<Box<dyn Frozen>>, String> {
+    fn freeze(
+        self: Arc<Self>,
+        stays: Arc<AtomicBool>,
+    ) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         Live::freeze(&self, stays)
     }
 
@@ -136,12 +140,12 @@ fn report_start(
 
 /// Keeps the last state of a service that ended by itself in its folder.
 fn finish(live: &Arc<Live>, hosts: &Hosts, queue: &Queue, exit: Exit) -> Exit {
-    if matches!(live.end(), Some(End::Returned(Ok(())))) && !hosts.has_crashed() {
+    if matches!(live.end(), Some(End::Returned)) && !hosts.has_crashed() {
         let of = live.clone();
         // This state is used only if no other board took the service over. Otherwise the next start here
         // prepares the folder anew.
         if let Ok(Err(why)) = queue.wait(move |_| of.checkpoint()) {
-            tracing::warn!(instance = ?live, why, "its last state is not kept");
+            tracing::warn!(instance = ?live, why = why.to_string(), "its last state is not kept");
         }
     }
     exit
@@ -224,7 +228,7 @@ impl Watch<'_> {
         for order in self.thread.orders.try_iter() {
             match order {
                 // Captures ask a hosted service directly.
-                Order::Freeze(answer) => drop(answer.try_send(Err("it is no process".to_owned()))),
+                Order::Freeze(answer) => drop(answer.try_send(Err(FreezeError::NoProcess))),
                 Order::Thaw => self.live.go_on(),
                 Order::Stop => {
                     self.live.go_on();
@@ -286,10 +290,10 @@ impl Ending {
 
 fn exit_of(end: End) -> Exit {
     match end {
-        End::Returned(Ok(())) => Exit::Error {
+        End::Returned => Exit::Error {
             why: "its `run` has returned, although this board may still run it".to_owned(),
         },
-        End::Returned(Err(why)) => Exit::Error { why },
+        End::Failed(why) => Exit::Error { why },
         End::Dropped => Exit::Stopped,
     }
 }

@@ -1,5 +1,6 @@
 //! A program without the feature `containers`.
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ impl Images {
         match *self {}
     }
 
-    pub(crate) fn pack(&self, _: &Path) -> Result<Seed, String> {
+    pub(crate) fn pack(&self, _: &Path) -> Result<Seed, Infallible> {
         match *self {}
     }
 
@@ -36,11 +37,11 @@ impl Images {
         _: &Logins,
         _: &Swarm,
         _: &dyn Fn(u64, u64),
-    ) -> Result<(), String> {
+    ) -> Result<(), Infallible> {
         match *self {}
     }
 
-    pub(crate) fn import(&self, _: &Path) -> Result<String, String> {
+    pub(crate) fn import(&self, _: &Path) -> Result<String, Infallible> {
         match *self {}
     }
 }

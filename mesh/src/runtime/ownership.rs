@@ -15,6 +15,8 @@ use hedgerow_shim::owner::Owner;
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 use rustix::process::geteuid;
 
+use super::error::StartError;
+
 /// Passes through the folder, and reads it: all users. Only the service sees it, since the data folder is closed.
 const OPEN: u32 = 0o755;
 const SPECIAL: u32 = 0o6000;
@@ -27,8 +29,8 @@ const CAPABILITY_BYTES_MAX: usize = 64;
 ///
 /// # Errors
 /// It cannot be made, or not be given to the owner. For users.
-pub(super) fn make(folder: &Path, owner: Option<&Owner>) -> Result<(), String> {
-    let failed = |error: io::Error| format!("{}: {error}", folder.display());
+pub(super) fn make(folder: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
+    let failed = |source| StartError::Io { path: folder.to_owned(), source };
     fs::create_dir_all(folder).map_err(failed)?;
     let found = fs::metadata(folder).map_err(failed)?;
     open(folder, &found);
@@ -53,9 +55,13 @@ pub(super) fn open_old(folder: &Path) {
 ///
 /// # Errors
 /// The file system refuses. For users.
-pub(super) fn hand_over(service: &Path, state: &str, owner: Option<&Owner>) -> Result<(), String> {
+pub(super) fn hand_over(
+    service: &Path,
+    state: &str,
+    owner: Option<&Owner>,
+) -> Result<(), StartError> {
     let folder = service.join(state);
-    let failed = |error: io::Error| format!("{}: {error}", folder.display());
+    let failed = |source| StartError::Io { path: folder.to_owned(), source };
     let own = geteuid();
     let mut at = service.to_owned();
     for part in Path::new(state) {
@@ -131,15 +137,19 @@ fn change(
     Ok(())
 }
 
-fn told(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), String> {
-    let (folder, user) = (folder.display(), owner.name());
+fn told(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), StartError> {
+    let user = owner.name();
     match given {
         // Root is refused where files have no owners, as on FAT, or where another computer decides, as with NFS.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            tracing::warn!(%error, "{folder} cannot be given to user `{user}` on this file system");
+            tracing::warn!(%error, "{} cannot be given to user `{user}` on this file system", folder.display());
             Ok(())
         }
-        other => other.map_err(|error| format!("cannot give {folder} to user `{user}`: {error}")),
+        other => other.map_err(|source| StartError::Chown {
+            folder: folder.to_owned(),
+            user: user.to_owned(),
+            source,
+        }),
     }
 }
 

@@ -11,6 +11,7 @@ use hedgerow_shim::program::Sought;
 use hedgerow_shim::view::CONTAINERS;
 
 use super::backend::{Backend, Job, NotRun, Run};
+use super::error::StartError;
 use super::health::Target;
 use super::ownership;
 use super::shims::{Shims, ports_of};
@@ -22,7 +23,7 @@ use crate::copies::folder;
 pub(super) struct Processes(pub(super) Shims);
 
 impl Backend for Processes {
-    fn check(&self, Job { instance, spec, folder, .. }: &Job) -> Option<Result<(), String>> {
+    fn check(&self, Job { instance, spec, folder, .. }: &Job) -> Option<Result<(), StartError>> {
         let path = spec.env.iter().find(|(name, _)| **name == *"PATH");
         let sought = Sought {
             program: spec.command.first().map(ToString::to_string).unwrap_or_default(),
@@ -30,14 +31,15 @@ impl Backend for Processes {
             state: spec.state.as_ref().map(ToString::to_string),
             path: path.map(|(_, path)| path.to_string()),
         };
-        Some(Owner::find(&spec.later.user, &spec.later.group).and_then(|owner| {
-            // Without a tmpfs, the path of a socket may be too long.
-            let files = self.0.launcher.files(&instance.service, instance.ordinal);
-            let files = files.map_err(|error| error.to_string())?;
-            ownership::open_old(folder);
-            self.0.launcher.clone().owned_by(owner).check(sought, &files)?;
-            spec.state.as_ref().map_or(Ok(()), |state| folder::can_hold(folder, state))
-        }))
+        Some(Owner::find(&spec.later.user, &spec.later.group).map_err(StartError::from).and_then(
+            |owner| {
+                // Without a tmpfs, the path of a socket may be too long.
+                let files = self.0.launcher.files(&instance.service, instance.ordinal)?;
+                ownership::open_old(folder);
+                self.0.launcher.clone().owned_by(owner).check(sought, &files)?;
+                Ok(spec.state.as_ref().map_or(Ok(()), |state| folder::can_hold(folder, state))?)
+            },
+        ))
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
@@ -46,7 +48,7 @@ impl Backend for Processes {
         // A service with containers may have had this name.
         let _ = fs::remove_dir_all(job.folder.join(CONTAINERS));
         let command = job.spec.command.iter().map(ToString::to_string).collect();
-        let what = self.0.describe(job, run, command).map_err(|error| error.to_string())?;
+        let what = self.0.describe(job, run, command)?;
         let started = self.0.start(thread, (job, run), &what, owner)?;
         Ok(started.map_or(Exit::Stopped, |handle| self.adopt(thread, &what, handle)))
     }

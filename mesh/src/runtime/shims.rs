@@ -87,7 +87,7 @@ impl Shims {
         (job, run): (&Job, &Run),
         what: &instance::Instance,
         owner: Option<Owner>,
-    ) -> Result<Option<Handle>, String> {
+    ) -> Result<Option<Handle>, RuntimeError> {
         if thread.was_stopped() {
             return Ok(None);
         }
@@ -96,7 +96,7 @@ impl Shims {
         let launcher = launcher.with_addresses(later.addresses.clone().into_vec());
         // The preparation may have taken a while. By now the lease may be longer, or over.
         let until = run.until.0.max(thread.until());
-        let handle = launcher.start(what, until).map_err(|error| error.to_string())?;
+        let handle = launcher.start(what, until)?;
         thread.report(match later.health.is_given() {
             // Clients are led to it once it has passed its first check.
             true => Report::Prepares { epoch },

@@ -5,6 +5,7 @@ use hedgerow_core::interface::io::Begin;
 use hedgerow_shim::owner::Owner;
 
 use super::backend::{Job, NotRun};
+use super::error::StartError;
 use super::ownership;
 use crate::copies::folder::{self, Begun};
 use crate::copies::snapshots::engine_of;
@@ -29,10 +30,10 @@ pub(super) enum State {
 
 impl State {
     /// The queue to the store of the service.
-    pub(super) fn queue(&self, job: &Job) -> Result<Queue, String> {
+    pub(super) fn queue(&self, job: &Job) -> Result<Queue, StartError> {
         match self {
-            Self::Chosen { stores, .. } => stores.of(&job.instance).map_err(|it| it.to_string()),
-            Self::InPlace => Err("this run has no store".to_owned()),
+            Self::Chosen { stores, .. } => Ok(stores.of(&job.instance)?),
+            Self::InPlace => Err(StartError::NoStore),
         }
     }
 
@@ -56,7 +57,7 @@ impl State {
             (worker.engine, worker.has_begun) = (engine, true);
             let begun = folder::begin(worker, &folder, &state, epoch, begin);
             then();
-            match begun.map_err(|error| error.to_string())? {
+            match begun? {
                 Begun::Ready => Ok(ownership::hand_over(&folder, &state, owner.as_ref())?),
                 Begun::Lost => Err(NotRun::Lost),
                 Begun::Missing(why) => Err(NotRun::Missing(why)),
@@ -64,6 +65,6 @@ impl State {
         };
         let queue = self.queue(job)?;
         drop(self);
-        queue.wait(work).map_err(|error| error.to_string())?
+        queue.wait(work)?
     }
 }

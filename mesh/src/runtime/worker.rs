@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
-use hedgerow_core::interface::report::BEING_STARTED;
 use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::Handle;
@@ -25,6 +24,7 @@ use super::Reported;
 use super::health::{Checks, Target, Verdict};
 use super::shims::Ports;
 use super::workers::{Order, Shared, Stands};
+use crate::copies::capture::FreezeError;
 
 /// How long a service may take to end by itself after `SIGTERM`.
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -114,7 +114,7 @@ impl Thread {
             match order {
                 Order::Stop | Order::Kill | Order::Unhealthy(_) => stopped = true,
                 Order::Freeze(answer) => {
-                    let _ = answer.try_send(Err(BEING_STARTED.to_owned()));
+                    let _ = answer.try_send(Err(FreezeError::BeingStarted));
                 }
                 Order::Thaw | Order::Commit { .. } => {}
             }
@@ -197,7 +197,7 @@ impl Thread {
             match order {
                 Order::Freeze(answer) => match connection.send(Request::Freeze) {
                     Ok(call) => asked.freeze = Some((call, answer)),
-                    Err(error) => drop(answer.try_send(Err(error.to_string()))),
+                    Err(error) => drop(answer.try_send(Err(FreezeError::Shim(error)))),
                 },
                 Order::Thaw => {
                     asked.goes_on();
@@ -253,10 +253,8 @@ impl Thread {
                 asked.stands_still.store(true, Ordering::Release);
                 Ok(still)
             }
-            other => Err(match other {
-                Reply::Refused(refusal) => refusal.to_string(),
-                other => format!("its shim answered {other:?}"),
-            }),
+            Reply::Refused(refusal) => Err(FreezeError::Refused(refusal.clone())),
+            other => Err(FreezeError::Unexpected(Box::new(other.clone()))),
         };
         let frozen = stands.is_ok();
         // The caller may not wait any more.

@@ -21,7 +21,7 @@ use super::freezer::{OneFreezer, Pause};
 use super::worker::Thread;
 use super::{Reported, locked_out};
 use crate::board::home::SERVICES;
-use crate::copies::capture::Freezer;
+use crate::copies::capture::{FreezeError, Freezer};
 
 /// Orders that may wait for one instance: every commit that may wait, and a few more.
 const ORDERS_MAX: usize = 64;
@@ -73,8 +73,8 @@ impl Shared {
     }
 }
 
-/// A flag that is true as long as the service is frozen, or the reason why it is not, for users.
-pub(super) type Stands = Result<Arc<AtomicBool>, String>;
+/// A flag that is true as long as the service is frozen, or the reason why it is not.
+pub(super) type Stands = Result<Arc<AtomicBool>, FreezeError>;
 
 /// An order to a thread.
 #[derive(Debug)]
@@ -137,7 +137,9 @@ impl Workers {
             std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn(move || {
                 let report = match work(&thread) {
                     Ok(exit) => Report::Ended { epoch, exit },
-                    Err(NotRun::Failed(why)) => Report::Ended { epoch, exit: Exit::Failed { why } },
+                    Err(NotRun::Failed(why)) => {
+                        Report::Ended { epoch, exit: Exit::Failed { why: why.to_string() } }
+                    }
                     Err(NotRun::Lost) => Report::Lost { epoch },
                     Err(NotRun::Missing(why)) => Report::Missing { epoch, why },
                 };

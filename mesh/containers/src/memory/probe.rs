@@ -1,11 +1,11 @@
 //! Finds out whether this board can keep memory: stops a program, writes its memory, and lets it go on from there.
 
-use std::fs;
 use std::os::fd::{BorrowedFd, RawFd};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
+use std::{fs, io};
 
 use hedgerow_sys::clock;
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -22,19 +22,46 @@ while [ -e "/proc/$pid" ]; do sleep 0.01; done
 criu restore -d -D "$1" -o criu.log && kill "$pid"
 "#;
 const SECONDS_MAX: &str = "20";
+const CANNOT: &str = "this board cannot keep the memory of containers";
+const NEEDS: &str = "it needs `criu` 4.1 or newer";
+
+/// Why this board cannot keep memory.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProbeError {
+    /// Only root can use CRIU.
+    #[error("{CANNOT}: its agent does not run as root")]
+    NotRoot,
+    /// CRIU is not installed.
+    #[error("{CANNOT}: install `criu` 4.1 or newer")]
+    NoCriu,
+    /// The probe could not be started.
+    #[error("{CANNOT}: {NEEDS} ({0})")]
+    Io(#[from] io::Error),
+    /// The probe has failed. The text is the first error in the log of CRIU.
+    #[error("{CANNOT}: {NEEDS} (CRIU says: {0})")]
+    Criu(String),
+    /// The probe has failed, and CRIU has logged no error.
+    #[error("{CANNOT}: {NEEDS} ({status} {stderr})")]
+    Failed {
+        /// How the probe ended.
+        status: ExitStatus,
+        /// What the probe printed.
+        stderr: String,
+    },
+}
 
 /// Tries it in `folder`. A success is noted there, and counts until the next boot or the next CRIU: an agent that restarts must
 /// be back before the leases of its services end.
 ///
 /// # Errors
 /// This board cannot keep memory, for users.
-pub fn probe(folder: &Path) -> Result<(), String> {
-    let cannot = |why: &str| format!("this board cannot keep the memory of containers: {why}");
+pub fn probe(folder: &Path) -> Result<(), ProbeError> {
     if !geteuid().is_root() {
-        return Err(cannot("its agent does not run as root"));
+        return Err(ProbeError::NotRoot);
     }
     let criu = installed("criu").and_then(|path| fs::metadata(path).ok());
-    let criu = criu.ok_or_else(|| cannot("install `criu` 4.1 or newer"))?;
+    let criu = criu.ok_or(ProbeError::NoCriu)?;
     let tried = format!("{} {}\n", clock::boot_id().unwrap_or_default(), criu.ctime());
     let note = folder.join("criu-works");
     if fs::read_to_string(&note).is_ok_and(|noted| noted == tried) {
@@ -43,7 +70,7 @@ pub fn probe(folder: &Path) -> Result<(), String> {
     let images = folder.join(format!("criu-probe-{:x}", clock::now_ns()));
     let result = dump_and_restore(&images);
     let _ = fs::remove_dir_all(&images);
-    result.map_err(|why| cannot(&format!("it needs `criu` 4.1 or newer ({why})")))?;
+    result?;
     let _ = fs::write(note, tried);
     Ok(())
 }
@@ -54,7 +81,7 @@ pub fn installed(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&folders).map(|folder| folder.join(program)).find(|path| path.exists())
 }
 
-fn dump_and_restore(images: &Path) -> Result<(), String> {
+fn dump_and_restore(images: &Path) -> Result<(), ProbeError> {
     let mut command = Command::new("timeout");
     command.args(["-s", "KILL", SECONDS_MAX]);
     command.args(["unshare", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SCRIPT, "sh"]);
@@ -64,13 +91,13 @@ fn dump_and_restore(images: &Path) -> Result<(), String> {
         .recursive(true)
         .mode(0o700)
         .create(images)
-        .and_then(|()| command.output());
-    let output = output.map_err(|error| error.to_string())?;
+        .and_then(|()| command.output())?;
     if output.status.success() {
         return Ok(());
     }
-    let said = || format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
-    Err(first_error(&images.join("criu.log")).unwrap_or_else(said))
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let failed = ProbeError::Failed { status: output.status, stderr };
+    Err(first_error(&images.join("criu.log")).map_or(failed, ProbeError::Criu))
 }
 
 /// The agent may have inherited open files from the program that started it. CRIU cannot dump those.

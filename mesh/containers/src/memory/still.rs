@@ -4,8 +4,6 @@ use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use hedgerow_core::interface::report::BEING_STARTED;
-
 use super::{DUMP_MAX, STILL, at_socket};
 
 /// The longest answer of the supervisor that is read, bytes.
@@ -15,21 +13,39 @@ const ANSWER_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub struct Still(UnixStream);
 
+/// Why the containers of a service run on.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StillError {
+    /// The supervisor does not listen yet.
+    #[error("it is being started")]
+    BeingStarted,
+    /// The supervisor has hung up.
+    #[error("its containers have ended")]
+    Ended,
+    /// The supervisor could not write the memory. The text is its answer.
+    #[error("{0}")]
+    Refused(String),
+    /// No answer came.
+    #[error("its containers do not answer: {0}")]
+    Silent(#[source] io::Error),
+}
+
 impl Still {
     /// Stops the containers of a service, and returns when their memory is in the state folder.
     ///
     /// # Errors
     /// They run on, for users.
-    pub fn new(service: &Path) -> Result<Self, String> {
+    pub fn new(service: &Path) -> Result<Self, StillError> {
         let connected = at_socket(service, UnixStream::connect);
-        let mut supervisor = connected.map_err(|_| BEING_STARTED)?;
+        let mut supervisor = connected.map_err(|_| StillError::BeingStarted)?;
         let mut answer = [0; ANSWER_BYTES_MAX];
         let limited = supervisor.set_read_timeout(Some(DUMP_MAX * 2));
         match limited.and_then(|()| supervisor.read(&mut answer)).map(|count| &answer[..count]) {
             Ok(STILL) => Ok(Self(supervisor)),
-            Ok([]) => Err("its containers have ended".to_owned()),
-            Ok(answer) => Err(String::from_utf8_lossy(answer).into_owned()),
-            Err(error) => Err(format!("its containers do not answer: {error}")),
+            Ok([]) => Err(StillError::Ended),
+            Ok(answer) => Err(StillError::Refused(String::from_utf8_lossy(answer).into_owned())),
+            Err(error) => Err(StillError::Silent(error)),
         }
     }
 

@@ -10,9 +10,6 @@ use crate::service::spec::PORTS_MAX;
 use crate::state::specs::SpecHash;
 use crate::trust::record::Name;
 
-/// Why a service cannot be frozen yet. The next capture follows soon.
-pub const BEING_STARTED: &str = "it is being started";
-
 /// A report of the runtime about an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Report {

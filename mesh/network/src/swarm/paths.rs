@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::dials::{Dials, Motive};
 pub use self::handle::Carrier;
-pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, Seen};
+pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
 use self::reach::Reach;
 use self::relays::Relays;
 use self::routes::Routes;
@@ -86,7 +86,7 @@ enum Done {
     Looked(NodeId, ConnectionId, talk::Look),
     /// The ports that a member found open at this address. None: it did not answer.
     Checked(std::net::IpAddr, Option<Vec<talk::Port>>),
-    Mapped(Result<u16, String>),
+    Mapped(Result<u16, UpnpError>),
 }
 
 impl Turn<'_> {

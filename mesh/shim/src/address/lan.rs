@@ -1,9 +1,9 @@
 //! What the keeper asks of the kernel: which interface leads to the LAN, whether another machine has the address, and to
 //! put the address on that interface.
 
-use std::io;
 use std::net::IpAddr;
 
+use data_encoding::HEXLOWER;
 use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_sys::addresses::{ip_of, is_floating};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
@@ -15,6 +15,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rustix::io::Errno;
 
+use super::error::AddressError;
 use crate::netlink::{PUT, ask};
 
 /// An interface that leads to the LAN of an address.
@@ -26,7 +27,7 @@ pub(super) struct Link {
 }
 
 /// The interface whose LAN contains the address. If several do, one with a connection.
-pub(super) fn find(address: &FloatingAddress) -> Result<Link, String> {
+pub(super) fn find(address: &FloatingAddress) -> Result<Link, AddressError> {
     let links = list(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
     let links: Vec<LinkMessage> = links
         .into_iter()
@@ -44,22 +45,14 @@ pub(super) fn find(address: &FloatingAddress) -> Result<Link, String> {
         let RouteNetlinkMessage::NewAddress(own) = message else { continue };
         let Some(ip) = ip_of(&own).filter(|_| !is_floating(&own)) else { continue };
         if ip == address.ip {
-            return Err(
-                "its board has this address already: remove it from the network settings there, or \
-                        give the service an address that no machine has"
-                    .to_owned(),
-            );
+            return Err(AddressError::OnBoard);
         }
         if address.is_near(ip, own.header.prefix_len) {
             near.push(own.header.index);
         }
     }
     let index = near.iter().find(|index| is_connected(**index)).or(near.first());
-    let index = *index.ok_or_else(|| {
-        format!(
-            "its board has no address in the same LAN as {address}: choose an address of its LAN, or connect it"
-        )
-    })?;
+    let index = *index.ok_or(AddressError::OtherLan(*address))?;
     let link = links.iter().find(|link| link.header.index == index);
     let mac = link.into_iter().flat_map(|link| &link.attributes).find_map(|it| match it {
         LinkAttribute::Address(mac) => mac.as_slice().try_into().ok(),
@@ -69,16 +62,16 @@ pub(super) fn find(address: &FloatingAddress) -> Result<Link, String> {
 }
 
 /// Lets the kernel ask the LAN which machine has this address.
-pub(super) fn ask_for_owner(link: &Link, ip: IpAddr) -> Result<(), String> {
+pub(super) fn ask_for_owner(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
     // An old answer may be of the former active. An error means that there is none.
     let _ = ask(RouteNetlinkMessage::DelNeighbour(neighbour(link, ip)), NLM_F_ACK);
     let mut wanted = neighbour(link, ip);
     wanted.header.flags = NeighbourFlags::Use;
-    ask(RouteNetlinkMessage::NewNeighbour(wanted), PUT).map(drop).map_err(explain)
+    ask(RouteNetlinkMessage::NewNeighbour(wanted), PUT).map(drop).map_err(AddressError::of_change)
 }
 
 /// The machine that has answered, by its hardware address.
-pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, String> {
+pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, AddressError> {
     let mut wanted = NeighbourMessage::default();
     wanted.header.family = family(ip);
     wanted.header.ifindex = link.index;
@@ -97,7 +90,7 @@ pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, String> {
     Ok(known.filter(has_answered).and_then(|known| {
         known.attributes.iter().find_map(|attribute| match attribute {
             NeighbourAttribute::LinkLocalAddress(mac) => {
-                let mac: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
+                let mac: Vec<String> = mac.chunks(1).map(|byte| HEXLOWER.encode(byte)).collect();
                 Some(mac.join(":"))
             }
             _ => None,
@@ -106,7 +99,7 @@ pub(super) fn owner(link: &Link, ip: IpAddr) -> Result<Option<String>, String> {
 }
 
 /// Puts the address on the interface for so many seconds from now.
-pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), String> {
+pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), AddressError> {
     let mut message = single(link, ip);
     // IPv6 would make sure for a second that no other machine has the address. The keeper has asked already.
     message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
@@ -114,11 +107,11 @@ pub(super) fn put(link: &Link, ip: IpAddr, seconds: u32) -> Result<(), String> {
     let mut lifetime = CacheInfo::default();
     (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
     message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-    ask(RouteNetlinkMessage::NewAddress(message), PUT).map(drop).map_err(explain)
+    ask(RouteNetlinkMessage::NewAddress(message), PUT).map(drop).map_err(AddressError::of_change)
 }
 
 /// Removes the address from the interface.
-pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), String> {
+pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), AddressError> {
     match ask(RouteNetlinkMessage::DelAddress(single(link, ip)), NLM_F_ACK) {
         // It has gone by itself, or together with the interface.
         Err(error)
@@ -128,7 +121,7 @@ pub(super) fn remove(link: &Link, ip: IpAddr) -> Result<(), String> {
         {
             Ok(())
         }
-        other => other.map(drop).map_err(explain),
+        other => other.map(drop).map_err(AddressError::of_change),
     }
 }
 
@@ -161,20 +154,7 @@ fn family(ip: IpAddr) -> AddressFamily {
     if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
-/// The error in a user's words.
-fn explain(error: io::Error) -> String {
-    match Errno::from_io_error(&error) {
-        Some(Errno::PERM | Errno::ACCESS) => {
-            "its board may not set addresses: run the agent there as root, or give it \
-             the capability CAP_NET_ADMIN"
-                .to_owned()
-        }
-        _ => format!("the system refuses to set it ({error})"),
-    }
-}
-
 /// Reads a list from the kernel.
-fn list(message: RouteNetlinkMessage) -> Result<Vec<RouteNetlinkMessage>, String> {
-    ask(message, NLM_F_DUMP)
-        .map_err(|error| format!("the system does not tell about its networks ({error})"))
+fn list(message: RouteNetlinkMessage) -> Result<Vec<RouteNetlinkMessage>, AddressError> {
+    ask(message, NLM_F_DUMP).map_err(AddressError::List)
 }

@@ -10,7 +10,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -23,12 +23,36 @@ use rustix::process::{getpriority_process, setpriority_process};
 use super::{ABANDONED_NS, NAME, PULSE_NS, Shim};
 use crate::commits::Commits;
 use crate::deadline::Deadline;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskError};
 use crate::init::SELF;
-use crate::instance::{Beside, Files, Instance};
+use crate::instance::{Beside, Files, Instance, InstanceError};
 use crate::lease::LeaseWriter;
 use crate::peers::Peers;
 use crate::wire::Phase;
+
+/// Why a shim does not start, or cannot go on.
+#[derive(Debug, thiserror::Error)]
+enum LaunchError {
+    #[error(transparent)]
+    Instance(#[from] InstanceError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error("cannot start a shim in {}: {source}", dir.display())]
+    Spawn { dir: PathBuf, source: io::Error },
+    #[error("cannot use {}: {source}", dir.display())]
+    Folder { dir: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    LockFile { path: PathBuf, source: io::Error },
+    #[error("another shim runs in {}: adopt it", dir.display())]
+    Locked { dir: PathBuf },
+    #[error("the shim died at once; see {}", complaints.display())]
+    Died { complaints: PathBuf },
+    /// The error of the shim proper, as that process has printed it.
+    #[error("{0}")]
+    Reported(String),
+    #[error("shim: {0}")]
+    Serve(#[source] io::Error),
+}
 
 /// `shim --dir FOLDER`: starts the shim proper and returns when it listens.
 pub(crate) fn launch_main(dir: &Path) -> ExitCode {
@@ -45,7 +69,7 @@ pub(crate) fn launch_main(dir: &Path) -> ExitCode {
 pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     let served = Shim::open(dir).and_then(|shim| {
         println!("{READY}");
-        shim.serve().map_err(|error| format!("shim: {error}"))
+        shim.serve().map_err(LaunchError::Serve)
     });
     match served {
         Ok(()) => ExitCode::SUCCESS,
@@ -57,11 +81,11 @@ pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     }
 }
 
-fn launch(dir: &Path) -> Result<(), String> {
+fn launch(dir: &Path) -> Result<(), LaunchError> {
     // Out of the agent's session: no signal to its group or terminal reaches the shim.
     let _ = rustix::process::setsid();
-    let files = Files::new(dir).map_err(|error| error.to_string())?;
-    let failed = |error: io::Error| format!("cannot start a shim in {}: {error}", dir.display());
+    let files = Files::new(dir)?;
+    let failed = |source| LaunchError::Spawn { dir: dir.to_owned(), source };
     close_on_exec().map_err(failed)?;
     let complaints = File::create(files.complaints()).map_err(failed)?;
     let spawn = |part: &str, input: Stdio, out: Stdio| {
@@ -85,7 +109,7 @@ fn launch(dir: &Path) -> Result<(), String> {
     }
     match said.trim() {
         READY => {
-            let beside = Beside::load(&files).map_err(|error| error.to_string())?;
+            let beside = Beside::load(&files)?;
             if !beside.addresses.is_empty()
                 && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
             {
@@ -94,19 +118,19 @@ fn launch(dir: &Path) -> Result<(), String> {
             }
             Ok(())
         }
-        "" => Err(format!("the shim died at once; see {}", files.complaints().display())),
-        problem => Err(problem.to_owned()),
+        "" => Err(LaunchError::Died { complaints: files.complaints() }),
+        problem => Err(LaunchError::Reported(problem.to_owned())),
     }
 }
 
 impl Shim {
-    fn open(dir: &Path) -> Result<Self, String> {
-        let files = Files::find(dir).map_err(|error| error.to_string())?;
-        let at = |error: io::Error| format!("cannot use {}: {error}", files.dir().display());
+    fn open(dir: &Path) -> Result<Self, LaunchError> {
+        let files = Files::find(dir)?;
+        let at = |source| LaunchError::Folder { dir: files.dir().to_owned(), source };
         fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o700)).map_err(at)?;
         let lock = lock(&files)?;
-        let instance = Instance::load(&files).map_err(|error| error.to_string())?;
-        let beside = Beside::load(&files).map_err(|error| error.to_string())?;
+        let instance = Instance::load(&files)?;
+        let beside = Beside::load(&files)?;
         let disk = Disk::open()?;
         let _ = rustix::thread::set_name(NAME);
         // Pages that were used once stay in memory: the kill must not wait until an SD card has read them
@@ -171,14 +195,14 @@ fn close_on_exec() -> io::Result<()> {
     Ok(())
 }
 
-fn lock(files: &Files) -> Result<File, String> {
+fn lock(files: &Files) -> Result<File, LaunchError> {
     let path = files.lock();
-    let file = File::create(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let file = File::create(&path).map_err(|source| LaunchError::LockFile { path, source })?;
     let mut tries = 0;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
         // The earlier shim may still be telling its agents how the service ended.
         if tries == LOCK_TRIES_MAX {
-            return Err(format!("another shim runs in {}: adopt it", files.dir().display()));
+            return Err(LaunchError::Locked { dir: files.dir().to_owned() });
         }
         tries += 1;
         std::thread::sleep(LOCK_RETRY);

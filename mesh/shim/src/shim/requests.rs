@@ -9,6 +9,7 @@ use hedgerow_sys::clock;
 use super::{Killing, Notice, Phase, Refusal, Reply, Run, Shim};
 use crate::init::Release;
 use crate::peers::PeerId;
+use crate::run::SpawnError;
 use crate::view::View;
 use crate::wire::{
     Call, Cause, CommitResult, Containment, How, Request, STOP_GRACE_MS_MAX, Status,
@@ -75,7 +76,8 @@ impl Shim {
             .map(|data| View::of(data, &self.instance.folder, &self.files, &argv));
         match Run::spawn(&self.instance, &self.files, view, self.owner.is_some()) {
             Ok(run) => self.run = Some(run),
-            Err(what) => {
+            Err(error) => {
+                let what = error.to_string();
                 // The start failed half-way: this process is in namespaces that it cannot use again.
                 let refusal = Refusal::CannotStart { what: what.clone() };
                 self.finish(now, How::NotStarted(what));
@@ -105,24 +107,12 @@ impl Shim {
         let env = self.instance.environment_of(&self.files, owner.as_ref());
         let low_ports = self.instance.ports.values().any(|port| *port < LOW_PORTS);
         let (folder, nice) = (self.instance.folder.clone(), self.nice);
-        let released =
-            self.instance.argv(&env).map_err(|error| error.to_string()).and_then(|argv| {
-                self.lease_file
-                    .publish(run_until_ns)
-                    .map_err(|error| format!("lease file: {error}"))?;
-                run.release(Release {
-                    run_until_ns,
-                    argv,
-                    env,
-                    folder,
-                    nice,
-                    owner,
-                    low_ports,
-                    data,
-                })
-            });
-        if let Err(what) = released {
-            self.give_up(now, Refusal::CannotStart { what });
+        let released = self.instance.argv(&env).map_err(SpawnError::from).and_then(|argv| {
+            self.lease_file.publish(run_until_ns).map_err(SpawnError::Lease)?;
+            run.release(Release { run_until_ns, argv, env, folder, nice, owner, low_ports, data })
+        });
+        if let Err(error) = released {
+            self.give_up(now, Refusal::CannotStart { what: error.to_string() });
         }
     }
 

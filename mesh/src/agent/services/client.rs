@@ -128,16 +128,17 @@ impl Client {
         self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
     }
 
-    async fn with_images<T: Send + 'static>(
+    async fn with_images<T: Send + 'static, E: ToString>(
         &self,
-        work: impl FnOnce(&Images) -> Result<T, String> + Send + 'static,
+        work: impl FnOnce(&Images) -> Result<T, E> + Send + 'static,
     ) -> Result<T, String> {
         let images = self.services.images.as_ref().ok_or(NO_CONTAINERS)?;
         let images = images.upgrade().ok_or_else(|| Gone.to_string())?;
         // A runtime that stops would wait for a blocking task, and a download can take an hour.
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
-        thread.spawn(move || done.send(work(&images))).map_err(|error| error.to_string())?;
+        let work = move || done.send(work(&images).map_err(|error| error.to_string()));
+        thread.spawn(work).map_err(|error| error.to_string())?;
         result.await.unwrap_or_else(|error| Err(error.to_string()))
     }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::identity::{Fit, StateFolder, is_empty};
-use super::{MARK, Mark};
+use super::{FolderError, MARK, Mark};
 use crate::copies::snapshots::leads_here;
 
 /// How many files are named in a message.
@@ -15,12 +15,12 @@ const NAMED_MAX: usize = 3;
 ///
 /// # Errors
 /// The folder is on another disk, which is missing. For users.
-pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), String> {
-    let found = StateFolder::find(service, state).map_err(|error| error.to_string())?;
+pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
+    let found = StateFolder::find(service, state)?;
     match found.fit() {
         // An image that is missing or broken is made anew.
         Fit::Missing(_) if leads_here(found.path()) => Ok(()),
-        Fit::Missing(why) => Err(format!("its state cannot get to its place: {why}")),
+        Fit::Missing(why) => Err(FolderError::Unreachable(why)),
         Fit::Same | Fit::Empty(_) | Fit::New(_) => {
             let folder = found.path();
             let above = folder.parent().is_none_or(Path::is_dir);
@@ -28,10 +28,7 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), String> {
             if above || folder.starts_with(service) {
                 return Ok(());
             }
-            Err(format!(
-                "its state folder is a link to {}, and its disk is missing",
-                folder.display()
-            ))
+            Err(FolderError::BrokenLink(folder.to_owned()))
         }
     }
 }

@@ -20,7 +20,7 @@ use super::super::efforts::{Efforts, Feed};
 use super::super::messages::{Incoming, Outgoing, Request, Response, SILENCE_MAX, Want, WireError};
 use super::super::store_worker::{STATES, StoreWorker};
 use super::{
-    NOT_ALLOWED, PackError, Sending, credited, locked, paced, refuse, states_of, while_waiting,
+    PackError, Refusal, Sending, credited, locked, paced, refuse, states_of, while_waiting,
 };
 
 /// Frames that are sent and not confirmed. The window is the usual limit.
@@ -73,7 +73,7 @@ impl Sending<'_> {
         &self,
         mut encoder: Encoder,
         first: Option<Vec<u8>>,
-        made: mpsc::Sender<Result<Vec<u8>, String>>,
+        made: mpsc::Sender<Result<Vec<u8>, Refusal>>,
     ) {
         // A send fails only if the stream broke. Then this future is dropped.
         if let Some(first) = first {
@@ -86,7 +86,7 @@ impl Sending<'_> {
                     self.pack(move |worker| next_frame(worker, encoder, &efforts, &feed, false))
                         .await
                 }
-                false => Err(NOT_ALLOWED.to_owned()),
+                false => Err(Refusal::NotAllowed),
             };
             let frame;
             (encoder, frame) = match next {
@@ -100,7 +100,7 @@ impl Sending<'_> {
     /// Sends frames, and measures the link. Returns when the peer has consumed all frames.
     async fn send(
         &self,
-        mut frames: mpsc::Receiver<Result<Vec<u8>, String>>,
+        mut frames: mpsc::Receiver<Result<Vec<u8>, Refusal>>,
         incoming: &mut Incoming,
         outgoing: &mut Outgoing,
         pace: &mut Pace,

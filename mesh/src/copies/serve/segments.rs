@@ -11,7 +11,7 @@ use super::super::messages::{
     Incoming, MISSING_BYTES_MAX, Outgoing, Request, Response, SILENCE_MAX, WireError,
 };
 use super::super::spool::Packed;
-use super::{NOT_ALLOWED, Sending, credited, paced, refuse, while_waiting};
+use super::{Refusal, Sending, credited, paced, refuse, while_waiting};
 
 impl Sending<'_> {
     pub(super) async fn segments(
@@ -84,7 +84,7 @@ impl Sending<'_> {
             }
             for index in indices {
                 if !self.server.may(&self.want.instance, &self.peer) {
-                    return Err(io::Error::other(NOT_ALLOWED).into());
+                    return Err(io::Error::other(Refusal::NotAllowed).into());
                 }
                 let segment = packed.segment(*index).await?;
                 paced(outgoing, &pace, &credit, &segment).await?;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
+use crate::copies::capture::FreezeError;
 
 /// A service that records what is done to it.
 #[derive(Clone)]
@@ -35,7 +36,7 @@ impl Freezer for Service {
         OpenFiles::none()
     }
 
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, String> {
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         self.did.lock().unwrap().push("freeze");
         Ok(Some(Box::new(self.clone())))
     }

@@ -284,7 +284,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     disk.mounted(true);
     assert_eq!(begin(&queue, &home.service(), 4, GO_ON).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
-    assert_eq!(folder::can_hold(&home.service(), "state"), Ok(()));
+    folder::can_hold(&home.service(), "state").unwrap();
     assert_eq!(folder::fault(&home.service()), None);
 }
 

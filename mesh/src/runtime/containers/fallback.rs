@@ -19,6 +19,7 @@ use super::super::worker::Thread;
 use crate::copies::folder::{Mark, again};
 use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
+use crate::runtime::error::{OciError, StartError};
 
 pub(super) struct Fallback<'a> {
     job: &'a Job,
@@ -33,7 +34,7 @@ pub(super) struct Fallback<'a> {
 
 impl<'a> Fallback<'a> {
     /// Call it before the state is prepared. None for a drill, which must report a failure.
-    pub(super) fn new(job: &'a Job, state: &State) -> Result<Option<Self>, String> {
+    pub(super) fn new(job: &'a Job, state: &State) -> Result<Option<Self>, StartError> {
         let State::Chosen { begin, taken_over, .. } = state else { return Ok(None) };
         let newest = match begin {
             Begin::From(id) => Some((*id, state.queue(job)?)),
@@ -50,7 +51,7 @@ impl<'a> Fallback<'a> {
     }
 
     /// Call it when the state is prepared, and before the plan is written.
-    pub(super) fn choose_first(&mut self, thread: &Thread, run: &Run) -> Result<(), String> {
+    pub(super) fn choose_first(&mut self, thread: &Thread, run: &Run) -> Result<(), StartError> {
         // Memory in the service's own folder is not synced. After a power cut it may be a mix of two moments.
         if self.lost_power {
             self.discard()?;
@@ -72,7 +73,7 @@ impl<'a> Fallback<'a> {
     }
 
     /// Prepares the state folder for the next try, and tells the operator.
-    pub(super) fn step(&mut self, thread: &Thread, why: &str) -> Result<(), String> {
+    pub(super) fn step(&mut self, thread: &Thread, why: &str) -> Result<(), StartError> {
         let instead = match self.go_back() {
             Some(before) => format!("it continues from the state before, {}", ckpt(before)),
             None => {
@@ -96,15 +97,15 @@ impl<'a> Fallback<'a> {
         went.ok().flatten()
     }
 
-    fn put_newest(&self) -> Result<(), String> {
+    fn put_newest(&self) -> Result<(), StartError> {
         let Some((newest, queue)) = self.newest.clone() else { return Ok(()) };
         let folder = self.job.folder.clone();
         let put = queue.wait(move |worker| again::begin_from(worker, &folder, VOLUMES, newest));
-        put.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        Ok(put??)
     }
 
-    fn discard(&self) -> Result<(), String> {
-        memory::discard(&self.job.folder).map_err(|error| format!("its old memory: {error}"))
+    fn discard(&self) -> Result<(), OciError> {
+        memory::discard(&self.job.folder).map_err(OciError::OldMemory)
     }
 }
 

@@ -26,6 +26,7 @@ use super::parts::fetch::{Seeker, Wanted};
 use super::parts::{self, Found};
 use crate::board::home::IMAGES;
 use crate::copies::messages::WireError;
+use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
 const TIDY_EVERY: Duration = Duration::from_secs(3600);
@@ -79,19 +80,17 @@ impl Images {
     ///
     /// # Errors
     /// There is no image, or no room for it, for users.
-    pub(crate) fn import(&self, path: &Path) -> Result<String, String> {
+    pub(crate) fn import(&self, path: &Path) -> Result<String, ImageError> {
         let imported = self.store().and_then(|store| store.import(path));
         self.put_off_tidying();
-        imported.map(|image| image.digest).map_err(|error| error.to_string())
+        imported.map(|image| image.digest)
     }
 
     /// Packs files of this board, so that all boards can get them from here. Blocks.
-    pub(crate) fn pack(&self, path: &Path) -> Result<Seed, String> {
+    pub(crate) fn pack(&self, path: &Path) -> Result<Seed, ImageError> {
         let packed = self.store().and_then(|store| store.pack_files(path));
         self.put_off_tidying();
-        packed
-            .map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
-            .map_err(|error| error.to_string())
+        packed.map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
     }
 
     /// Downloads an image, so that all boards can get it from here. `progress` gets the bytes that are here, and all bytes. Blocks.
@@ -101,7 +100,7 @@ impl Images {
         logins: &Logins,
         swarm: &Swarm,
         progress: &dyn Fn(u64, u64),
-    ) -> Result<(), String> {
+    ) -> Result<(), ImageError> {
         let progress = |step| {
             if let Progress::Loading { bytes, of } = step {
                 progress(bytes, of);
@@ -115,7 +114,7 @@ impl Images {
                 &progress,
             )
         };
-        self.store().and_then(load).map_err(|error| error.to_string())
+        self.store().and_then(load)
     }
 
     /// Answers a peer that has opened a stream for a part of an image.
@@ -170,11 +169,10 @@ impl Images {
         spec: &ServiceSpec,
         folder: &Path,
         swarm: &Swarm,
-    ) -> Result<Vec<String>, String> {
-        let containers =
-            Containers::parse(&spec.later.containers).map_err(|error| error.to_string())?;
+    ) -> Result<Vec<String>, OciError> {
+        let containers = Containers::parse(&spec.later.containers)?;
         let images = self.get(&containers, swarm)?;
-        let store = self.store().map_err(|error| error.to_string())?;
+        let store = self.store()?;
         seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
             Others(&self.seeker, swarm, packer)
         })?;
@@ -196,7 +194,8 @@ impl Images {
             memory: containers.memory,
             disk: containers.disk,
         };
-        plan.save(folder).map_err(|error| format!("{}: {error}", folder.join(FOLDER).display()))?;
+        plan.save(folder)
+            .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
     }
 
@@ -233,18 +232,20 @@ impl Images {
     }
 
     /// Gets the images of these containers. Blocks.
-    pub(super) fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, String> {
+    pub(super) fn get(
+        &self,
+        containers: &Containers,
+        swarm: &Swarm,
+    ) -> Result<Vec<Image>, OciError> {
         if !geteuid().is_root() {
-            return Err("containers need an agent that runs as root".to_owned());
+            return Err(OciError::NotRoot);
         }
         for (program, package) in PROGRAMS {
             if installed(program).is_none() {
-                return Err(format!(
-                    "containers need the program `{program}`: install the package {package}"
-                ));
+                return Err(OciError::NoProgram { program, package });
             }
         }
-        let store = self.store().map_err(|error| error.to_string())?;
+        let store = self.store()?;
         let one = |container: &hedgerow_core::service::containers::Container| {
             let image = &container.image;
             if let Some(image) = store.get(&image.digest) {
@@ -255,7 +256,7 @@ impl Images {
             store
                 .with_logins(&containers.logins)
                 .fetch(&image.name, &image.digest, &Others(&self.seeker, swarm, None), &progress)
-                .map_err(|error| error.to_string())
+                .map_err(OciError::Image)
         };
         containers.containers.iter().map(one).collect()
     }

@@ -9,7 +9,7 @@ use hedgerow_containers::memory::still::Still;
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
 use super::super::workers::locked;
-use crate::copies::capture::Frozen;
+use crate::copies::capture::{FreezeError, Frozen};
 
 #[derive(Debug)]
 pub(super) struct WithMemory {
@@ -31,7 +31,10 @@ impl WithMemory {
 }
 
 impl Pause for WithMemory {
-    fn freeze(self: Arc<Self>, stays: Arc<AtomicBool>) -> Result<Option<Box<dyn Frozen>>, String> {
+    fn freeze(
+        self: Arc<Self>,
+        stays: Arc<AtomicBool>,
+    ) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         if !locked(&self.still).as_ref().is_some_and(Still::lasts) {
             self.stands_still.store(true, Ordering::Release);
             let still = Still::new(&self.folder).inspect_err(|_| self.release())?;

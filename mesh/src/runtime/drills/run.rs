@@ -1,6 +1,8 @@
 //! One drill. The runtime starts the service as it does in a takeover. This module stands in for the node: it extends the lease
 //! and reads the reports.
 
+use std::error::Error;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
-use hedgerow_core::interface::io::{CommitOutcome, Report};
+use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::spec::OnIsolation;
 use hedgerow_shim::client::after;
 use tokio::sync::mpsc;
@@ -20,6 +22,7 @@ use super::super::{REPORTS_MAX, Reported};
 use super::sandbox::Room;
 use crate::board::facts::memory_bytes;
 use crate::runtime::backend::{Backend, Backends, Job, Run, STEADY};
+use crate::runtime::error::StartError;
 
 /// The copy outlives a dead agent by this time at most.
 const LEASE: Duration = Duration::from_secs(10);
@@ -28,7 +31,25 @@ const DRILL_MAX: Duration = Duration::from_secs(600);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
 const MEMORY_RESERVE_PART: u64 = 10;
-const CANCELLED: &str = "it was cancelled";
+
+/// Why a copy has not passed a drill.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DrillError {
+    #[error("it was cancelled")]
+    Cancelled,
+    #[error("it did not work within {DRILL_MAX:?}")]
+    Timeout,
+    #[error("the standby has too little free memory for it")]
+    NoMemory,
+    #[error(transparent)]
+    Sandbox(Box<dyn Error>),
+    #[error(transparent)]
+    Tasks(io::Error),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(transparent)]
+    Ended(Exit),
+}
 
 pub(super) enum Outcome {
     /// The copy works since this moment.
@@ -37,22 +58,22 @@ pub(super) enum Outcome {
     NoCopy,
 }
 
-/// Holds a drill. The calling thread loses its network, so it must end afterwards. The error is for users.
+/// Holds a drill. The calling thread loses its network, so it must end afterwards.
 pub(super) fn drill(
     home: &Path,
     mut backends: Backends,
     job: &Job,
     cancelled: &AtomicBool,
-) -> Result<Outcome, String> {
-    let Some(_room) = Room::enter(home, job).map_err(|error| error.to_string())? else {
+) -> Result<Outcome, DrillError> {
+    let Some(_room) = Room::enter(home, job).map_err(DrillError::Sandbox)? else {
         return Ok(Outcome::NoCopy);
     };
     if cancelled.load(Ordering::Acquire) {
-        return Err(CANCELLED.to_owned());
+        return Err(DrillError::Cancelled);
     }
     // The health checks must run on this thread, in the network of the drill.
     let tasks = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let tasks = tasks.map_err(|error| error.to_string())?;
+    let tasks = tasks.map_err(DrillError::Tasks)?;
     backends.shims.tasks = tasks.handle().clone();
     let backend = backends.of(&job.spec)?;
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
@@ -73,7 +94,7 @@ pub(super) fn drill(
     tasks.block_on(async {
         let watched = timeout(DRILL_MAX, drill.watch(cancelled)).await;
         let _ = timeout(LEASE, drill.kill()).await;
-        watched.map_err(|_| format!("it did not work within {DRILL_MAX:?}"))?.map(Outcome::Works)
+        watched.map_err(|_| DrillError::Timeout)?.map(Outcome::Works)
     })
 }
 
@@ -85,18 +106,18 @@ struct Drill<'a> {
 }
 
 impl Drill<'_> {
-    async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, String> {
+    async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
         let instance = &self.job.instance;
         let (mut started, mut since) = (false, None);
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
             if memory_bytes("MemAvailable") < reserve {
-                return Err("the standby has too little free memory for it".to_owned());
+                return Err(DrillError::NoMemory);
             }
             self.workers.extend(instance, Time(after(LEASE)));
             match timeout(LOOK_AGAIN, self.reported.recv()).await.ok().flatten() {
                 Some((_, Report::Started { .. })) => started = true,
-                Some((_, Report::Ended { exit, .. })) => return Err(exit.to_string()),
+                Some((_, Report::Ended { exit, .. })) => return Err(DrillError::Ended(exit)),
                 // The copy has no client that could rely on the answer.
                 Some((_, Report::Commit { ticket })) => {
                     self.workers
@@ -110,7 +131,7 @@ impl Drill<'_> {
                 return Ok(since);
             }
         }
-        Err(CANCELLED.to_owned())
+        Err(DrillError::Cancelled)
     }
 
     /// Returns when the copy is dead.

@@ -24,6 +24,7 @@ use super::super::state::State;
 use super::super::{Reported, Workers};
 use super::{ORDINALS, Order, Ports, Seen, Wanted, Wish};
 use crate::runtime::backend::{Backends, Job, Run};
+use crate::runtime::error::StartError;
 
 /// The board gives the lease itself. So a service outlives a restart of the agent, and ends when the agent is gone for good.
 const LEASE: Duration = Duration::from_secs(120);
@@ -190,7 +191,7 @@ impl Keeper {
             if let Some(state) = &job.spec.state {
                 let folder = job.folder.join(&**state);
                 std::fs::create_dir_all(&folder)
-                    .map_err(|error| format!("{}: {error}", folder.display()))?;
+                    .map_err(|source| StartError::Io { path: folder, source })?;
             }
             backend?.run(thread, &job, &run, State::InPlace)
         });

@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::locked;
-use crate::copies::capture::Frozen;
+use crate::copies::capture::{FreezeError, Frozen};
 use crate::hosted::{BoxFuture, Checkpoint, CommitError, Fault, Hosted, Right, perform};
 
 /// The low bits of a ticket are the number of a commit within one run.
@@ -73,8 +73,10 @@ struct Slot {
 /// How a hosted service ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum End {
-    /// Its future has returned.
-    Returned(Result<(), String>),
+    /// Its future has returned without an error.
+    Returned,
+    /// Its future has returned an error or has panicked. The text is for the report.
+    Failed(String),
     /// Its future was dropped.
     Dropped,
 }
@@ -97,7 +99,7 @@ impl Live {
         let _inside = backend.enter();
         match catch_unwind(AssertUnwindSafe(|| perform(service, live.clone()))) {
             Ok(future) => locked(&live.slot).future = Some(future),
-            Err(_) => live.finish(End::Returned(Err("it panicked".to_owned()))),
+            Err(_) => live.finish(End::Failed("it panicked".to_owned())),
         }
         backend.spawn(Driven(live.clone()));
         live
@@ -199,15 +201,15 @@ impl Live {
     }
 
     /// Makes the service write its state into its folder. Blocks.
-    pub(crate) fn checkpoint(&self) -> Result<(), String> {
+    pub(crate) fn checkpoint(&self) -> Result<(), FreezeError> {
         let write = || -> Result<(), Fault> {
             let mut out = Checkpoint::begin(&self.start.folder)?;
             self.service.checkpoint(&mut out)?;
             Ok(out.finish()?)
         };
         match catch_unwind(AssertUnwindSafe(write)) {
-            Ok(written) => written.map_err(|error| format!("its checkpoint failed: {error}")),
-            Err(_) => Err("its checkpoint panicked".to_owned()),
+            Ok(written) => written.map_err(FreezeError::Checkpoint),
+            Err(_) => Err(FreezeError::CheckpointPanicked),
         }
     }
 
@@ -216,7 +218,7 @@ impl Live {
     pub(crate) fn freeze(
         self: &Arc<Self>,
         stays: Arc<AtomicBool>,
-    ) -> Result<Option<Box<dyn Frozen>>, String> {
+    ) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         if self.has_ended() {
             return Ok(None);
         }
@@ -326,7 +328,7 @@ impl Future for Driven {
         let future = slot.future.take();
         drop(slot);
         let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
-        live.finish(End::Returned(end));
+        live.finish(end.map_or_else(End::Failed, |()| End::Returned));
         Poll::Ready(())
     }
 }

@@ -90,7 +90,10 @@ impl Dials {
         let direct: Vec<Multiaddr> = direct.filter(|it| !relays::is_circuit(it)).collect();
         let failure = match direct.is_empty() {
             true => Some(format!("no usable address in {addresses:?}")),
-            false => self.dial(swarm, direct.clone(), Pending { peer, motive, direct }).err(),
+            false => self
+                .dial(swarm, direct.clone(), Pending { peer, motive, direct })
+                .err()
+                .map(|it| it.to_string()),
         };
         if matches!(motive, Motive::Link | Motive::Replace(_) | Motive::Avoid(_)) {
             let (begun, direct_failure) = (Instant::now(), failure.unwrap_or_default());
@@ -180,15 +183,24 @@ impl Dials {
         swarm: &mut Swarm<Behaviour>,
         addresses: Vec<Multiaddr>,
         pending: Pending,
-    ) -> Result<(), String> {
-        let peer = key::peer_id(&pending.peer).ok_or("the node id is not an ed25519 key")?;
+    ) -> Result<(), NotDialled> {
+        let peer = key::peer_id(&pending.peer).ok_or(NotDialled::NoKey)?;
         let dial = DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addresses);
         let dial = dial.build();
         let connection = dial.connection_id();
-        swarm.dial(dial).map_err(|error| why_not_dialled(&error))?;
+        swarm.dial(dial).map_err(|error| NotDialled::Swarm(Box::new(error)))?;
         self.pending.insert(connection, pending);
         Ok(())
     }
+}
+
+/// Why a dial did not begin.
+#[derive(Debug, thiserror::Error)]
+enum NotDialled {
+    #[error("the node id is not an ed25519 key")]
+    NoKey,
+    #[error("{}", why_not_dialled(.0))]
+    Swarm(#[source] Box<DialError>),
 }
 
 impl Attempt {

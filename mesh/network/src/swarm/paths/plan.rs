@@ -61,6 +61,27 @@ pub struct Contact {
     pub is_old: bool,
 }
 
+/// Why the router forwards no port.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UpnpError {
+    /// The feature `upnp` is off.
+    #[error("this program is built without UPnP")]
+    NotBuiltIn,
+    /// The thread that asks the router did not run.
+    #[error("the request was not made")]
+    NotAsked,
+    /// The search found no router.
+    #[error("no router answers")]
+    NoRouter,
+    /// The router refuses. The text is its answer, shortened and escaped.
+    #[error("the router refuses: {0}")]
+    Refused(String),
+    /// All ports that were tried are in use.
+    #[error("the router has no free port")]
+    NoFreePort,
+}
+
 /// The paths of this board.
 #[derive(Default, Debug)]
 pub struct Seen {
@@ -75,7 +96,7 @@ pub struct Seen {
     /// Hole punches fail, and the cause may be the NAT of this board.
     pub needs_relays: bool,
     /// The port that the router forwards, or why it forwards none. None: the router was not asked.
-    pub upnp: Option<Result<u16, String>>,
+    pub upnp: Option<Result<u16, UpnpError>>,
     /// The relays at which this board has a reservation.
     pub relays: Vec<NodeId>,
     /// The route to each connected peer.

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::talk::{self, Port};
 use super::upnp::Upnp;
-use super::{Done, Nat, Plan, Seen, Turn};
+use super::{Done, Nat, Plan, Seen, Turn, UpnpError};
 
 /// The most outside addresses that are checked.
 const HOSTS_MAX: usize = 4;
@@ -105,7 +105,7 @@ impl Reach {
         (host.is_checking, host.due) = (false, Some(Instant::now() + pause));
     }
 
-    pub(super) fn on_mapped(&mut self, port: Result<u16, String>) {
+    pub(super) fn on_mapped(&mut self, port: Result<u16, UpnpError>) {
         if port.is_ok() {
             self.hosts.values_mut().for_each(|host| host.due = None);
         }

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 #[cfg(feature = "upnp")]
 use self::router::forward;
 use super::talk::Port;
-use super::{Done, Turn};
+use super::{Done, Turn, UpnpError};
 
 /// The time between two requests. A router that has restarted has forgotten the port.
 const RENEWAL: Duration = Duration::from_secs(600);
@@ -25,7 +25,7 @@ const RENEWAL: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(super) struct Upnp {
     /// The outside port, or why there is none.
-    pub(super) result: Option<Result<u16, String>>,
+    pub(super) result: Option<Result<u16, UpnpError>>,
     due: Option<Instant>,
 }
 
@@ -45,13 +45,12 @@ impl Upnp {
         // A thread of its own: the runtime would wait for a silent router before it ends.
         let thread = std::thread::Builder::new().name("upnp".into());
         let _told_below = thread.spawn(move || tell.send(forward(ip, &ports)));
-        turn.jobs.spawn(async move {
-            Done::Mapped(told.await.unwrap_or_else(|_| Err("the request was not made".into())))
-        });
+        turn.jobs
+            .spawn(async move { Done::Mapped(told.await.unwrap_or(Err(UpnpError::NotAsked))) });
     }
 }
 
 #[cfg(not(feature = "upnp"))]
-fn forward(_: IpAddr, _: &[Port]) -> Result<u16, String> {
-    Err("this program is built without UPnP".into())
+fn forward(_: IpAddr, _: &[Port]) -> Result<u16, UpnpError> {
+    Err(UpnpError::NotBuiltIn)
 }

@@ -14,6 +14,8 @@ use hedgerow_core::service::containers::Containers;
 use hedgerow_images::{Blobs, Packed, Store};
 use hedgerow_sys::files::write_durably;
 
+use crate::runtime::error::OciError;
+
 /// The folder of the notes, beside the volumes. No volume has a name that begins with a dot.
 const NOTES: &str = ".hedgerow-seeds";
 /// The note of a volume into which a container could write at some time. All other notes are the digest of the files.
@@ -25,20 +27,20 @@ pub(super) fn fill<B: Blobs>(
     volumes: &Path,
     store: &Store,
     source: impl Fn(Option<NodeId>) -> B,
-) -> Result<(), String> {
+) -> Result<(), OciError> {
     for (name, seed) in &containers.seeds {
         let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
         let wanted = if containers.can_write(name) { WRITABLE } else { &seed.digest };
         let packer = source(seed.packer);
         fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, &packer, into)?))
-            .map_err(|error| format!("cannot import the volume {name}: {error}"))?;
+            .map_err(|source| OciError::Seed { name: name.clone(), source })?;
     }
     let notes = fs::read_dir(volumes.join(NOTES)).into_iter().flatten().flatten();
     // A volume may have become writable in an order without its files.
     for note in notes.filter(|note| containers.can_write(&note.file_name().to_string_lossy())) {
         if fs::read_to_string(note.path()).is_ok_and(|noted| noted != WRITABLE) {
             write_durably(&note.path(), WRITABLE.as_bytes())
-                .map_err(|error| format!("{}: {error}", note.path().display()))?;
+                .map_err(|source| OciError::Write { path: note.path(), source })?;
         }
     }
     Ok(())
@@ -48,8 +50,8 @@ fn fill_one(
     volumes: &Path,
     name: &str,
     wanted: &str,
-    unpack: impl FnOnce(&Path) -> Result<(), Box<dyn Error>>,
-) -> Result<(), Box<dyn Error>> {
+    unpack: impl FnOnce(&Path) -> Result<(), Box<dyn Error + Send + Sync>>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (volume, notes) = (volumes.join(name), volumes.join(NOTES));
     let is_due = match if_there(fs::read_to_string(notes.join(name)))? {
         Some(noted) if noted == wanted || noted == WRITABLE => return Ok(()),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use igd_next::{AddPortError, Gateway, PortMappingProtocol, SearchOptions};
 
+use crate::swarm::paths::UpnpError;
 use crate::swarm::paths::talk::Port;
 
 /// The router closes the port after so many seconds, so a board that is gone leaves nothing behind.
@@ -15,12 +16,12 @@ const SEARCH_MAX: Duration = Duration::from_secs(4);
 const PORTS_TRIED: u16 = 16;
 
 /// Returns the outside port that leads to all of `ports`. Blocks.
-pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, String> {
+pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, UpnpError> {
     let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_MAX));
     let search = SearchOptions { bind_addr, timeout, ..SearchOptions::default() };
     let router = igd_next::search_gateway(search).map_err(|error| {
         tracing::debug!(%error, "no router answers UPnP");
-        "no router answers"
+        UpnpError::NoRouter
     })?;
     let first = ports.first().map_or(0, |port| port.number());
     for outside in first..first.saturating_add(PORTS_TRIED) {
@@ -29,11 +30,11 @@ pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, String> {
             Err(AddPortError::PortInUse) => {}
             Err(error) => {
                 let said: String = error.to_string().escape_debug().take(200).collect();
-                return Err(format!("the router refuses: {said}"));
+                return Err(UpnpError::Refused(said));
             }
         }
     }
-    Err("the router has no free port".into())
+    Err(UpnpError::NoFreePort)
 }
 
 fn add(router: &Gateway, outside: u16, ip: IpAddr, port: Port) -> Result<(), AddPortError> {

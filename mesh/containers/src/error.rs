@@ -1,0 +1,110 @@
+//! The errors of the supervisor. They become text when the agent is told, in a [`Failure`](crate::news::Failure).
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+/// An error, and the container that it is about.
+#[derive(Debug, thiserror::Error)]
+#[error("container {name}: {source}")]
+pub(crate) struct InContainer<E> {
+    pub(crate) name: String,
+    pub(crate) source: E,
+}
+
+/// Why a container cannot be prepared.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetupError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    #[error("{}: {source}", path.display())]
+    Folder { path: PathBuf, source: io::Error },
+    #[error("its layer: {0}")]
+    Layer(#[source] io::Error),
+    #[error("volume {name}: {source}")]
+    Volume { name: String, source: io::Error },
+    #[error("volume {name}: it is a symbolic link, which could lead to files of the board")]
+    VolumeIsLink { name: String },
+    /// `cp` could not fill a new volume with the files of the image.
+    #[error("volume {name}: {stderr}")]
+    VolumeNotFilled { name: String, stderr: String },
+    #[error("this board has no {0}")]
+    NoPath(String),
+    #[error("this board has no {path} ({source})")]
+    NoDevice { path: String, source: io::Error },
+    #[error("the image has no user `{0}`")]
+    NoUser(String),
+    #[error("the image has no group `{0}`")]
+    NoGroup(String),
+    #[error("neither the image nor the file names a program: add `command`")]
+    NoProgram,
+}
+
+/// Why containers get no network, or no way to other computers.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NetworkError {
+    #[error("cannot make a network for the container: {0}")]
+    Create(#[source] io::Error),
+    #[error("cannot read the routes of this board: {0}")]
+    Routes(#[source] io::Error),
+    #[error("this board may not forward packets ({0})")]
+    Forwarding(#[source] io::Error),
+    #[error("`nft` does not start ({0}): install the package nftables")]
+    NftMissing(#[source] io::Error),
+    #[error(transparent)]
+    NftPipe(io::Error),
+    #[error("`nft` refuses: {stderr}")]
+    NftRefused { stderr: String },
+}
+
+/// Why a command of runc has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuncError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("`runc` does not start ({0}): install the package runc on this board")]
+    Missing(#[source] io::Error),
+    /// The last message in the log of runc.
+    #[error("{0}")]
+    Logged(String),
+    /// The first error in the log of the CRIU that runc has called.
+    #[error("CRIU says: {0}")]
+    Criu(String),
+    #[error("runc failed: {0}")]
+    Failed(ExitStatus),
+    #[error("runc did not finish within {0:?}")]
+    Timeout(Duration),
+    #[error("its memory cannot be read: {0}")]
+    Images(#[source] io::Error),
+}
+
+/// Why a container has not passed a health check. No variant shows the arguments, which may have a password.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HealthError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the command did not end within {0:?}")]
+    Timeout(Duration),
+    #[error("the container cannot run `{program}`")]
+    NotStarted { program: String },
+    #[error("the command failed ({0})")]
+    Failed(ExitStatus),
+}
+
+/// Why the memory of the containers was not written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DumpError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Runc(#[from] InContainer<RuncError>),
+    #[error("no container runs")]
+    NoContainer,
+    #[error("CRIU was killed: the board may lack memory")]
+    Killed,
+    #[error("cannot write the memory of {name}: {source}")]
+    Pack { name: String, source: io::Error },
+}

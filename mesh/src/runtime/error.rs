@@ -1,0 +1,80 @@
+//! Why this board cannot start a service. The error becomes text when it is reported to the node.
+
+use std::io;
+use std::path::PathBuf;
+
+#[cfg(feature = "containers")]
+use hedgerow_containers::memory::probe::ProbeError;
+#[cfg(feature = "containers")]
+use hedgerow_core::service::containers::ContainersError;
+#[cfg(feature = "containers")]
+use hedgerow_images::ImageError;
+use hedgerow_shim::CheckError;
+use hedgerow_shim::owner::OwnerError;
+use hedgerow_shim::process::RuntimeError;
+
+use super::NO_CONTAINERS;
+use super::hosts::HostError;
+use crate::copies::folder::FolderError;
+use crate::copies::store_worker::StoreWorkerError;
+
+/// Why a check or a start of a service has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StartError {
+    #[error(
+        "no board that is up has the key for its secrets: start the board on which it was ordered, or `hedgerow \
+         run` its file again"
+    )]
+    NoKey,
+    #[error("the program on this board runs no processes: it was started without a shim")]
+    NoShim,
+    #[error("{NO_CONTAINERS}")]
+    NoContainers,
+    #[error("this run has no store")]
+    NoStore,
+    #[error("no free port: {0}")]
+    NoPort(#[source] io::Error),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("cannot give {} to user `{user}`: {source}", folder.display())]
+    Chown { folder: PathBuf, user: String, source: io::Error },
+    #[error(transparent)]
+    Owner(#[from] OwnerError),
+    #[error(transparent)]
+    Check(#[from] CheckError),
+    #[error(transparent)]
+    Shim(#[from] RuntimeError),
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    #[error(transparent)]
+    Store(#[from] StoreWorkerError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[cfg(feature = "containers")]
+    #[error(transparent)]
+    Oci(#[from] OciError),
+}
+
+/// The errors that only a service with containers can have.
+#[cfg(feature = "containers")]
+#[derive(Debug, thiserror::Error)]
+pub(super) enum OciError {
+    #[error("containers need an agent that runs as root")]
+    NotRoot,
+    #[error("containers need the program `{program}`: install the package {package}")]
+    NoProgram { program: &'static str, package: &'static str },
+    #[error("container {container}: this board has no {path}")]
+    NoPath { container: String, path: String },
+    #[error("cannot import the volume {name}: {source}")]
+    Seed { name: String, source: Box<dyn std::error::Error + Send + Sync> },
+    #[error("{}: {source}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+    #[error("its old memory: {0}")]
+    OldMemory(#[source] io::Error),
+    #[error(transparent)]
+    Description(#[from] ContainersError),
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error(transparent)]
+    Memory(#[from] ProbeError),
+}
