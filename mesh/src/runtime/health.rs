@@ -4,7 +4,10 @@
 //! for the first time, or that it does not work any more. Nothing else waits for the answers. While the service
 //! stands still for a capture, its time to answer does not run.
 
+mod http;
+
 use std::ffi::OsString;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::pin::pin;
@@ -14,26 +17,38 @@ use std::sync::{Arc, mpsc as sync};
 use std::time::Duration;
 
 use hedgerow_core::service::health::{Check, Health, LocalPort};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
+use self::http::HttpError;
 use super::shims::Ports;
 
 /// Until it is reached for the first time, a service is asked at least this often: clients may wait for it.
 const FIRST_EVERY: Duration = Duration::from_millis(500);
 /// The steps in which the time for an answer is counted.
 const STEP: Duration = Duration::from_millis(100);
-/// The longest first line of an answer, bytes.
-const STATUS_BYTES_MAX: u64 = 1024;
-/// So much of the rest of an answer is read, so that the service can finish it, bytes.
-const REST_BYTES_MAX: u64 = 64 * 1024;
-/// The time limit for that rest.
-const REST_WAIT: Duration = Duration::from_millis(500);
-/// The part of an unexpected answer that is shown, characters.
-const SHOWN_MAX: usize = 40;
+
+/// Why a service has not passed one check.
+#[derive(Debug, thiserror::Error)]
+enum HealthError {
+    #[error("port {port} does not accept connections: {source}")]
+    Refused { port: u16, source: io::Error },
+    #[error("port {port} did not answer within {longest:?}")]
+    PortTimeout { port: u16, longest: Duration },
+    #[error("http://127.0.0.1:{port}{path}: {source}")]
+    Http { port: u16, path: String, source: HttpError },
+    #[error("this service cannot run a command")]
+    NoCommand,
+    #[error("cannot run the command: {0}")]
+    Spawn(#[source] io::Error),
+    #[error("the command did not end within {0:?}")]
+    CommandTimeout(Duration),
+    /// The process that has run the command prints the error.
+    #[error("{stdout}")]
+    CommandFailed { stdout: String },
+}
 
 /// What the task has found out.
 #[derive(Debug, PartialEq, Eq)]
@@ -140,7 +155,7 @@ impl Task {
                 Err(why) => {
                     failures += 1;
                     if failures >= self.health.fail_after {
-                        return self.tell(Verdict::Fails(why));
+                        return self.tell(Verdict::Fails(why.to_string()));
                     }
                 }
             }
@@ -154,7 +169,7 @@ impl Task {
     }
 
     /// Asks the service once, and waits as long as it may take.
-    async fn ask(&self) -> Result<(), String> {
+    async fn ask(&self) -> Result<(), HealthError> {
         let longest = Duration::from_millis(self.health.timeout_ms.into());
         let mut left = longest;
         let mut answer = pin!(self.answer());
@@ -169,58 +184,41 @@ impl Task {
             }
             if left.is_zero() {
                 return Err(match self.port {
-                    Some(port) => format!("port {port} did not answer within {longest:?}"),
-                    None => format!("the command did not end within {longest:?}"),
+                    Some(port) => HealthError::PortTimeout { port, longest },
+                    None => HealthError::CommandTimeout(longest),
                 });
             }
         }
     }
 
-    async fn answer(&self) -> Result<(), String> {
+    async fn answer(&self) -> Result<(), HealthError> {
         let Some(port) = self.port else { return run(&self.target.command).await };
-        let refused = |error| format!("port {port} does not accept connections: {error}");
-        let mut stream = connect((self.target.hosts)(), port).await.map_err(refused)?;
+        let refused = |source| HealthError::Refused { port, source };
+        let stream = connect((self.target.hosts)(), port).await.map_err(refused)?;
         let Check::Http { path, .. } = &self.health.check else { return Ok(()) };
-        let broken = |error| format!("http://127.0.0.1:{port}{}: {error}", &**path);
-        let request = format!(
-            "GET {} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nUser-Agent: hedgerow\r\nAccept: */*\r\nConnection: close\r\n\r\n",
-            &**path
-        );
-        stream.write_all(request.as_bytes()).await.map_err(|error| broken(error.to_string()))?;
-        let line = first_line(&mut stream).await.map_err(|error| broken(error.to_string()))?;
-        let status = status_of(&line);
-        if !status.is_some_and(|status| (200..400).contains(&status)) {
-            let shown: String = line.trim().chars().take(SHOWN_MAX).collect();
-            let told = match (status, shown.is_empty()) {
-                (Some(status), _) => format!("the answer has status {status}"),
-                (None, true) => "the connection ended without an answer".to_owned(),
-                (None, false) => format!("the answer is not HTTP: {}", shown.escape_debug()),
-            };
-            return Err(broken(told));
-        }
-        let mut rest = stream.take(REST_BYTES_MAX);
-        let _ = timeout(REST_WAIT, copy(&mut rest, &mut sink())).await;
-        Ok(())
+        let answer = http::get(stream, port, path).await;
+        answer.map_err(|source| HealthError::Http { port, path: path.to_string(), source })
     }
 }
 
 /// Runs the health command. If this future is dropped, the standard input is closed, which kills the command.
-async fn run(command: &[OsString]) -> Result<(), String> {
-    let (program, words) = command.split_first().ok_or("this service cannot run a command")?;
+async fn run(command: &[OsString]) -> Result<(), HealthError> {
+    let (program, words) = command.split_first().ok_or(HealthError::NoCommand)?;
     let mut command = tokio::process::Command::new(program);
     command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let failed = |error| format!("cannot run the command: {error}");
-    let mut child = command.spawn().map_err(failed)?;
+    let mut child = command.spawn().map_err(HealthError::Spawn)?;
     let _open = child.stdin.take();
-    let output = child.wait_with_output().await.map_err(failed)?;
+    let output = child.wait_with_output().await.map_err(HealthError::Spawn)?;
     match output.status.success() {
         true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+        false => Err(HealthError::CommandFailed {
+            stdout: String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        }),
     }
 }
 
 /// Connects to the first host that accepts. The error is that of the first host.
-async fn connect(hosts: Vec<IpAddr>, port: u16) -> std::io::Result<TcpStream> {
+async fn connect(hosts: Vec<IpAddr>, port: u16) -> io::Result<TcpStream> {
     let mut first = None;
     for host in hosts {
         match TcpStream::connect((host, port)).await {
@@ -228,21 +226,7 @@ async fn connect(hosts: Vec<IpAddr>, port: u16) -> std::io::Result<TcpStream> {
             Err(error) => first = first.or(Some(error)),
         }
     }
-    Err(first.unwrap_or_else(|| std::io::ErrorKind::NetworkDown.into()))
-}
-
-async fn first_line(stream: &mut TcpStream) -> std::io::Result<String> {
-    let (mut line, mut limited) = (Vec::new(), stream.take(STATUS_BYTES_MAX));
-    while !line.contains(&b'\n') && limited.read_buf(&mut line).await? > 0 {}
-    let line = line.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    Ok(String::from_utf8_lossy(line).into_owned())
-}
-
-/// The status in the first line of an answer, such as `HTTP/1.1 200 OK`.
-fn status_of(line: &str) -> Option<u16> {
-    let (version, rest) = line.split_once(' ')?;
-    let status = rest.split_whitespace().next()?;
-    status.parse().ok().filter(|_| version.starts_with("HTTP/"))
+    Err(first.unwrap_or_else(|| io::ErrorKind::NetworkDown.into()))
 }
 
 #[cfg(test)]

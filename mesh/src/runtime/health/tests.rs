@@ -114,3 +114,34 @@ async fn failures_do_not_count_while_a_service_starts() {
     // After the first good answer, they do.
     assert!(matches!(verdict(&checks), Verdict::Fails(_)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_line_is_enough_even_if_the_rest_is_not_http() {
+    for answer in [
+        &["HTTP/1.1 200 OK\n"],
+        &["HTTP/1.1 200 OK"],
+        &["HTTP/2 200\r\n\r\n"],
+        &["HTTP/1.1 200 OK\r\nall is well\r\n"],
+        &["HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok"],
+    ] {
+        let port = answers(answer);
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let result = http::get(stream, port, "/healthz?deep=1").await;
+        assert!(result.is_ok(), "{answer:?}: {result:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_has_these_bytes() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let asked = tokio::spawn(http::get(stream, 80, "/a%20b?q={\"x\"}<[|^\\]>`"));
+    let expected = "GET /a%20b?q={%22x%22}%3C[|^\\]%3E%60 HTTP/1.1\r\nHost: 127.0.0.1:80\r\n\
+                    User-Agent: hedgerow\r\nAccept: */*\r\nConnection: close\r\n\r\n";
+    let (mut client, mut request) = (listener.accept().unwrap().0, vec![0; expected.len()]);
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    client.read_exact(&mut request).unwrap();
+    assert_eq!(String::from_utf8_lossy(&request), expected);
+    drop(client);
+    assert!(matches!(asked.await.unwrap(), Err(HttpError::NoAnswer)));
+}
