@@ -14,6 +14,7 @@ use crate::interface::views::UNKNOWN;
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
 use crate::policy::placement::choose_standby;
+use crate::service::exit::ExitKind;
 use crate::service::order::{Instance, Serving};
 use crate::service::spec::{Publish, ServiceSpec};
 use crate::state::table::Row;
@@ -21,14 +22,37 @@ use crate::trust::judge::is_revoked;
 use crate::trust::record::Name;
 use crate::trust::ticket::host_in;
 
-/// The beginning of an exit's text if the service was never started.
-const COULD_NOT_START: &str = "it could not be started";
-/// The beginning of the reason if it did not pass its health check.
-const UNHEALTHY: &str = "it did not pass its health check";
 /// A commit that waits for longer than this is reported.
 const COMMITS_WAIT_SECONDS: u64 = 1;
 /// How long it is reported that older states had to make room.
 const ROOM_SHOWN: Duration = Duration::from_secs(86_400);
+
+/// The state of an instance.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Unknown,
+    Removing,
+    Stopping,
+    Stopped,
+    Down,
+    Running,
+    Starting,
+}
+
+impl Phase {
+    /// The value of [`InstanceView::state`].
+    fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => UNKNOWN,
+            Self::Removing => "removing",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+            Self::Running => "running",
+            Self::Starting => "starting",
+        }
+    }
+}
 
 impl Node {
     /// Every instance in the newest table. Before a master has told one: what the journal and the store know.
@@ -97,25 +121,25 @@ impl Node {
         let runs_here = here.is_some_and(|it| it.run == Run::Running);
         let told = self.directory.newest().is_some();
         let state = match (row.retiring, self.members.is_up(&row.active)) {
-            _ if !told && !runs_here => UNKNOWN,
-            (true, _) if row.removing => "removing",
-            (true, true) if serves || runs_here => "stopping",
-            (true, _) => "stopped",
-            (false, false) => "down",
-            (false, true) if serves || runs_here => "running",
-            (false, true) => "starting",
+            _ if !told && !runs_here => Phase::Unknown,
+            (true, _) if row.removing => Phase::Removing,
+            (true, true) if serves || runs_here => Phase::Stopping,
+            (true, _) => Phase::Stopped,
+            (false, false) => Phase::Down,
+            (false, true) if serves || runs_here => Phase::Running,
+            (false, true) => Phase::Starting,
         };
         // The endpoints of a board that is down help nobody.
-        let there = serving.filter(|_| state != "down" && state != UNKNOWN);
+        let there = serving.filter(|_| state != Phase::Down && state != Phase::Unknown);
         let endpoints = there.into_iter().flat_map(|serving| &serving.endpoints);
-        let here = here.filter(|_| state != UNKNOWN);
+        let here = here.filter(|_| state != Phase::Unknown);
         let reach = self.directory.reach(&instance);
         let fault = there
             .filter(|serving| serving.runs)
             .map(|serving| serving.later.reach.fault.to_string());
         InstanceView {
             instance: instance.to_string(),
-            state,
+            state: state.name(),
             active: self.name_of(&row.active),
             standby: row.standby.as_ref().map(|standby| self.name_of(standby)),
             epoch: row.epoch.0,
@@ -124,7 +148,7 @@ impl Node {
             lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
             ready: self.is_ready(row),
             unable: row.able == Some(false),
-            fill: row.fill.as_ref().filter(|_| state != "down").map(|fill| self.name_of(fill)),
+            fill: row.fill.as_ref().filter(|_| state != Phase::Down).map(|fill| self.name_of(fill)),
             copy_age_ms: self
                 .copies
                 .source(&instance)
@@ -139,7 +163,7 @@ impl Node {
                 .map(|spec| spec.later.about.to_string())
                 .unwrap_or_default(),
             // The end of the run with the former specification is no failure of the present one.
-            failing: state == "starting"
+            failing: state == Phase::Starting
                 && there.is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
             published: reach
                 .published
@@ -232,7 +256,7 @@ impl Node {
     }
 
     fn starts_again(&self, row: &Row, exit: String) -> ServiceReason {
-        let began = !exit.starts_with(COULD_NOT_START);
+        let began = ExitKind::decode(&exit) != ExitKind::NotStarted;
         let logs = began.then(|| (row.service.to_string(), self.name_of(&row.active)));
         ServiceReason::StartsAgain { exit, logs }
     }
@@ -241,7 +265,7 @@ impl Node {
         &self,
         now: Time,
         row: &Row,
-        state: &str,
+        state: Phase,
         here: Option<&Assignment>,
         serving: Option<&Serving>,
     ) -> Reason {
@@ -251,30 +275,30 @@ impl Node {
         let ended = told.map(|serving| serving.why.to_string());
         let active = || self.name_of(&row.active);
         let reason = match (state, ended) {
-            (UNKNOWN, _) => ServiceReason::Remembered,
-            ("removing", _) => ServiceReason::Removing(active()),
-            ("stopping", _) => ServiceReason::Stopping,
-            ("stopped", _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
-            ("down", _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
-            ("down", _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
-            ("down", _) if row.able == Some(false) => {
+            (Phase::Unknown, _) => ServiceReason::Remembered,
+            (Phase::Removing, _) => ServiceReason::Removing(active()),
+            (Phase::Stopping, _) => ServiceReason::Stopping,
+            (Phase::Stopped, _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
+            (Phase::Down, _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
+            (Phase::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
+            (Phase::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.service.to_string() }
             }
-            ("down", _) => ServiceReason::Down(active()),
-            ("starting", Some(why)) if row.lost => {
+            (Phase::Down, _) => ServiceReason::Down(active()),
+            (Phase::Starting, Some(why)) if row.lost => {
                 ServiceReason::StateMissing { active: active(), why }
             }
             _ if row.lost => ServiceReason::StateLost(active()),
-            ("starting", Some(exit)) => self.starts_again(row, exit),
-            ("starting", None) => ServiceReason::Starting,
-            ("running", before) if self.is_unchecked(row, serving, before.as_deref()) => {
+            (Phase::Starting, Some(exit)) => self.starts_again(row, exit),
+            (Phase::Starting, None) => ServiceReason::Starting,
+            (Phase::Running, before) if self.is_unchecked(row, serving, before.as_deref()) => {
                 ServiceReason::Unchecked { before }
             }
-            ("running", Some(why)) => ServiceReason::NotCopied { active: active(), why },
-            ("running", _) if let Some(seconds) = self.commits_wait(now, row) => {
+            (Phase::Running, Some(why)) => ServiceReason::NotCopied { active: active(), why },
+            (Phase::Running, _) if let Some(seconds) = self.commits_wait(now, row) => {
                 ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
             }
-            ("running", _) if self.is_isolated(now, here) => ServiceReason::Isolated,
+            (Phase::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
             _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
             _ => match self.standby_why(row) {
                 Some(why) => why,
@@ -291,7 +315,7 @@ impl Node {
         let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
         is_checked
             && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
-            && told.is_none_or(|why| why.starts_with(UNHEALTHY))
+            && told.is_none_or(|why| ExitKind::decode(why) == ExitKind::Unhealthy)
     }
 
     /// Whether older states here made room on a disk that was nearly full.
@@ -506,10 +530,12 @@ fn standby_finding(row: &Row, view: &InstanceView<Reason>) -> Option<Finding> {
     let standby = view.standby.as_ref().filter(|_| !row.retiring)?;
     let active = || view.active.clone();
     let finding = match (row.ready, &view.fill) {
-        (true, _) if row.able == Some(false) && view.state == "down" => StandbyFinding::Unable,
+        (true, _) if row.able == Some(false) && view.state == Phase::Down.name() => {
+            StandbyFinding::Unable
+        }
         (true, _) if row.able == Some(false) => StandbyFinding::WouldBeUnable(active()),
         (true, _) if !view.ready => StandbyFinding::Away,
-        (true, None) if view.state == "running" => StandbyFinding::CarriesOn(active()),
+        (true, None) if view.state == Phase::Running.name() => StandbyFinding::CarriesOn(active()),
         (true, None) => StandbyFinding::Holds,
         (true, Some(fill)) => StandbyFinding::Replaced(fill.clone()),
         (false, _) => StandbyFinding::NotFilled,

@@ -44,6 +44,29 @@ pub enum Exit {
     },
 }
 
+/// The kinds of [`Exit`] that another board must tell apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ExitKind {
+    NotStarted,
+    Unhealthy,
+    /// Another exit, or a text that is no exit.
+    Other,
+}
+
+impl ExitKind {
+    /// Decodes the text of an exit. The report of an active has only that text, so this is the one place that reads
+    /// it. The words are those that released boards send.
+    pub(crate) fn decode(text: &str) -> Self {
+        if text.starts_with("it could not be started") {
+            Self::NotStarted
+        } else if text.starts_with("it did not pass its health check") {
+            Self::Unhealthy
+        } else {
+            Self::Other
+        }
+    }
+}
+
 /// What an exit code often means. A program that goes into the background ends with 0: its first process has
 /// nothing more to do.
 fn advice(code: i32) -> &'static str {
@@ -69,5 +92,22 @@ pub(crate) mod plain {
         Error { why: String },
         Failed { why: String },
         Unhealthy { why: String },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kind_of_an_exit_survives_its_text() {
+        let why = || "it could not be started".to_owned();
+        for (exit, kind) in [
+            (Exit::Failed { why: why() }, ExitKind::NotStarted),
+            (Exit::Unhealthy { why: why() }, ExitKind::Unhealthy),
+            (Exit::Error { why: why() }, ExitKind::Other),
+        ] {
+            assert_eq!(ExitKind::decode(&exit.to_string()), kind);
+        }
     }
 }
