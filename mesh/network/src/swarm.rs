@@ -26,6 +26,7 @@
 //! and frames on the next one may overtake frames that are still in the old one. The core decides which
 //! peers are dialled, and when a failed dial is repeated.
 
+mod bucket;
 mod bulk;
 mod compat;
 mod frame;

@@ -8,7 +8,6 @@ mod guard;
 mod handshakes;
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::time::{Duration, Instant};
 
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -16,6 +15,8 @@ use libp2p::multiaddr::Protocol;
 pub(super) use backoff::Backoff;
 pub(super) use conduct::{BAN, Conduct, Traffic, Verdict};
 pub(super) use guard::guard;
+
+use super::bucket::{Bucket, Rate};
 
 /// An IPv4 address, or an IPv6 network of 64 bits. All relayed connections are one source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,31 +38,5 @@ impl Source {
 
     fn count_in<T>(self, items: &[(Self, T)]) -> usize {
         items.iter().filter(|(source, _)| *source == self).count()
-    }
-}
-
-#[derive(Clone, Copy)]
-struct Rate {
-    per_second: u32,
-    burst: u32,
-}
-
-/// A token bucket, kept as the time at which it is full again.
-#[derive(Clone, Copy, Default)]
-struct Bucket(Option<Instant>);
-
-impl Bucket {
-    fn take(&mut self, rate: Rate, tokens: u32, now: Instant) -> bool {
-        let time = |tokens: u32| Duration::from_secs(tokens.into()) / rate.per_second;
-        let full = self.0.map_or(now, |full| full.max(now)) + time(tokens);
-        let has_enough = full <= now + time(rate.burst);
-        if has_enough {
-            self.0 = Some(full);
-        }
-        has_enough
-    }
-
-    fn is_full(self, now: Instant) -> bool {
-        self.0.is_none_or(|full| full <= now)
     }
 }

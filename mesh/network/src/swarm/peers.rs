@@ -29,7 +29,7 @@ use super::frame::{PREFIX_BYTES, append};
 use super::limits::{Conduct, Traffic};
 use super::paths::{Plan, Seen};
 use super::protocol::StreamKind;
-use super::throttle::Bucket;
+use super::throttle::RelayLimit;
 use super::{
     BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
     CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
@@ -71,7 +71,7 @@ pub(super) struct Hub {
     pub(super) seen: watch::Sender<Arc<Seen>>,
     /// The members to which somebody needs a link, since the last tick.
     pub(super) wanted: watch::Sender<BTreeSet<NodeId>>,
-    pub(super) bucket: Bucket,
+    pub(super) relay_limit: RelayLimit,
 }
 
 /// One connected peer.
@@ -80,7 +80,7 @@ pub(super) struct Peer {
     pub(super) id: NodeId,
     state: Mutex<State>,
     plan: watch::Receiver<Arc<Plan>>,
-    bucket: Bucket,
+    relay_limit: RelayLimit,
     dropped: Arc<Notify>,
 }
 
@@ -145,7 +145,7 @@ impl Hub {
                     id,
                     state: Mutex::default(),
                     plan: self.plan.subscribe(),
-                    bucket: self.bucket.clone(),
+                    relay_limit: self.relay_limit.clone(),
                     dropped: self.dropped.clone(),
                 })
             })

@@ -8,34 +8,35 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::bucket::Bucket;
+
 /// The bucket holds the bytes of this time.
 const BURST: Duration = Duration::from_millis(50);
 
 /// The limit of a board. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Bucket(Arc<Mutex<Option<Level>>>);
+pub(super) struct RelayLimit(Arc<Mutex<Option<Level>>>);
 
 struct Level {
     bytes_per_second: NonZeroU64,
-    /// When the bytes that have passed are paid for.
-    paid_at: Instant,
+    bucket: Bucket,
 }
 
 /// The share of one direction of one stream.
 pub(super) struct Throttle {
-    bucket: Bucket,
+    limit: RelayLimit,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
-impl Bucket {
+impl RelayLimit {
     pub(super) fn set(&self, bytes_per_second: Option<NonZeroU64>) {
         let mut level = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let paid_at = level.as_ref().map_or_else(Instant::now, |level| level.paid_at);
-        *level = bytes_per_second.map(|bytes_per_second| Level { bytes_per_second, paid_at });
+        let bucket = level.as_ref().map(|level| level.bucket).unwrap_or_default();
+        *level = bytes_per_second.map(|bytes_per_second| Level { bytes_per_second, bucket });
     }
 
     pub(super) fn throttle(&self) -> Throttle {
-        Throttle { bucket: self.clone(), pause: None }
+        Throttle { limit: self.clone(), pause: None }
     }
 }
 
@@ -46,19 +47,18 @@ impl Throttle {
             ready!(pause.as_mut().poll(cx));
             self.pause = None;
         }
-        let level = self.bucket.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
         let burst = |level: &Level| level.bytes_per_second.get() as f64 * BURST.as_secs_f64();
         Poll::Ready(level.as_ref().map_or(wanted, |level| wanted.min(burst(level) as usize + 1)))
     }
 
     /// Notes that so many bytes have passed.
     pub(super) fn pay(&mut self, bytes: usize) {
-        let mut level = self.bucket.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut level = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, Some(level)) = (Instant::now(), level.as_mut()) else { return };
         let price = Duration::from_secs_f64(bytes as f64 / level.bytes_per_second.get() as f64);
-        level.paid_at = level.paid_at.max(now) + price;
-        if level.paid_at > now + BURST {
-            self.pause = Some(Box::pin(sleep_until(level.paid_at - BURST)));
+        if let Some(paid_at) = level.bucket.charge(price, BURST, now.into_std()) {
+            self.pause = Some(Box::pin(sleep_until(paid_at.into())));
         }
     }
 }

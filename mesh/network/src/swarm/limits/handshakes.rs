@@ -34,7 +34,7 @@ impl Handshakes {
             false => Some(self.displaced_by(source, now)?),
         };
         if self.buckets.len() >= SOURCES_MAX && !self.buckets.contains_key(&source) {
-            let calmest = *self.buckets.iter().min_by_key(|(_, bucket)| bucket.0)?.0;
+            let calmest = *self.buckets.iter().min_by_key(|(_, bucket)| **bucket)?.0;
             self.buckets.remove(&calmest);
         }
         if !self.buckets.entry(source).or_default().take(RATE, 1, now) {

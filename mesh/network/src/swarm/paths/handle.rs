@@ -28,7 +28,7 @@ impl Swarm {
     /// Tells the swarm what the mesh looks like now.
     pub fn set_plan(&self, plan: &Plan) {
         if *self.plan() != *plan {
-            self.hub.bucket.set(plan.settings.relay_limit);
+            self.hub.relay_limit.set(plan.settings.relay_limit);
             self.hub.plan.send_replace(Arc::new(plan.clone()));
         }
     }

@@ -77,7 +77,7 @@ impl Peer {
         );
         let link = state.links.get(&connection);
         let is_limited = is_transfer && link.is_some_and(|link| link.is_relayed);
-        let throttles = is_limited.then(|| [(); 2].map(|()| self.bucket.throttle()));
+        let throttles = is_limited.then(|| [(); 2].map(|()| self.relay_limit.throttle()));
         let counted = link.map(|link| if is_transfer { &link.transfers } else { &link.sessions });
         Share { connection, throttles, _counted: counted.cloned() }
     }

@@ -1,0 +1,44 @@
+//! The token bucket of all limits on rates.
+
+use std::time::{Duration, Instant};
+
+/// How fast a bucket fills, and how many tokens it holds.
+#[derive(Clone, Copy)]
+pub(super) struct Rate {
+    pub(super) per_second: u32,
+    pub(super) burst: u32,
+}
+
+/// A token bucket, kept as the time at which it is full again. A fuller bucket is the smaller one.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Bucket(Option<Instant>);
+
+impl Bucket {
+    /// Takes the tokens if there are enough.
+    pub(super) fn take(&mut self, rate: Rate, tokens: u32, now: Instant) -> bool {
+        let time = |tokens: u32| Duration::from_secs(tokens.into()) / rate.per_second;
+        let mut after = *self;
+        let has_enough = after.charge(time(tokens), time(rate.burst), now).is_none();
+        if has_enough {
+            *self = after;
+        }
+        has_enough
+    }
+
+    /// Takes the tokens of the time `price` from a bucket that holds those of the time `burst`, even if there are
+    /// not enough. Then it returns when the debt is paid.
+    pub(super) fn charge(
+        &mut self,
+        price: Duration,
+        burst: Duration,
+        now: Instant,
+    ) -> Option<Instant> {
+        let full = self.0.map_or(now, |full| full.max(now)) + price;
+        self.0 = Some(full);
+        (full > now + burst).then(|| full - burst)
+    }
+
+    pub(super) fn is_full(self, now: Instant) -> bool {
+        self.0.is_none_or(|full| full <= now)
+    }
+}
