@@ -22,7 +22,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::net::{SendFlags, send};
 
 use super::client::{after, ready_before};
-use super::frames::Frames;
+use super::frames::{Frames, framed};
 use super::init::{gate, receive};
 use super::instance::{Files, replace};
 use super::logs::{Logs, Stream};
@@ -145,10 +145,7 @@ impl Disk {
     }
 
     fn push(&mut self, kind: u8, bytes: &[u8]) {
-        let length = u32::try_from(1 + bytes.len()).unwrap_or(u32::MAX);
-        self.unsent.extend_from_slice(&length.to_le_bytes());
-        self.unsent.push(kind);
-        self.unsent.extend_from_slice(bytes);
+        self.unsent.extend(framed(&[&[kind], bytes].concat()));
         self.flush();
     }
 

@@ -1,4 +1,4 @@
-//! Frames on a stream: a `u32` little-endian length and that many bytes of JSON.
+//! Frames on a stream: a `u32` little-endian length and that many bytes, which are JSON for all but the writer of logs.
 //!
 //! Used at the shim's socket and at the gates of its helpers. A frame longer than its reader allows is
 //! refused by its length, before any of its body is kept.
@@ -46,8 +46,13 @@ impl Frames {
 /// One message as a frame.
 pub(crate) fn frame<T: Serialize>(message: &T) -> Vec<u8> {
     let body = serde_json::to_vec(message).expect("no map in these types has a key but strings");
+    framed(&body)
+}
+
+/// Any bytes as a frame.
+pub(crate) fn framed(body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("messages are bounded far below 4 GiB");
-    [&length.to_le_bytes()[..], &body].concat()
+    [&length.to_le_bytes()[..], body].concat()
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use rustix::process::{
 use serde::{Deserialize, Serialize};
 
 use super::contain::Own;
-use super::frames::{Frames, frame};
+use super::frames::{Frames, frame, framed};
 use super::owner::Owner;
 use super::view::View;
 use super::{program, tree};
@@ -288,9 +288,7 @@ pub(crate) fn receive(from: &mut UnixStream, frames: &mut Frames) -> io::Result<
 
 /// Passes the body of a frame on unchanged.
 fn send(to: &mut UnixStream, body: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-    to.write_all(&length.to_le_bytes())?;
-    to.write_all(body)
+    to.write_all(&framed(body))
 }
 
 /// Longest frame at a gate: command and environment, escaped as JSON.
