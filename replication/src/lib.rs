@@ -36,7 +36,8 @@
 //!     CaptureOptions, Captured, CkptId, Layer, Store, StoreConfig, capture, restore,
 //! };
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let dir = std::env::temp_dir().join(format!("hedgerow-essay-{}", std::process::id()));
+//! # let scratch = tempfile::tempdir()?;
+//! # let dir = scratch.path();
 //! # let (live, copy) = (dir.join("live"), dir.join("copy"));
 //! # std::fs::create_dir_all(&live)?;
 //! # std::fs::write(live.join("orders.db"), vec![7; 100_000])?;
@@ -78,7 +79,6 @@
 //! let state = standby.manifest("shop", newest.ckpt)?;
 //! restore(&state, &standby.chunks("shop"), &copy, Default::default())?;
 //! # assert!(std::fs::read(copy.join("orders.db"))?.iter().all(|&byte| byte == 8));
-//! # std::fs::remove_dir_all(&dir)?;
 //! # Ok(())
 //! # }
 //! ```

@@ -265,16 +265,14 @@ mod tests {
     use super::*;
 
     /// The folders `new` and `target`, each with a file that has its name.
-    fn folders(test: &str) -> [PathBuf; 3] {
-        let place =
-            std::env::temp_dir().join(format!("hedgerow-place-{test}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&place);
-        let [new, target] = ["new", "target"].map(|name| place.join(name));
+    fn folders() -> (tempfile::TempDir, PathBuf, PathBuf) {
+        let place = tempfile::tempdir().unwrap();
+        let [new, target] = ["new", "target"].map(|name| place.path().join(name));
         for (folder, name) in [(&new, "new"), (&target, "target")] {
             fs::create_dir_all(folder).unwrap();
             fs::write(folder.join(name), "").unwrap();
         }
-        [place, new, target]
+        (place, new, target)
     }
 
     #[test]
@@ -285,17 +283,16 @@ mod tests {
             ("steps", put_in_steps),
         ];
         for (name, put) in ways {
-            let [place, new, target] = folders(name);
+            let (_place, new, target) = folders();
             put(&new, &target).unwrap();
             assert!(target.join("new").exists() && new.join("target").exists(), "{name}");
-            fs::remove_dir_all(place).unwrap();
         }
     }
 
     #[test]
     fn after_a_crash_between_any_two_steps_the_new_folder_is_in_place() {
         for done in 0..=3 {
-            let [place, new, target] = folders("crash");
+            let (_place, new, target) = folders();
             let old = old(&target);
             let steps = [(&target, &old), (&new, &target), (&old, &new)];
             for (from, to) in &steps[..done] {
@@ -304,17 +301,15 @@ mod tests {
             settle(&new, &target).unwrap();
             let name = if done == 0 { "target" } else { "new" };
             assert!(target.join(name).exists() && new.exists() && !old.exists(), "{done} steps");
-            fs::remove_dir_all(place).unwrap();
         }
     }
 
     #[test]
     fn without_the_new_folder_the_old_one_comes_back() {
-        let [place, new, target] = folders("back");
+        let (_place, new, target) = folders();
         fs::rename(&target, old(&target)).unwrap();
         fs::remove_dir_all(&new).unwrap();
         settle(&new, &target).unwrap();
         assert!(target.join("target").exists());
-        fs::remove_dir_all(place).unwrap();
     }
 }

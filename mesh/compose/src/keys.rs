@@ -196,15 +196,5 @@ fn mistakes(word: &str, other: &str) -> usize {
     if plain(word) == plain(other) {
         return 1;
     }
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (number, letter) in word.bytes().enumerate() {
-        let mut corner = row[0];
-        row[0] = number + 1;
-        for (place, wanted) in other.bytes().enumerate() {
-            let replaced = corner + usize::from(letter != wanted);
-            corner = row[place + 1];
-            row[place + 1] = replaced.min(corner + 1).min(row[place] + 1);
-        }
-    }
-    row[other.len()]
+    strsim::generic_levenshtein(&word.as_bytes().to_vec(), &other.as_bytes().to_vec())
 }

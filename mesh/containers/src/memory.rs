@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn memory_is_used_once_and_only_with_its_own_settings() {
-        let service = std::env::temp_dir().join(format!("hedgerow-memory-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let service = scratch.path().join("service");
         let first = Plan { memory: true, ..Plan::default() };
         let files = BTreeMap::from([("config/a".to_owned(), "changed".to_owned())]);
         let other = Plan { memory: true, files, ..Plan::default() };
@@ -283,6 +284,5 @@ mod tests {
         save();
         assert_eq!(take(&other), None);
         assert_eq!(take(&first), None, "the files have changed since");
-        fs::remove_dir_all(&service).unwrap();
     }
 }

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn images_come_back_and_a_new_page_changes_only_its_own_block() {
-        let home = std::env::temp_dir().join(format!("hedgerow-pages-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let home = scratch.path().join("home");
         let [from, packed, back] = ["from", "packed", "back"].map(|name| home.join(name));
         let base = 0x7000_0000;
         let page = page_size() as u64;
@@ -261,6 +262,5 @@ mod tests {
             "a slot is used again"
         );
         assert!(round(&[(base + 139 * page, 1)]).len() < before.len() / 10);
-        fs::remove_dir_all(home).unwrap();
     }
 }

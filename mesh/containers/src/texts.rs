@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn only_a_changed_text_replaces_the_file_of_a_program() {
-        let service = std::env::temp_dir().join(format!("hedgerow-texts-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let service = scratch.path().join("service");
         let file = service.join(VOLUMES).join("config/a");
         let after = |texts: &[(&str, &str)]| {
             write(&service, &texts.iter().map(|&(a, b)| (a.into(), b.into())).collect()).unwrap();
@@ -84,6 +85,5 @@ mod tests {
         assert_eq!(after(&[("config/b", "")]), "live", "the program has changed it");
         assert_eq!(after(&[("config/a", "edited")]), "edited");
         assert_eq!(after(&[("config/b", "")]), "");
-        fs::remove_dir_all(&service).unwrap();
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 use crate::ImageError;
@@ -17,10 +18,7 @@ impl Digest {
     /// Reads `sha256:…`.
     pub(crate) fn parse(text: &str) -> Result<Digest, ImageError> {
         match text.strip_prefix("sha256:") {
-            Some(hex)
-                if hex.len() == 64
-                    && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) =>
-            {
+            Some(hex) if hex.len() == 64 && HEXLOWER.decode(hex.as_bytes()).is_ok() => {
                 Ok(Digest { hex: hex.to_owned() })
             }
             _ => Err(ImageError::Digest(text.to_owned())),
@@ -54,8 +52,7 @@ impl<R: Read> Hashed<R> {
 
     /// The digest of what was read up to now.
     pub(crate) fn digest(self) -> Digest {
-        let hex = self.hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        Digest { hex }
+        Digest { hex: HEXLOWER.encode(&self.hash.finalize()) }
     }
 }
 

@@ -10,6 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use jiff::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Longest piece of a line.
@@ -167,37 +168,8 @@ pub(crate) fn unix_ms() -> u64 {
 
 /// `2026-11-21T23:16:38.123Z`.
 fn utc(unix_ms: u64) -> String {
-    let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
-    let (mut year, mut day) = (1970, days);
-    while day >= year_days(year) {
-        day -= year_days(year);
-        year += 1;
-    }
-    let mut month = 1;
-    while day >= month_days(year, month) {
-        day -= month_days(year, month);
-        month += 1;
-    }
-    let (day, ms) = (day + 1, ms % 1_000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-fn is_leap(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-}
-
-fn year_days(year: u64) -> u64 {
-    if is_leap(year) { 366 } else { 365 }
-}
-
-fn month_days(year: u64, month: u64) -> u64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+    let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    format!("{:.3}", time.unwrap_or(Timestamp::MAX))
 }
 
 /// Lines are written together up to about this size, so a lot of output costs few system calls.
@@ -206,13 +178,6 @@ const BATCH_BYTES: usize = 16 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn folder(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("hedgerow-logs-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
 
     #[test]
     fn the_time_of_day_reads_right() {
@@ -223,25 +188,24 @@ mod tests {
 
     #[test]
     fn lines_of_the_two_streams_do_not_mix_and_long_ones_are_cut() {
-        let dir = folder("lines");
-        let mut logs = Logs::open(dir.join("log"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = Logs::open(dir.path().join("log"));
         logs.take(Stream::Out, b"one ");
         logs.take(Stream::Err, b"bad\n");
         logs.take(Stream::Out, b"line\n");
         logs.take(Stream::Out, &[b'x'; LINE_BYTES_MAX + 1]);
         logs.finish();
-        let text = fs::read_to_string(dir.join("log")).unwrap();
+        let text = fs::read_to_string(dir.path().join("log")).unwrap();
         let lines: Vec<&str> = text.lines().map(|line| &line[25..]).collect();
         assert_eq!(lines[..2], ["err bad", "out one line"]);
         assert_eq!(lines[2].len(), 4 + LINE_BYTES_MAX);
         assert_eq!(lines[3], "out+ x");
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn a_flood_stays_within_the_files() {
-        let dir = folder("flood");
-        let mut logs = Logs::open(dir.join("log"));
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = Logs::open(dir.path().join("log"));
         for _ in 0..200 {
             logs.take(Stream::Out, "\n".repeat(1_000).as_bytes());
             logs.take(Stream::Err, &[b'y'; 10_000]);
@@ -251,7 +215,6 @@ mod tests {
         assert_eq!(sizes.len(), FILES_MAX as usize);
         assert!(sizes.iter().all(|size| *size <= FILE_BYTES_MAX), "{sizes:?}");
         assert_eq!(logs.lines_lost(), 0);
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]

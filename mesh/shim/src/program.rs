@@ -158,19 +158,12 @@ mod tests {
 
     use super::*;
 
-    fn scratch(name: &str) -> PathBuf {
-        let name = format!("hedgerow-program-{name}-{}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&dir);
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     #[test]
     fn a_program_is_looked_up_where_it_will_be_started_from() {
-        let folder = scratch("found");
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path();
         let at = folder.join("tool");
-        let found = |command: &str| find(command, &folder, Some("state"), None);
+        let found = |command: &str| find(command, folder, Some("state"), None);
 
         assert!(found("./tool").unwrap_err().to_string().contains("No such file"));
         fs::write(&at, "#!/bin/sh\n").unwrap();
@@ -182,23 +175,22 @@ mod tests {
         assert!(found("./").unwrap_err().to_string().contains("directory"));
 
         found("sh").unwrap();
-        let nowhere = find("sh", &folder, None, Some("/nonexistent"));
+        let nowhere = find("sh", folder, None, Some("/nonexistent"));
         assert!(nowhere.unwrap_err().to_string().contains("/nonexistent"));
-        find("tool", &folder, None, Some(".")).unwrap();
-        fs::remove_dir_all(&folder).unwrap();
+        find("tool", folder, None, Some(".")).unwrap();
     }
 
     #[test]
     fn what_comes_with_the_state_is_not_looked_for() {
-        let folder = scratch("state");
-        let found = |state| find("./state/bin/tool", &folder, state, None);
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path();
+        let found = |state| find("./state/bin/tool", folder, state, None);
         found(Some("state")).unwrap();
         found(Some("./state/")).unwrap();
         assert!(found(Some("stat")).is_err());
         let absolute = folder.join("state/tool").display().to_string();
-        find(&absolute, &folder, Some("state"), None).unwrap();
-        find("${HOME}/tool", &folder, None, None).unwrap();
+        find(&absolute, folder, Some("state"), None).unwrap();
+        find("${HOME}/tool", folder, None, None).unwrap();
         assert!(found(None).is_err());
-        fs::remove_dir_all(&folder).unwrap();
     }
 }

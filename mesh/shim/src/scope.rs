@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_program_that_comes_too_late_does_not_start() {
-        let mark = std::env::temp_dir().join(format!("hedgerow-late-{}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let mark = folder.path().join("late");
         let over = mark.with_extension("over");
         let mut late = Command::new("/bin/sh");
         // The shell that comes late is no child of the test, so it is not killed.
@@ -167,7 +168,6 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
         }
         assert!(!mark.exists());
-        std::fs::remove_file(over).unwrap();
     }
 
     #[test]

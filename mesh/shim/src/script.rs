@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn a_script_without_its_interpreter_is_told_from_one_that_can_run() {
-        let path =
-            std::env::temp_dir().join(format!("hedgerow it's a script {}", std::process::id()));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("it's a script");
         let told = |text: &str| {
             fs::write(&path, text).unwrap();
             fault(&path, |program| program == Path::new("python3")).unwrap_or_default()
@@ -83,6 +83,5 @@ mod tests {
         for missing in ["#!/opt/none/python\n", "#!/usr/bin/env python\n"] {
             assert!(told(missing).contains("python`, which is not on this board"), "{missing}");
         }
-        fs::remove_file(&path).unwrap();
     }
 }

@@ -361,16 +361,15 @@ fn unwrap_key(bytes: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
 mod tests {
     use super::*;
 
-    fn home(name: &str) -> Home {
-        let path =
-            std::env::temp_dir().join(format!("hedgerow-home-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        Home::open(path).unwrap()
+    fn home() -> (tempfile::TempDir, Home) {
+        let scratch = tempfile::tempdir().unwrap();
+        let home = Home::open(scratch.path().join("home")).unwrap();
+        (scratch, home)
     }
 
     #[test]
     fn an_identity_is_made_once_and_a_damaged_or_lost_one_is_reported() {
-        let home = home("identity");
+        let (_scratch, home) = home();
         let made = home.identity(None).unwrap().public();
         assert_eq!(home.identity(None).unwrap().public(), made, "a candidate is kept");
         assert_eq!(home.identity(Some(made)).unwrap().public(), made, "a crash before the rename");
@@ -389,12 +388,11 @@ mod tests {
         }
         fs::remove_file(&path).unwrap();
         assert!(matches!(home.identity(Some(made)), Err(HomeError::LostKey(_))));
-        fs::remove_dir_all(home.path()).unwrap();
     }
 
     #[test]
     fn a_folder_that_others_can_read_is_closed_to_them() {
-        let home = home("open");
+        let (_scratch, home) = home();
         home.make_key(KeyFile::Root).unwrap();
         fs::write(home.journal(), "").unwrap();
         fs::create_dir(home.path().join(SERVICES)).unwrap();
@@ -416,16 +414,14 @@ mod tests {
         fs::set_permissions(home.path(), fs::Permissions::from_mode(0o1777)).unwrap();
         Home::open(home.path()).unwrap();
         assert_eq!(mode(home.path()), 0o1777);
-        fs::remove_dir_all(home.path()).unwrap();
     }
 
     #[test]
     fn a_folder_is_for_one_node_at_a_time() {
-        let home = home("lock");
+        let (_scratch, home) = home();
         let lock = home.lock().unwrap();
         assert!(matches!(home.lock(), Err(HomeError::Locked(_))));
         drop(lock);
         assert!(home.lock().is_ok());
-        fs::remove_dir_all(home.path()).unwrap();
     }
 }

@@ -207,20 +207,14 @@ mod tests {
 
     use super::*;
 
-    fn path(name: &str) -> PathBuf {
-        let path =
-            std::env::temp_dir().join(format!("hedgerow-disk-{name}-{}", std::process::id()));
-        let _ = fs::remove_file(&path);
-        path
-    }
-
     fn record(n: u64) -> Record {
         Record::Incarnations { upto: Incarnation(n) }
     }
 
     #[test]
     fn appended_records_are_there_after_reopening_and_a_torn_tail_is_not() {
-        let path = path("reopen");
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("journal");
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         journal.append(&[record(1), record(2)]).unwrap();
         drop(journal);
@@ -230,12 +224,12 @@ mod tests {
         assert_eq!(durable.incarnation, Incarnation(2));
         journal.append(&[record(4)]).unwrap();
         assert_eq!(Journal::open(path.clone()).unwrap().1.incarnation, Incarnation(4));
-        fs::remove_file(path).unwrap();
     }
 
     #[test]
     fn an_opened_journal_does_not_depend_on_the_old_file() {
-        let (path, platter) = (path("ghost"), path("ghost-platter"));
+        let folder = tempfile::tempdir().unwrap();
+        let [path, platter] = ["journal", "platter"].map(|name| folder.path().join(name));
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         journal.append(&[record(1)]).unwrap();
         let safe = fs::metadata(&path).unwrap().len();
@@ -246,8 +240,6 @@ mod tests {
         // Simulates a power cut after the fsync of the second record has failed.
         OpenOptions::new().write(true).open(&platter).unwrap().set_len(safe).unwrap();
         assert_eq!(Journal::open(path.clone()).unwrap().1.incarnation, Incarnation(2));
-        fs::remove_file(path).unwrap();
-        fs::remove_file(platter).unwrap();
     }
 
     #[test]
@@ -267,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_journal_stays_small_however_much_is_written() {
-        let path = path("compact");
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("journal");
         let (mut journal, _) = Journal::open(path.clone()).unwrap();
         for n in 1..=200 {
             let batch: Vec<Record> = (0..50).map(|i| record(n * 50 + i)).collect();
@@ -276,6 +269,5 @@ mod tests {
         let len = fs::metadata(&path).unwrap().len();
         assert!(len < 2 * journal::COMPACT_BYTES_MIN, "{len} bytes");
         assert_eq!(Journal::open(path.clone()).unwrap().1.incarnation, Incarnation(10_049));
-        fs::remove_file(path).unwrap();
     }
 }

@@ -518,8 +518,8 @@ mod tests {
 
     #[test]
     fn the_name_of_an_empty_folder_is_not_trusted_and_no_other_is_touched() {
-        let name = format!("hedgerow-own-folder-{}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path().join("store");
         own_folder(&folder).unwrap();
         // As long as the folder is open, its inode number is not used again.
         let found = File::open(&folder).unwrap();
@@ -528,6 +528,5 @@ mod tests {
         fs::write(folder.join("pack"), "a state").unwrap();
         own_folder(&folder).unwrap();
         assert_eq!(fs::read_to_string(folder.join("pack")).unwrap(), "a state");
-        fs::remove_dir_all(folder).unwrap();
     }
 }

@@ -9,7 +9,6 @@ mod snapshots;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Begin, Capture};
@@ -17,6 +16,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_replication::capture::OpenFiles;
+use tempfile::TempDir;
 
 use super::capture::{CaptureFailure, Freezer, Frozen, capture_as};
 use super::folder::{self, Begun};
@@ -28,16 +28,19 @@ const ANEW: Begin = Begin::Empty { anew: true };
 const GO_ON: Begin = Begin::GoOn { after_power_cut: None };
 
 /// A data folder that is deleted after the test.
-struct Home(PathBuf);
+struct Home(PathBuf, #[expect(dead_code, reason = "its end deletes the folder")] TempDir);
 
 impl Home {
     fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("hedgerow-copies-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self::of(tempfile::tempdir().unwrap())
+    }
+
+    fn below(disk: &Path) -> Self {
+        Self::of(tempfile::tempdir_in(disk).unwrap())
+    }
+
+    fn of(folder: TempDir) -> Self {
+        Self(folder.path().to_owned(), folder)
     }
 
     fn service(&self) -> PathBuf {
@@ -46,12 +49,6 @@ impl Home {
 
     fn state(&self) -> PathBuf {
         self.service().join("state")
-    }
-}
-
-impl Drop for Home {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

@@ -121,7 +121,8 @@ mod tests {
         let rights = Rights::parse(STATUS).unwrap();
         assert_eq!(rights, Rights { uid: 102, groups: vec![4, 106, 106], everywhere: false });
         let root = Rights::parse(&STATUS.replace("0000\n", "01ff\n")).unwrap();
-        let home = std::env::temp_dir().join(format!("hedgerow-locked-out-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let home = scratch.path().to_owned();
         let state = home.join("services/mqtt/state");
         fs::create_dir_all(&state).unwrap();
         let set = |folder: &Path, mode| {
@@ -138,6 +139,5 @@ mod tests {
         set(&home, 0o711);
         set(&state, 0o777);
         assert_eq!(barrier(), None);
-        fs::remove_dir_all(home).unwrap();
     }
 }

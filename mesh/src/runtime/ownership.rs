@@ -173,10 +173,9 @@ mod tests {
     use super::*;
 
     /// A service's folder with a state of this owner, which has a program with a special right.
-    fn service(test: &str, of: (u32, u32)) -> std::path::PathBuf {
-        let name = format!("hedgerow-handover-{test}-{}", std::process::id());
-        let service = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&service);
+    fn service(of: (u32, u32)) -> (tempfile::TempDir, std::path::PathBuf) {
+        let scratch = tempfile::tempdir().unwrap();
+        let service = scratch.path().join("service");
         fs::create_dir_all(service.join("data/db/deep")).unwrap();
         for name in ["data/db/deep/table", "data/db/tool", "data/db/foreign"] {
             fs::write(service.join(name), name).unwrap();
@@ -189,7 +188,7 @@ mod tests {
         }
         lchown(service.join("data/db/foreign"), Some(4), Some(4)).unwrap();
         fs::set_permissions(service.join("data/db/tool"), Permissions::from_mode(0o4750)).unwrap();
-        service
+        (scratch, service)
     }
 
     fn of(path: &Path) -> (u32, u32) {
@@ -213,7 +212,7 @@ mod tests {
         let to = (owner.uid, owner.gid);
         // Another number of the same user on another board, and root, as before the file named a user.
         for from in [(54_321, 54_322), (0, 0)] {
-            let service = service("all", from);
+            let (_scratch, service) = service(from);
             make(&service, Some(&owner)).unwrap();
             hand_over(&service, "data/db", Some(&owner)).unwrap();
             for name in
@@ -224,7 +223,6 @@ mod tests {
             assert_eq!(of(&service.join("data/db/foreign")), (4, 4));
             assert_eq!(of(Path::new("/etc/hostname")), (0, 0));
             assert_eq!(fs::metadata(service.join("data/db/tool")).unwrap().mode() & 0o7777, 0o4750);
-            fs::remove_dir_all(service).unwrap();
         }
     }
 
@@ -234,12 +232,11 @@ mod tests {
             return;
         }
         let owner = Owner::find("daemon", "").unwrap().unwrap();
-        let service = service("again", (54_321, 54_321));
+        let (_scratch, service) = service((54_321, 54_321));
         lchown(service.join("data/db/tool"), Some(owner.uid), Some(owner.gid)).unwrap();
         hand_over(&service, "data/db", Some(&owner)).unwrap();
         assert_eq!(of(&service.join("data/db/deep/table")), (owner.uid, owner.gid));
         assert_eq!(of(&service.join("data/db")), (owner.uid, owner.gid));
-        fs::remove_dir_all(service).unwrap();
     }
 
     #[test]
@@ -248,7 +245,7 @@ mod tests {
             return;
         }
         let owner = Owner::find("daemon", "").unwrap().unwrap();
-        let (disk, service) = (service("disk", (0, 0)), service("link", (0, 0)));
+        let ((_one, disk), (_other, service)) = (service((0, 0)), service((0, 0)));
         symlink(disk.join("data/db"), service.join("state")).unwrap();
         lchown(service.join("state"), Some(owner.uid), None).unwrap();
         hand_over(&service, "state", Some(&owner)).unwrap();
@@ -257,14 +254,12 @@ mod tests {
         hand_over(&service, "state", Some(&owner)).unwrap();
         assert_eq!(of(&disk.join("data/db/deep/table")), (owner.uid, owner.gid));
         assert_eq!(of(&disk.join("data")), (0, 0), "the rest of the disk");
-        for folder in [disk, service] {
-            fs::remove_dir_all(folder).unwrap();
-        }
     }
 
     #[test]
     fn a_new_state_is_open_to_a_program_that_changes_its_user_and_an_old_one_keeps_its_mode() {
-        let service = std::env::temp_dir().join(format!("hedgerow-open-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let service = scratch.path().join("service");
         let state = service.join("state");
         fs::create_dir_all(&state).unwrap();
         for (file, mode) in [(None, 0o755), (Some("file"), 0o700)] {
@@ -277,6 +272,5 @@ mod tests {
             assert_eq!(fs::metadata(&service).unwrap().mode() & 0o777, 0o755);
             assert_eq!(fs::metadata(&state).unwrap().mode() & 0o777, mode);
         }
-        fs::remove_dir_all(service).unwrap();
     }
 }

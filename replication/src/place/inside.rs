@@ -97,22 +97,19 @@ fn make_writable(folder: &Path) -> io::Result<Permissions> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use super::*;
 
     /// A folder with the old file, and the next content in a folder of this name.
-    fn folder(step: usize, next: &str) -> PathBuf {
-        let name = format!("hedgerow-inside-{}-{step}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        let _ = fs::remove_dir_all(&folder);
+    fn folder(next: &str) -> tempfile::TempDir {
+        let scratch = tempfile::tempdir().unwrap();
+        let folder = scratch.path();
         fs::create_dir_all(folder.join(LOST_AND_FOUND)).unwrap();
         fs::create_dir_all(folder.join(next).join("sub")).unwrap();
         fs::write(folder.join("both"), "old").unwrap();
         fs::write(folder.join("old"), "old").unwrap();
         fs::write(folder.join(next).join("both"), "new").unwrap();
         fs::set_permissions(folder.join(next), Permissions::from_mode(0o750)).unwrap();
-        folder
+        scratch
     }
 
     fn names(folder: &Path) -> Vec<String> {
@@ -148,16 +145,16 @@ mod tests {
             (RISING, risen, "new"),
         ];
         for (step, (next, crash, expected)) in crashes.into_iter().enumerate() {
-            let folder = folder(step, next);
-            crash(&folder);
-            settle(&folder).unwrap();
-            settle(&folder).unwrap();
+            let scratch = folder(next);
+            let folder = scratch.path();
+            crash(folder);
+            settle(folder).unwrap();
+            settle(folder).unwrap();
             assert_eq!(fs::read_to_string(folder.join("both")).unwrap(), expected, "step {step}");
             let left = if expected == "old" { "old" } else { "sub" };
-            assert_eq!(names(&folder), ["both", LOST_AND_FOUND, left], "step {step}");
-            let mode = fs::metadata(&folder).unwrap().permissions().mode() & 0o777;
+            assert_eq!(names(folder), ["both", LOST_AND_FOUND, left], "step {step}");
+            let mode = fs::metadata(folder).unwrap().permissions().mode() & 0o777;
             assert!(expected == "old" || mode == 0o750, "step {step}: {mode:o}");
-            fs::remove_dir_all(folder).unwrap();
         }
     }
 }

@@ -1,5 +1,11 @@
 //! Plain text: without characters that a terminal obeys, and dates.
 
+use jiff::Timestamp;
+use jiff::tz::Offset;
+
+/// The calendar repeats after 400 years.
+const ERA_SECONDS: u64 = 146_097 * 86_400;
+
 /// Removes control characters and invisible characters from `text`.
 pub fn clean(text: &str) -> String {
     text.chars().filter(|c| !c.is_control() && !is_invisible(*c)).collect()
@@ -15,18 +21,12 @@ fn is_invisible(c: char) -> bool {
 
 /// Unix seconds as a date and time, UTC: `2026-11-22 10:03`.
 pub fn date(unix: u64) -> String {
-    let (days, second) = (unix / 86_400, unix % 86_400);
-    // Days since 0000-03-01, in periods of 400 years. A year then ends with its leap day.
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02}", second / 3600, second / 60 % 60)
+    // `jiff` ends with the year 9999, and another board may send any number.
+    let (eras, second) = (unix / ERA_SECONDS, unix % ERA_SECONDS);
+    let time = Timestamp::from_second(second.cast_signed()).expect("it is before the year 2370");
+    let time = Offset::UTC.to_datetime(time);
+    let year = eras * 400 + u64::from(time.year().unsigned_abs());
+    format!("{year}{}", time.strftime("-%m-%d %H:%M"))
 }
 
 #[cfg(test)]
@@ -39,6 +39,8 @@ mod tests {
         assert_eq!(date(951_782_400), "2000-02-29 00:00");
         assert_eq!(date(1_795_219_200), "2026-11-21 00:00");
         assert_eq!(date(4_107_542_399), "2100-02-28 23:59");
+        assert_eq!(date(253_402_300_800), "10000-01-01 00:00");
+        assert_eq!(date(u64::MAX), "584554051223-11-09 07:00");
     }
 
     #[test]

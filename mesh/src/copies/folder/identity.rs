@@ -17,6 +17,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use hedgerow_replication::place::{MARK, Place};
 use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
@@ -199,7 +200,7 @@ fn set_mark(folder: &Path, note: &Note) -> rustix::io::Result<()> {
 }
 
 fn new_id() -> String {
-    random_seed()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&random_seed()[..8])
 }
 
 fn device_of(folder: &Path) -> Option<u64> {

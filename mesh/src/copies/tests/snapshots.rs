@@ -279,8 +279,7 @@ async fn on_btrfs_no_image_is_needed() {
     let (file, disk) = (home.0.0.join("image"), home.0.0.join("disk"));
     Image::open(&file, &disk, 0).unwrap();
     {
-        let native = Home(disk.join("home"));
-        fs::create_dir(&native.0).unwrap();
+        let native = Home::below(&disk);
         let (_shelves, queue) = standby(&native).await;
         assert_eq!(begin(&queue, &native.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
         assert_eq!(orders(&native), "old");

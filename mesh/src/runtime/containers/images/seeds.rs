@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn imported_files_never_replace_what_a_container_has_written() {
-        let volumes = std::env::temp_dir().join(format!("hedgerow-seeds-{}", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let volumes = scratch.path().join("volumes");
         let after = |name: &str, wanted: &str, text: &str| {
             fill_one(&volumes, name, wanted, |into| Ok(fs::write(into.join("file"), text)?))
                 .unwrap();
@@ -106,6 +107,5 @@ mod tests {
         assert_eq!(after("pages", "one", "first"), "first");
         assert_eq!(after("pages", "one", "not needed"), "first");
         assert_eq!(after("pages", "two", "second"), "second");
-        fs::remove_dir_all(volumes).unwrap();
     }
 }

@@ -1,7 +1,6 @@
 //! Boards that give each other parts of images, over a real swarm on the loopback interface.
 
 use std::fs;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -28,26 +27,17 @@ struct Board {
 }
 
 /// A file that is removed after the test.
-struct Part(PathBuf);
+struct Part(tempfile::TempPath);
 
 impl Part {
     fn new(content: &[u8]) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("hedgerow-parts-{}-{number}", std::process::id());
-        let path = std::env::temp_dir().join(name);
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         fs::write(&path, content).unwrap();
         Self(path)
     }
 
     fn open(&self) -> File {
         File::options().read(true).write(true).open(&self.0).unwrap()
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
     }
 }
 
