@@ -2,9 +2,9 @@
 //!
 //! Cargo runs one test program after the other, and each test here holds [`TURN`].
 
-#![cfg(feature = "net")]
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
+mod authority;
 mod embedders;
 #[allow(dead_code, reason = "`tests/mesh` uses more of it")]
 #[path = "../mesh/host.rs"]
@@ -13,4 +13,7 @@ mod host;
 mod raw;
 mod strangers;
 
+use hedgerow::proto::promises::Preset;
+
+const PRESET: Preset = Preset::LAN;
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

@@ -10,7 +10,6 @@ use hedgerow::proto::bounded::{List, Text};
 use hedgerow::proto::config::MembershipTiming;
 use hedgerow::proto::id::{Keypair, NodeId};
 use hedgerow::proto::io::{Command, Event, NodeView, Reply, StatusView};
-use hedgerow::proto::promises::Preset;
 use hedgerow::proto::record::Name;
 use hedgerow::proto::ticket::{Bootstrap, Role, Ticket, TicketRequest};
 
@@ -93,7 +92,7 @@ impl Host {
             labels: List::new(),
             ticket,
             membership: MembershipTiming::default(),
-            preset: Preset::SD,
+            preset: crate::PRESET,
             // This variable is missing for the example that shares this file, which runs no services.
             shim: option_env!("CARGO_BIN_EXE_hedgerow-shim").unwrap_or("/bin/false").into(),
         }

@@ -5,9 +5,12 @@
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
 mod admission;
-mod authority;
 mod copies;
 mod host;
 mod membership;
 mod meshes;
 mod services;
+
+use hedgerow::proto::promises::Preset;
+
+const PRESET: Preset = Preset::SD;

@@ -1,7 +1,8 @@
-//! The election of a master, and the death of its board.
+//! The election of a master, and the death of its board. Only preset `lan` replaces a dead voter within seconds.
 
 use hedgerow::proto::id::NodeId;
 
+use crate::TURN;
 use crate::host::{Host, Mesh, until, until_all_up};
 
 /// The master and its term, if this board knows one with three living voters.
@@ -12,6 +13,7 @@ async fn master(host: &Host) -> Option<(NodeId, u64)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_boards_become_voters_and_a_dead_master_is_replaced() {
+    let _turn = TURN.lock().await;
     let mesh = Mesh::new();
     let mut hosts = vec![mesh.found().await];
     for name in ["b", "c", "d", "e"] {
