@@ -31,7 +31,7 @@ fn a_container_moves_and_survives_its_board_with_its_memory() {
     let _turn = turn();
     let place = Place::new();
     let ended = finish_within(
-        demo(&place, &["--oci", "--nodes", "3", "--preset", "wan"]),
+        demo(&place, &["--oci", "--nodes", "3", "--preset", "sd"]),
         "",
         DEMO_PATIENCE,
     );
