@@ -76,7 +76,7 @@ fn archive() -> Option<PathBuf> {
     let found: Vec<Value> = serde_json::from_str(&found).unwrap();
     let snapshots = found.iter().find(|it| it["check"] == "snapshots").unwrap()["text"].to_string();
     if !snapshots.contains("this board can") {
-        report_skip(&format!("{snapshots}"));
+        report_skip(&snapshots);
         return None;
     }
     Some(archive)
