@@ -195,6 +195,8 @@ impl Node {
             published,
             tunnels,
         };
+        #[cfg(feature = "orders")]
+        services.give_orders_to(client.clone());
         let driver = Driver {
             node,
             swarm,

@@ -57,6 +57,7 @@
 //! | `net` (default) | a whole board: also hosted services, their copies, signed updates and UPnP |
 //! | `control` (default) | the control socket, so that `hedgerow --home DATA_DIR …` works beside the application |
 //! | `containers` | services made of containers |
+//! | `orders` | service files and compose files, for the `hedgerow` program |
 //! | `hosted` | only the trait [`Hosted`] and its types, for a service that is tested in the simulator |
 //! | `workloads` | only [`workload::dispatch`], for a program that is nothing but a shim |
 //!
@@ -77,6 +78,11 @@ mod copies;
 pub mod hosted;
 #[cfg(feature = "membership")]
 pub mod mesh;
+#[cfg(feature = "net")]
+mod notes;
+#[cfg(feature = "orders")]
+#[doc(hidden)]
+pub mod orders;
 #[cfg(feature = "net")]
 mod runtime;
 #[cfg(feature = "net")]

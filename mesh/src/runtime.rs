@@ -180,7 +180,7 @@ impl Workloads {
                 let epoch = Epoch(what.epoch);
                 let spec = Digest16::parse(&what.spec);
                 let found = Found { epoch, spec, ports: ports_of(&what) };
-                let is_everywhere = everywhere::ORDINALS.contains(&key.ordinal);
+                let is_everywhere = everywhere::Ordinal::of(&key).is_some();
                 let workers = if is_everywhere { &self.everywhere.workers } else { &self.workers };
                 // The driver reads only after all were found. An instance without room in the queue is not
                 // reported.

@@ -8,8 +8,9 @@
 //!
 //! The thread sleeps, and makes no file, until the mesh has its first update.
 
+#[cfg(feature = "orders")]
+mod ordering;
 mod services;
-mod signatures;
 mod snapshot;
 mod streams;
 mod tasks;
@@ -26,9 +27,9 @@ use hedgerow_updates::{Id, Status};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 
-pub use self::signatures::sign_note;
 use self::snapshot::MeshSnapshot;
 use crate::board::home::HomeLock;
+pub use crate::notes::sign_note;
 use crate::runtime::Workloads;
 use crate::runtime::everywhere::Everywhere;
 
@@ -54,10 +55,23 @@ pub enum Request {
     },
 }
 
+/// Why the updater does not carry out a request.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    Updater(#[from] hedgerow_updates::Error),
+    #[error(
+        "this board takes no updates: {error}. Repair or remove {folder}, and restart the board"
+    )]
+    Broken { error: Arc<hedgerow_updates::Error>, folder: PathBuf },
+    #[error("the updater is busy or has stopped: try again")]
+    Busy,
+}
+
 enum Event {
     Message(NodeId, Vec<u8>, OwnedSemaphorePermit),
-    Request(Request, oneshot::Sender<Result<Status, String>>),
-    Done(String, Result<(), String>),
+    Request(Request, oneshot::Sender<Result<Status, Refusal>>),
+    Done(String, Result<(), tasks::StepError>),
     Stop,
 }
 
@@ -78,7 +92,7 @@ impl Handle {
         let (reply, answer) = oneshot::channel();
         // A request that finds no room is dropped, and its answer with it.
         let _ = self.events.try_send(Event::Request(request, reply));
-        answer.await.map_err(|_| "the updater is busy or has stopped: try again")?
+        answer.await.unwrap_or(Err(Refusal::Busy)).map_err(|why| why.to_string())
     }
 
     /// Waits until another version of the program shall take the place of this process.
@@ -87,17 +101,18 @@ impl Handle {
     }
 }
 
-/// The files of the program `hedgerow`. A board inside another program has none: it passes releases on, and installs none.
+/// The file of the program `hedgerow`. A board inside another program has none: it passes releases on, and installs none.
 #[derive(Clone, Debug)]
 pub(super) struct Program {
     pub(super) installed: PathBuf,
-    pub(super) running: PathBuf,
 }
 
 /// The driver's end. Dropping it ends the thread.
 pub(crate) struct Updates {
     pub(super) handle: Handle,
     looks: mpsc::Receiver<oneshot::Sender<MeshSnapshot>>,
+    #[cfg(feature = "orders")]
+    board: Arc<worker::Board>,
 }
 
 /// Something that the driver must do.
@@ -127,11 +142,25 @@ impl Updates {
             handle: handle.clone(),
             look,
             runtime,
+            #[cfg(feature = "orders")]
+            agent: std::sync::OnceLock::new(),
         });
+        let updates = Self {
+            handle,
+            looks,
+            #[cfg(feature = "orders")]
+            board: board.clone(),
+        };
         std::thread::Builder::new()
             .name("hedgerow-update".to_owned())
             .spawn(move || worker::run(&board, &inbox, &lock))?;
-        Ok(Self { handle, looks })
+        Ok(updates)
+    }
+
+    /// Sets the way by which releases of services become orders. Call this before the driver runs.
+    #[cfg(feature = "orders")]
+    pub(super) fn give_orders_to(&self, agent: Arc<dyn crate::orders::Board>) {
+        self.board.agent.get_or_init(|| agent);
     }
 
     pub(super) async fn call(&mut self) -> Option<Call> {

@@ -112,7 +112,7 @@ pub(crate) enum Command {
         count: u32,
         /// The time from one ping to the next.
         #[arg(short, long, default_value = "200ms", value_name = "TIME")]
-        interval: crate::service::amount::Millis,
+        interval: hedgerow::orders::Millis,
     },
     /// Show the events so far. Messages on topics only with --verbose.
     Events {

@@ -3,6 +3,8 @@
 //! Every answer is limited in size, and in time unless it is a stream. The most common fault is a daemon that
 //! does not run, so this fault has its own exit code and a sentence that says how to start the daemon.
 
+mod board;
+
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -169,7 +171,7 @@ impl Client {
             code: "bad-answer".to_owned(),
             message: format!("the daemon answered {status} without saying why"),
         });
-        Err(Failure::new(exit_of(&problem.code), problem.code, problem.message))
+        Err(Failure::new(Exit::of_refusal(&problem.code), problem.code, problem.message))
     }
 
     fn unreachable(&self, error: &io::Error) -> Failure {
@@ -261,14 +263,6 @@ fn broken(error: &dyn std::error::Error) -> Failure {
          it may have been stopped just now"
     );
     Failure::new(Exit::NoDaemon, "hung-up", message)
-}
-
-fn exit_of(code: &str) -> Exit {
-    match code {
-        "not-found" | "no-such-state" | "ambiguous" => Exit::NotFound,
-        "halted" => Exit::Halted,
-        _ => Exit::Failed,
-    }
 }
 
 #[cfg(test)]

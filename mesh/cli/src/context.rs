@@ -3,7 +3,9 @@
 use std::env;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use hedgerow::orders::Orders;
 use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
@@ -12,6 +14,7 @@ use serde::Serialize;
 use crate::args::{Args, Command, Output};
 use crate::client::Client;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::service::progress;
 use crate::text;
 
 /// The data folder of a board that runs as root.
@@ -60,10 +63,20 @@ impl Context {
 
     /// The command line that runs `what` with this data folder, for messages.
     pub(crate) fn command(&self, what: &str) -> String {
+        format!("{} {what}", self.program())
+    }
+
+    fn program(&self) -> String {
         match self.suggest_home {
-            true => format!("hedgerow --home {} {what}", quoted(&self.home)),
-            false => format!("hedgerow {what}"),
+            true => format!("hedgerow --home {}", quoted(&self.home)),
+            false => "hedgerow".to_owned(),
         }
+    }
+
+    /// Gives orders through the daemon of this folder, and shows their progress.
+    pub(crate) fn orders(&self) -> Orders {
+        Orders::new(self.home.clone(), Arc::new(self.client()), progress::printer(self.clone()))
+            .suggesting(self.program())
     }
 
     /// The client for the daemon of this folder.

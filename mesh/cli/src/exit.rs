@@ -9,10 +9,11 @@ use std::process::ExitCode;
 
 use hedgerow::error::{RunError, StartError};
 use hedgerow::net::HomeError;
+use hedgerow::orders;
 use hedgerow_core::node::RecoverError;
 use hedgerow_core::trust::ticket::TicketError;
 
-use crate::{context, text};
+use crate::{context, folder, text};
 
 /// The exit codes of `hedgerow`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +81,17 @@ pub(crate) fn table() -> String {
     })
 }
 
+impl Exit {
+    /// The exit code for a problem that the daemon reports.
+    pub(crate) fn of_refusal(code: &str) -> Self {
+        match code {
+            "not-found" | "no-such-state" | "ambiguous" => Self::NotFound,
+            "halted" => Self::Halted,
+            _ => Self::Failed,
+        }
+    }
+}
+
 impl Failure {
     /// A failure with all its fields.
     pub(crate) fn new(
@@ -130,15 +142,33 @@ fn with_flag(message: &str) -> String {
 
 impl From<HomeError> for Failure {
     fn from(error: HomeError) -> Self {
-        let code = match &error {
-            HomeError::Locked(_) => "locked",
-            HomeError::RottenKey(_) => "rotten-key",
-            HomeError::LostKey(_) => "lost-key",
-            HomeError::LostJournal(_) => "lost-journal",
-            HomeError::NoKey(_) => "no-key",
-            _ => "data-folder",
+        orders::Error::Home(error).into()
+    }
+}
+
+impl From<orders::Error> for Failure {
+    fn from(error: orders::Error) -> Self {
+        use orders::Error;
+        let mut message = error.to_string();
+        let exit = match &error {
+            Error::File { what, path, source } => return folder::fault(what, path, source),
+            Error::Home(_) => {
+                message = with_flag(&message);
+                Exit::Folder
+            }
+            Error::NoOperator { .. } | Error::DamagedCredential(_) => Exit::Folder,
+            Error::Usage(_) => Exit::Usage,
+            Error::Encoding(_)
+            | Error::ServiceFile { .. }
+            | Error::ComposeFile(_)
+            | Error::Containers(_)
+            | Error::Secrets(_)
+            | Error::NameTaken { .. } => Exit::Config,
+            Error::Refused(reply) => Exit::of_refusal(&reply.code),
+            Error::Unreachable(_) => Exit::NoDaemon,
+            _ => Exit::Failed,
         };
-        Self::new(Exit::Folder, code, with_flag(&error.to_string()))
+        Self::new(exit, error.code().to_owned(), message)
     }
 }
 

@@ -4,6 +4,7 @@
 //! no other boards yet. The lock of the folder is held, so no node runs meanwhile.
 
 use hedgerow::net::{Home, KeyFile, random_seed};
+use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::MeshId;
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
@@ -12,7 +13,6 @@ use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::schema::Prepared;
-use crate::service::operator;
 use crate::ticket::{log, now};
 use crate::unattended::Starter;
 use crate::{folder, settings, text};
@@ -27,7 +27,7 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
     refuse_if_taken(context, &home)?;
     folder::refuse_if_unfit(&home)?;
     let node = home.node_id()?;
-    let operator = home.make_key(KeyFile::Operator)?;
+    home.make_key(KeyFile::Operator)?;
     let old_root = home.key_path(KeyFile::Root).exists();
     // An `init` that was interrupted left its root key here. Tickets and credentials made with that key must
     // stay valid.
@@ -42,8 +42,8 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
     };
     let ticket = Ticket::issue(&root, request, random_seed())
         .map_err(|error| Failure::failed(format!("cannot make the first ticket: {error}")))?;
-    log::append(&home, &log::entry(&ticket))?;
-    operator::keep_credential(&home, &ticket.bind_operator(&operator.public()))?;
+    log::append(&home, &ticket)?;
+    Operator::appoint(&home, &ticket)?;
     settings::write_template(&home)?;
     // The last step: from here on the folder counts as taken.
     folder::keep_ticket(&home, &ticket)?;

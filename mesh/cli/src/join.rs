@@ -6,12 +6,13 @@
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use hedgerow::net::Home;
+use hedgerow::orders::Operator;
+use hedgerow_core::trust::ticket::Role;
 use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::schema::Prepared;
-use crate::service::operator;
 use crate::ticket::now;
 use crate::unattended::Starter;
 use crate::{folder, settings, text};
@@ -68,7 +69,9 @@ pub(crate) fn keep(home: &Home, ticket: &Ticket) -> Outcome {
     folder::refuse_if_unfit(home)?;
     home.node_id()?;
     settings::write_template(home)?;
-    operator::accept(home, ticket)?;
+    if ticket.body().role == Role::Operator && !Operator::is_appointed(home) {
+        Operator::appoint(home, ticket)?;
+    }
     folder::keep_ticket(home, ticket)
 }
 
@@ -152,7 +155,7 @@ mod tests {
     use hedgerow_core::base::bounded::List;
     use hedgerow_core::base::id::Keypair;
     use hedgerow_core::trust::record::Name;
-    use hedgerow_core::trust::ticket::{Role, TicketRequest};
+    use hedgerow_core::trust::ticket::TicketRequest;
 
     use super::*;
 

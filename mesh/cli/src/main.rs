@@ -18,7 +18,6 @@ mod context;
 mod delta;
 mod demo;
 mod doctor;
-mod encoding;
 mod exit;
 mod folder;
 mod init;
@@ -37,7 +36,6 @@ mod states;
 mod systemd;
 mod text;
 mod ticket;
-mod typo;
 mod unattended;
 mod up;
 mod update;
@@ -102,7 +100,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Events { follow } => client(see::events(context, follow)),
         Command::Run { file, state, local, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, file.as_deref(), (&options, &choices), &image))
+            client(service::run(context, file, (options, choices), image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),

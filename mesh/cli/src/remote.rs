@@ -4,6 +4,7 @@ use std::io::{self, Read as _};
 use std::time::Duration;
 
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
+use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::signed::Signed;
 use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Request, SignedRequest, Task, WORDS_MAX};
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::schema::{Node, Status};
-use crate::service::operator::Operator;
 use crate::{text, which};
 
 /// Runs a program on a board, and ends this process with the program's exit code.
@@ -78,7 +78,7 @@ async fn begin(context: &Context, board: &Node, task: Task) -> Outcome<Channel> 
         let message = format!("{} has left the mesh, or was revoked", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));
     }
-    let Operator { key, credential, .. } = Operator::of(context).await?;
+    let Operator { key, credential, .. } = context.orders().operator().await?;
     let unreachable = |why: &str| {
         let (name, advice) = (&board.name, context.command(&format!("why {}", board.name)));
         Failure::new(

@@ -5,8 +5,9 @@
 
 mod service;
 
-pub(crate) use hedgerow::control::schema::{EventLine, Imported, Problem, Status, Version};
-use hedgerow_core::base::id::{Digest16, MeshId, NodeId};
+pub(crate) use hedgerow::control::schema::{EventLine, Problem, Status, Version};
+use hedgerow::orders::TicketEntry;
+use hedgerow_core::base::id::{MeshId, NodeId};
 pub(crate) use hedgerow_core::interface::io::{
     InstanceView as Instance, MasterView as Master, NodeView as Node, ResolvedView as Resolved,
     ViewState, WhyView as Why,
@@ -71,21 +72,6 @@ pub(crate) struct NewTicket {
     /// Its public part, as in the ticket log.
     #[serde(flatten)]
     pub(crate) entry: TicketEntry,
-}
-
-/// One line of `tickets.log`: a ticket without its secret.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct TicketEntry {
-    /// The id of the ticket.
-    pub(crate) id: Digest16,
-    /// `member` or `operator`.
-    pub(crate) role: String,
-    /// When it was made, unix seconds.
-    pub(crate) issued: u64,
-    /// When it expires, unix seconds. 0: never.
-    pub(crate) expires: u64,
-    /// The boards that it names as first contacts.
-    pub(crate) bootstrap: Vec<NodeId>,
 }
 
 /// One line of `hedgerow ticket ls`.

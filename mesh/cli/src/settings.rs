@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use hedgerow::net::remote::Access;
 use hedgerow::net::{Home, NatSettings, Settings, write_durably};
+use hedgerow::orders::{Bytes, Mistake, decode};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::config::MembershipTiming;
 use hedgerow_core::trust::record::LABELS_MAX;
@@ -17,12 +18,9 @@ use hedgerow_core::trust::ticket::Ticket;
 use serde::Deserialize;
 
 use crate::args::UpArgs;
-use crate::encoding::decode;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::names::{PresetName, ShortName};
-use crate::service::amount::Bytes;
-use crate::typo::suggested;
 
 /// The file's name in the data folder.
 const FILE: &str = "hedgerow.toml";
@@ -174,44 +172,9 @@ fn read(path: &Path) -> Outcome<File> {
         Err(error) => return Err(folder::fault("read", path, &error)),
     };
     toml::from_str(&text).map_err(|error| {
-        let message = format!("{}:{}", path.display(), explain(&text, error));
+        let message = format!("{}:{}", path.display(), Mistake::of(&text, error));
         Failure::new(Exit::Config, "config", message)
     })
-}
-
-/// `line:column: what is wrong (in `key`)`, and which word was meant.
-pub(crate) fn explain(text: &str, mut error: toml::de::Error) -> String {
-    let at = error.span().map_or(0, |span| span.start);
-    // Without its input, the error names the key instead of printing the line.
-    error.set_input(None);
-    let whole = error.to_string();
-    // The key comes behind the message, which may name it already.
-    let key = whole.strip_prefix(error.message()).unwrap_or_default().trim();
-    let names_it = key.strip_prefix("in ").is_some_and(|key| error.message().contains(key));
-    let told = if names_it { error.message() } else { whole.trim_end() };
-    format!("{}: {}", position(text, at), suggested(plainer(told.replace('\n', " "))))
-}
-
-/// Says what to write instead of the parser's and the compiler's own words.
-fn plainer(told: String) -> String {
-    let told = match told.contains("invalid float") {
-        true => "text needs quotes, as in \"text\"".to_owned(),
-        false => told,
-    };
-    if !told.contains("invalid type: string") {
-        return told;
-    }
-    ["u64", "u32", "u16"].iter().fold(told, |told, number| {
-        told.replace(&format!("expected {number}"), "expected a number without quotes")
-    })
-}
-
-/// `line:column` of the byte `at`.
-pub(crate) fn position(text: &str, at: usize) -> String {
-    let before = text.get(..at.min(text.len())).unwrap_or_default();
-    let line = before.matches('\n').count() + 1;
-    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-    format!("{line}:{column}")
 }
 
 #[cfg(test)]
@@ -219,7 +182,7 @@ mod tests {
     use super::*;
 
     fn complaint(text: &str) -> String {
-        explain(text, toml::from_str::<File>(text).unwrap_err())
+        Mistake::of(text, toml::from_str::<File>(text).unwrap_err()).to_string()
     }
 
     #[test]

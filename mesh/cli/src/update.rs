@@ -11,7 +11,6 @@ mod signers;
 mod status;
 mod store;
 
-pub(crate) use self::fleet::order;
 pub(crate) use self::status::{findings, progress};
 use crate::context::Context;
 use crate::exit::Outcome;

@@ -8,7 +8,6 @@ use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::schema::{Done, Status};
-use crate::service::operator::order;
 use crate::{text, which};
 
 /// Drains a board, so that it hosts and decides nothing, or ends that.
@@ -17,7 +16,7 @@ use crate::{text, which};
 /// There is no such board, this folder has no operator's key, or the master refuses.
 pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Outcome {
     let board = which::board(context, object).await?;
-    order(context, Action::Drain { node: board.node, drained }).await?;
+    context.orders().order(Action::Drain { node: board.node, drained }).await?;
     let done = if drained { "drained" } else { "undrained" };
     let done = Done { done: done.to_owned(), object: board.name };
     context.show(&done, |done| {
@@ -39,7 +38,7 @@ pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Out
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
 pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome {
-    order(context, Action::Checkpoint(name.to_name())).await?;
+    context.orders().order(Action::Checkpoint(name.to_name())).await?;
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
     context.show(&done, |done| {
         let sentence = format!(
@@ -96,7 +95,7 @@ pub(crate) async fn recover(
             (action, "the mesh".to_owned())
         }
     };
-    order(context, action).await?;
+    context.orders().order(action).await?;
     let done = Done { done: "recovered".to_owned(), object };
     context.show(&done, |done| {
         let sentence = format!(

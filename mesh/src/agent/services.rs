@@ -4,6 +4,8 @@
 
 mod client;
 mod findings;
+#[cfg(feature = "orders")]
+mod orders;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,8 +71,7 @@ impl Services {
     ) -> Result<Self, StartError> {
         let (workloads, reported) =
             Workloads::open(&settings.shim, home, identity.public(), stores.clone(), hosts)?;
-        let running = settings.shim.clone();
-        let program = installed.map(|installed| Program { installed, running });
+        let program = installed.map(|installed| Program { installed });
         let updates = Updates::start((home, lock), identity, program, &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;
         let (copies, copied) = Copies::new(stores);
@@ -86,6 +87,12 @@ impl Services {
             images: self.workloads.images().as_ref().map(Arc::downgrade),
             updates: self.updates.handle.clone(),
         }
+    }
+
+    /// Lets releases of services become orders. Call this before the driver runs.
+    #[cfg(feature = "orders")]
+    pub(super) fn give_orders_to(&self, client: super::Client) {
+        self.updates.give_orders_to(Arc::new(client));
     }
 
     /// Waits for news. Nothing is lost if the future is dropped.

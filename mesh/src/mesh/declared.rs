@@ -12,19 +12,19 @@ use hedgerow_core::interface::io::{Command, Reply, UNKNOWN};
 use hedgerow_core::service::order::Action;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
-use hedgerow_sys::random_seed;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::operate::{give, signed};
 use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey};
 use crate::agent::{AskError, Client};
+use crate::board::operator::random_nonce;
 
 /// The name of the note, in the service's folder below `hosted`.
 pub(super) const NOTE: &str = "declared";
 /// How long a new service may take to appear in the table.
 const LISTED_MAX: Duration = Duration::from_secs(5);
-/// After this time without a master, an order is signed anew.
+/// After this time without a master, an order is signed again.
 const SIGNED_FOR: Duration = Duration::from_secs(30);
 
 /// How far the declaration of a service is. Cheap to clone.
@@ -114,7 +114,7 @@ async fn declare(
                 return Ok(());
             }
             // The mesh may have carried out an order with these settings, and others came later.
-            _ if known.is_some() || note.exists() => nonce.copy_from_slice(&random_seed()[..16]),
+            _ if known.is_some() || note.exists() => nonce = random_nonce(),
             _ => {}
         }
         // An order is valid for some minutes only, and the boards that decide may be off for longer.
@@ -137,7 +137,7 @@ async fn declare(
             return Ok(());
         }
         // The service may have been removed meanwhile.
-        nonce.copy_from_slice(&random_seed()[..16]);
+        nonce = random_nonce();
     }
 }
 

@@ -1,39 +1,28 @@
 //! Keys: founding a mesh, the operator's key, and tickets for other boards. The files are the same as those
 //! of the `hedgerow` program, so you can use both on one data folder.
 
-use std::fmt;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
+use std::{fmt, fs, io};
 
 use hedgerow_core::base::bounded::{List, Text};
-use hedgerow_core::base::codec;
-use hedgerow_core::base::id::{CellId, Keypair, MeshId};
+use hedgerow_core::base::id::{Keypair, MeshId};
 use hedgerow_core::interface::journal;
-use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::service::order::{Action, SignedOrder};
 use hedgerow_core::trust::record::{NAME_BYTES_MAX, Name};
-use hedgerow_core::trust::ticket::{Bootstrap, Credential, Role, Ticket, TicketRequest};
+use hedgerow_core::trust::ticket::{Bootstrap, Role, Ticket, TicketRequest};
 use hedgerow_sys::clock::unix_now;
-use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
 
 use super::{Mesh, MeshError, Standing};
 use crate::board::home::{Home, HomeError, KeyFile};
-
-/// The file that proves that the operator's key may give orders.
-const CREDENTIAL: &str = "operator.credential";
-/// How long an order is valid, seconds.
-const ORDER_SECONDS: u64 = 60;
+use crate::board::operator::{CREDENTIAL, CredentialError, Operator};
+use crate::board::tickets::TicketEntry;
 
 /// The operator's key, with the proof that the root key of the mesh has accepted it. With this key anybody
 /// can run and stop services on every board.
 #[derive(Clone)]
-pub struct OperatorKey {
-    key: Keypair,
-    credential: Credential,
-}
+pub struct OperatorKey(Operator);
 
 impl OperatorKey {
     /// Reads `operator.key` and `operator.credential` from a folder. `hedgerow init` and
@@ -44,13 +33,7 @@ impl OperatorKey {
     pub fn read(folder: impl AsRef<Path>) -> Result<Self, MeshError> {
         let home = Home::at(folder.as_ref());
         let key = home.key(KeyFile::Operator)?;
-        let path = home.path().join(CREDENTIAL);
-        let bytes = fs::read(&path).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => HomeError::NoKey(path.clone()),
-            _ => HomeError::Io { what: "read", path: path.clone(), source },
-        })?;
-        let credential = codec::decode(&bytes).map_err(|_| MeshError::Damaged { path })?;
-        Ok(Self { key, credential })
+        Operator::read(&home, key).map(Self).map_err(unusable)
     }
 
     /// Whether this folder has an operator's key.
@@ -60,25 +43,13 @@ impl OperatorKey {
 
     /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
     pub(super) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, MeshError> {
-        let too_large = |error: codec::CodecError| MeshError::TooLarge(error.to_string());
-        let path = || MeshError::Damaged { path: PathBuf::from(CREDENTIAL) };
-        let issued = unix_now();
-        let order = Order {
-            mesh: self.credential.ticket.peek().map_err(|_| path())?.mesh,
-            cell: CellId::default(),
-            operator: self.key.public(),
-            nonce,
-            issued,
-            expires: issued + ORDER_SECONDS,
-            action,
-        };
-        SignedOrder::seal(&order, &self.key, self.credential.clone()).map_err(too_large)
+        self.0.sign(nonce, action).map_err(|error| MeshError::TooLarge(error.to_string()))
     }
 }
 
 impl fmt::Debug for OperatorKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "OperatorKey({})", self.key.public().short())
+        write!(f, "OperatorKey({})", self.0.key.public().short())
     }
 }
 
@@ -109,7 +80,7 @@ impl Mesh {
         });
         let issued = unix_now();
         let request = TicketRequest {
-            mesh_name: mesh_name(&home)?,
+            mesh_name: OperatorKey::read(home.path())?.0.mesh_name,
             role: Role::Member,
             issued,
             expires: lasts.map_or(0, |lasts| issued + lasts.as_secs().max(1)),
@@ -140,10 +111,7 @@ pub(super) fn found(home: &Home, name: &str) -> Result<Option<Ticket>, MeshError
     let (role, bootstrap) = (Role::Operator, List::new());
     let request = TicketRequest { mesh_name, role, issued: unix_now(), expires: 0, bootstrap };
     let ticket = issue(home, &root, request)?;
-    let bytes = codec::encode(&ticket.bind_operator(&operator.public()))
-        .map_err(|error| MeshError::TooLarge(error.to_string()))?;
-    let path = home.path().join(CREDENTIAL);
-    write_durably(&path, &bytes).map_err(|source| HomeError::Io { what: "write", path, source })?;
+    Operator::store(home, &operator, &ticket).map_err(unusable)?;
     Ok(Some(ticket))
 }
 
@@ -158,31 +126,22 @@ fn belongs_to(home: &Home) -> Result<Option<MeshId>, MeshError> {
     Ok(scan.durable.belonging.map(|belonging| belonging.mesh))
 }
 
-/// The name of the mesh that this folder founded.
-fn mesh_name(home: &Home) -> Result<Name, MeshError> {
-    let key = OperatorKey::read(home.path())?;
-    let damaged = || MeshError::Damaged { path: home.path().join(CREDENTIAL) };
-    Ok(key.credential.ticket.peek().map_err(|_| damaged())?.mesh_name)
+fn unusable(error: CredentialError) -> MeshError {
+    match error {
+        CredentialError::Missing(path) => HomeError::NoKey(path).into(),
+        CredentialError::Damaged(path) => MeshError::Damaged { path },
+        CredentialError::Io { what, path, source } => HomeError::Io { what, path, source }.into(),
+    }
 }
 
 /// Makes a ticket. Writes it to the ticket log first, so that every ticket that exists can be revoked.
 fn issue(home: &Home, root: &Keypair, request: TicketRequest) -> Result<Ticket, MeshError> {
     let ticket = Ticket::issue(root, request, random_seed())
         .map_err(|error| MeshError::TooLarge(error.to_string()))?;
-    let body = ticket.body();
-    let entry = serde_json::json!({
-        "id": ticket.id(),
-        "role": if body.role == Role::Member { "member" } else { "operator" },
-        "issued": body.issued,
-        "expires": body.expires,
-        "bootstrap": body.bootstrap.iter().map(|first| first.node).collect::<Vec<_>>(),
-    });
-    let path = home.tickets();
-    let written = || {
-        let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
-        file.write_all(format!("{entry}\n").as_bytes())?;
-        file.sync_all()
-    };
-    written().map_err(|source| HomeError::Io { what: "write", path: path.clone(), source })?;
+    TicketEntry::append(home, &ticket).map_err(|source| HomeError::Io {
+        what: "write",
+        path: home.tickets(),
+        source,
+    })?;
     Ok(ticket)
 }

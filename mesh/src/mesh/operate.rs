@@ -6,11 +6,11 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Command;
 use hedgerow_core::service::order::SignedOrder;
-use hedgerow_sys::random_seed;
 use tokio::time::timeout;
 
 use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, Status};
 use crate::agent::{AskError, Client};
+use crate::board::operator::random_nonce;
 
 /// How long an order waits for a master.
 const MASTER_MAX: Duration = Duration::from_secs(30);
@@ -89,9 +89,7 @@ pub(super) async fn order(
     operator: Option<&OperatorKey>,
     action: Action,
 ) -> Result<(), MeshError> {
-    let mut nonce = [0; 16];
-    nonce.copy_from_slice(&random_seed()[..16]);
-    let order = signed(operator, nonce, action)?;
+    let order = signed(operator, random_nonce(), action)?;
     timeout(MASTER_MAX, give(client, order)).await.unwrap_or_else(|_| {
         let message = format!(
             "no master has answered within {} s: is a majority of the voters up?",

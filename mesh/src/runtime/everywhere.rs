@@ -21,8 +21,30 @@ use super::shims::Ports;
 use super::workers::Order;
 use super::{REPORTS_MAX, Workers};
 
-/// An old and a new version may run side by side.
-pub(crate) const ORDINALS: [u16; 2] = [1000, 1001];
+/// The ordinals of the instances of a service that runs everywhere. There are two, because an old and a new version may run side
+/// by side. No row of the table has these numbers. They are stored in the names of folders, so they never change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ordinal {
+    First = 1000,
+    Second = 1001,
+}
+
+impl Ordinal {
+    pub(crate) const ALL: [Self; 2] = [Self::First, Self::Second];
+
+    /// None: the instance belongs to the table.
+    pub(crate) fn of(instance: &Instance) -> Option<Self> {
+        Self::ALL.into_iter().find(|ordinal| ordinal.number() == instance.ordinal)
+    }
+
+    pub(crate) fn number(self) -> u16 {
+        self as u16
+    }
+
+    fn instance(self, service: &Name) -> Instance {
+        Instance { service: service.clone(), ordinal: self.number() }
+    }
+}
 
 /// A version of a service that shall run here.
 #[derive(Clone, Debug)]
@@ -34,6 +56,16 @@ pub(crate) struct Wanted {
     pub(crate) folder: Option<PathBuf>,
     /// The version that a rollback would start. Its images must stay.
     pub(crate) spare: Option<ServiceSpec>,
+}
+
+/// Why a version will not pass its trial.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TrialError {
+    #[error("it was stopped, replaced or drained during its trial")]
+    Unwanted,
+    /// It has ended, and how.
+    #[error("{0}")]
+    Ended(String),
 }
 
 /// The state of one service.
@@ -88,7 +120,7 @@ impl Everywhere {
     ///
     /// # Errors
     /// It has ended, and how.
-    pub(crate) fn works(&self, version: &Wanted) -> Result<bool, String> {
+    pub(crate) fn works(&self, version: &Wanted) -> Result<bool, TrialError> {
         if self
             .wish
             .borrow()
@@ -96,11 +128,11 @@ impl Everywhere {
             .get(&version.spec.name)
             .is_none_or(|it| it.digest != version.digest)
         {
-            return Err("it was stopped, replaced or drained during its trial".to_owned());
+            return Err(TrialError::Unwanted);
         }
         match self.seen.borrow().get(&version.spec.name) {
             Some(Seen { ended: Some((digest, why)), .. }) if *digest == version.digest => {
-                Err(why.clone())
+                Err(TrialError::Ended(why.clone()))
             }
             Some(Seen { serving: Some((digest, _)), .. }) => Ok(*digest == version.digest),
             _ => Ok(false),
@@ -181,8 +213,8 @@ impl Everywhere {
     pub(crate) fn stop(&self) {
         self.detach();
         for service in self.wish.borrow().services.keys() {
-            for ordinal in ORDINALS {
-                self.workers.tell(&Instance { service: service.clone(), ordinal }, Order::Stop);
+            for ordinal in Ordinal::ALL {
+                self.workers.tell(&ordinal.instance(service), Order::Stop);
             }
         }
     }

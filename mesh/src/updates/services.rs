@@ -1,16 +1,19 @@
 //! The services that shall run on this board because they run everywhere: from releases, and from orders of operators.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::id::Digest16;
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::words::plain::clean;
 use hedgerow_updates::steps::Slots;
 use hedgerow_updates::{Decree, Installed, Kind, Updater};
-use serde::Deserialize;
 
 use super::MeshSnapshot;
 use super::worker::Board;
+use crate::notes::everywhere::EverywhereAction;
 use crate::runtime::everywhere::Wanted;
 
 /// The facts from which the wanted services were last computed.
@@ -44,13 +47,13 @@ impl Services {
             (spec.classes.is_empty() || spec.classes.contains(&me.board.class))
                 && spec.labels.iter().all(|it| me.labels.contains(it))
         };
-        let ordered = self
-            .decrees
-            .values()
-            .filter_map(|it| ServiceSpec::deserialize(it.service.as_ref()?).ok());
-        let ordered = ordered.filter(|spec| spec.check().is_ok());
-        let ordered =
-            ordered.map(|spec| Wanted { digest: spec.digest(), spec, folder: None, spare: None });
+        let ordered = self.decrees.iter().filter_map(|(name, decree)| {
+            let action = EverywhereAction::of(decree).inspect_err(|why| {
+                tracing::error!("service {}: {}", clean(name), clean(&why.to_string()))
+            });
+            let EverywhereAction::Run(spec) = action.ok()? else { return None };
+            Some(Wanted { digest: spec.digest(), spec: *spec, folder: None, spare: None })
+        });
         let released = self.releases.iter().filter_map(|it| {
             wanted(&board.home, it)
                 .inspect_err(|why| tracing::error!("service {}: {why}", it.release.name))
@@ -69,17 +72,26 @@ pub(super) fn spec_path(slots: &Slots, slot: char) -> PathBuf {
     slots.path(slot).with_extension("json")
 }
 
+/// Why a slot has no service that can run.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SlotError {
+    #[error("cannot read its specification: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error("its file describes another service, {0}")]
+    OtherService(Name),
+}
+
 pub(super) fn wanted(
     home: &Path,
     Installed { release, slot }: &Installed,
-) -> Result<Wanted, String> {
+) -> Result<Wanted, SlotError> {
     let slots = Slots::of(home, release);
-    let read = |slot| -> std::io::Result<ServiceSpec> {
+    let read = |slot| -> io::Result<ServiceSpec> {
         Ok(serde_json::from_slice(&std::fs::read(spec_path(&slots, slot))?)?)
     };
-    let spec = read(*slot).map_err(|error| format!("cannot read its specification: {error}"))?;
+    let spec = read(*slot)?;
     if *spec.name != *release.name {
-        return Err(format!("its file describes another service, {}", spec.name));
+        return Err(SlotError::OtherService(spec.name));
     }
     let digest = Digest16::of(format!("{} {} {slot}", release.target(), release.round).as_bytes());
     let spare = read(if *slot == 'a' { 'b' } else { 'a' }).ok();

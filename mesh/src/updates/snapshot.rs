@@ -9,7 +9,7 @@ use hedgerow_network::swarm::Swarm;
 use hedgerow_sys::clock;
 use hedgerow_updates::{Fleet, Id, Member};
 
-use super::signatures::Trust;
+use crate::notes::Trust;
 
 /// Older boards know no updates. No wave waits for them.
 const UPDATES_WIRE_VERSION: u16 = 3;

@@ -14,6 +14,7 @@ use hedgerow_updates::{Installed, Kind, Step, Task};
 
 use super::worker::Board;
 use super::{Event, FOLDER, Program, services};
+use crate::runtime::everywhere::TrialError;
 
 /// The time between two health checks before the first good one, and after it.
 const CHECK_SOON: Duration = Duration::from_millis(200);
@@ -23,17 +24,59 @@ const FAILURES_MAX: u32 = 3;
 /// The time that the launcher adds to a trial, for the start and the commit.
 const LAUNCH_MS: u64 = 10_000;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+/// Why a step failed. The sentence goes to all boards, in the results of this board.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("cannot write {path}: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error(
+        "its kind or path differs from that of the installed version: give the package another name"
+    )]
+    OtherKind,
+    #[error("it is older than the installed program")]
+    Older,
+    #[error(transparent)]
+    Slot(#[from] services::SlotError),
+    /// A hook or a program has failed.
+    #[error("{what}: {why}")]
+    Command { what: String, why: String },
+    #[cfg(feature = "orders")]
+    #[error("{what}: {error}")]
+    Order { what: &'static str, error: Box<crate::orders::Error> },
+    #[cfg(feature = "orders")]
+    #[error("{what}: stopped after {after:.1?}")]
+    Interrupted { what: &'static str, after: Duration },
+    #[cfg(not(feature = "orders"))]
+    #[error("this program is built without the feature `orders`, and reads no service files")]
+    NoOrders,
+    /// The launcher has gone back to the old program, and says why.
+    #[error("{0}")]
+    Launch(String),
+    #[error(transparent)]
+    Trial(#[from] TrialError),
+    #[error("not healthy after {after:?}: {why}")]
+    NotHealthy { after: Duration, why: Box<Self> },
+    #[error("during the soak time: {0}")]
+    Soak(Box<Self>),
+    #[error("it has not passed its first check")]
+    NotChecked,
+    #[error("the trial was cancelled")]
+    Cancelled,
+}
 
-struct Job<'a> {
-    board: &'a Board,
+type Outcome<T = ()> = Result<T, StepError>;
+
+pub(super) struct Job<'a> {
+    pub(super) board: &'a Board,
     program: &'a Program,
     programs: Programs,
     slots: Slots,
     new: Installed,
     old: Option<Installed>,
     is_overtaken: bool,
-    cancelled: &'a AtomicBool,
+    pub(super) cancelled: &'a AtomicBool,
 }
 
 pub(super) fn spawn(
@@ -59,7 +102,11 @@ pub(super) fn spawn(
         if step == Step::Trial && job.restarts() {
             return;
         }
-        let result = job.run(step).map_err(|error| error.to_string());
+        let result = job.run(step);
+        // The stop of the board is no fault of the release. The next start repeats the step.
+        if result.is_err() && board.look().is_none() {
+            return;
+        }
         if !(step >= Step::Commit && result.is_ok() && job.restarts()) {
             // An error means that the board has stopped. Its next start repeats the step.
             let _ = board.handle.events.send(Event::Done(name, result));
@@ -109,7 +156,7 @@ impl Job<'_> {
                 || Slots::of(&self.board.home, &old.release) != self.slots
         };
         if self.old.as_ref().is_some_and(is_other) {
-            return Err("its kind or path differs from that of the installed version: give the package another name".into());
+            return Err(StepError::OtherKind);
         }
         if self.old.is_none() {
             if self.new.release.kind == Kind::Program {
@@ -118,9 +165,7 @@ impl Job<'_> {
             self.slots.vacate()?;
         }
         let staged = self.slots.stage(&OsVfs::new(self.board.home.join(FOLDER))?, &self.new);
-        Ok(staged.map_err(|error| {
-            format!("cannot write {}: {error}", self.slots.path(self.new.slot).display())
-        })?)
+        staged.map_err(|source| StepError::Write { path: self.slots.path(self.new.slot), source })
     }
 
     fn preflight(&self) -> Outcome {
@@ -132,16 +177,12 @@ impl Job<'_> {
                 if !new.is_empty()
                     && new < self.version("the installed program", &self.program.installed)?
                 {
-                    return Err("it is older than the installed program".into());
+                    return Err(StepError::Older);
                 }
             }
             Kind::Everywhere => {
-                let paths =
-                    [slot.join(&release.path), services::spec_path(&self.slots, self.new.slot)];
-                self.command(
-                    "its service file",
-                    self.hedgerow().args(["update", "describe"]).args(paths),
-                )?;
+                let to = services::spec_path(&self.slots, self.new.slot);
+                self.describe(&slot.join(&release.path), &to)?;
                 services::wanted(&self.board.home, &self.new)?;
             }
             Kind::File | Kind::Folder | Kind::Service => {}
@@ -160,13 +201,13 @@ impl Job<'_> {
     fn trial(&self) -> Outcome {
         let release = &self.new.release;
         if release.kind == Kind::Program && self.programs.due().trial.is_none() {
-            return Err(self.programs.failure().into());
+            return Err(StepError::Launch(self.programs.failure()));
         }
         self.activate(&self.new)?;
         let began = Instant::now();
         while let Some(why) = self.health_fault()? {
             if began.elapsed() > self.deadline() {
-                return Err(format!("not healthy after {:?}: {why}", self.deadline()).into());
+                return Err(StepError::NotHealthy { after: self.deadline(), why: Box::new(why) });
             }
             thread::sleep(CHECK_SOON);
         }
@@ -178,7 +219,7 @@ impl Job<'_> {
             );
             match self.health_fault()? {
                 Some(why) if failures + 1 == FAILURES_MAX => {
-                    return Err(format!("during the soak time: {why}").into());
+                    return Err(StepError::Soak(Box::new(why)));
                 }
                 Some(_) => failures += 1,
                 None => failures = 0,
@@ -188,9 +229,9 @@ impl Job<'_> {
     }
 
     /// Why the new version is not healthy now. An error ends the trial at once. The network plays no part.
-    fn health_fault(&self) -> Outcome<Option<String>> {
+    fn health_fault(&self) -> Outcome<Option<StepError>> {
         if self.cancelled.load(Ordering::Relaxed) {
-            return Err("the trial was cancelled".into());
+            return Err(StepError::Cancelled);
         }
         let release = &self.new.release;
         let works = match release.kind {
@@ -203,11 +244,8 @@ impl Job<'_> {
             Kind::File | Kind::Folder | Kind::Service => true,
         };
         Ok(match works {
-            true => self
-                .hook("health", &release.hooks.health, &self.new)
-                .err()
-                .map(|why| why.to_string()),
-            false => Some("it has not passed its first check".to_owned()),
+            true => self.hook("health", &release.hooks.health, &self.new).err(),
+            false => Some(StepError::NotChecked),
         })
     }
 
@@ -224,10 +262,10 @@ impl Job<'_> {
             }
             None => Ok(()),
         };
-        // A rollback that never ends would keep out the release that mends the fault.
+        // A rollback that never ends would keep out the release that fixes the fault.
         if let Err(why) = activated {
             tracing::error!(
-                "update: {}: the old version is back, but: {why:?}",
+                "update: {}: the old version is back, but: {why}",
                 self.new.release.name
             );
         }
@@ -237,10 +275,7 @@ impl Job<'_> {
     fn activate(&self, version: &Installed) -> Outcome {
         if version.release.kind == Kind::Service && !self.is_overtaken {
             let file = self.slots.path(version.slot).join(&version.release.path);
-            self.command(
-                "hedgerow run",
-                self.hedgerow().args(["run", "--update", "move"]).arg(file),
-            )?;
+            self.run_service(file)?;
         }
         self.hook("activate", &version.release.hooks.activate, version)
     }
@@ -265,10 +300,14 @@ impl Job<'_> {
         )
     }
 
-    fn hedgerow(&self) -> Command {
-        let mut command = Command::new(&self.program.running);
-        command.arg("--home").arg(&self.board.home);
-        command
+    #[cfg(not(feature = "orders"))]
+    fn describe(&self, _: &Path, _: &Path) -> Outcome {
+        Err(StepError::NoOrders)
+    }
+
+    #[cfg(not(feature = "orders"))]
+    fn run_service(&self, _: PathBuf) -> Outcome {
+        Err(StepError::NoOrders)
     }
 
     fn command(&self, what: &str, command: &mut Command) -> Outcome {
@@ -278,14 +317,14 @@ impl Job<'_> {
             self.deadline(),
             self.cancelled,
         );
-        Ok(result.map_err(|why| format!("{what}: {why}"))?)
+        result.map_err(|why| StepError::Command { what: what.to_owned(), why })
     }
 
-    fn log(&self) -> PathBuf {
+    pub(super) fn log(&self) -> PathBuf {
         self.board.home.join(FOLDER).join(format!("{}.log", self.new.release.name))
     }
 
-    fn deadline(&self) -> Duration {
+    pub(super) fn deadline(&self) -> Duration {
         Duration::from_millis(self.new.release.deadline_ms.into())
     }
 }

@@ -19,10 +19,10 @@ use hedgerow_updates::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::services::Services;
-use super::signatures::{Keys, Trust};
 use super::streams::Outbox;
-use super::{Event, FOLDER, Handle, MeshSnapshot, Program, Request, tasks};
+use super::{Event, FOLDER, Handle, MeshSnapshot, Program, Refusal, Request, tasks};
 use crate::board::home::{Home, HomeLock, KeyFile};
+use crate::notes::{Keys, Trust};
 
 /// The shortest time between two looks at the mesh.
 const LOOK_MS: u64 = 250;
@@ -37,6 +37,9 @@ pub(super) struct Board {
     pub(super) handle: Handle,
     pub(super) look: mpsc::Sender<oneshot::Sender<MeshSnapshot>>,
     pub(super) runtime: tokio::runtime::Handle,
+    /// It takes the orders that releases of services give.
+    #[cfg(feature = "orders")]
+    pub(super) agent: std::sync::OnceLock<Arc<dyn crate::orders::Board>>,
 }
 
 impl Board {
@@ -87,17 +90,13 @@ pub(super) fn run(
     let _lock = lock.upgrade()?;
     let error = match Worker::open(board.clone(), board.first_look()?) {
         Ok(worker) => return worker.run(first, inbox),
-        Err(error) => error,
+        Err(error) => Arc::new(error),
     };
-    let folder = board.home.join(FOLDER);
-    let why = format!(
-        "this board takes no updates: {error}. Repair or remove {}, and restart the board",
-        folder.display()
-    );
-    tracing::error!("{why}");
+    let why = || Refusal::Broken { error: error.clone(), folder: board.home.join(FOLDER) };
+    tracing::error!("{}", why());
     for event in first.into_iter().chain(inbox).take_while(|it| !matches!(it, Event::Stop)) {
         if let Event::Request(_, reply) = event {
-            let _ = reply.send(Err(why.clone()));
+            let _ = reply.send(Err(why()));
         }
     }
     None
@@ -124,9 +123,11 @@ impl Worker {
                     self.updater.receive(now(), Id(from.0), &message)
                 }
                 Some(Event::Request(request, reply)) => {
-                    drop(reply.send(self.answer(request).map_err(|it| it.to_string())))
+                    drop(reply.send(self.answer(request).map_err(Refusal::from)))
                 }
-                Some(Event::Done(name, result)) => self.updater.done(now(), &name, result),
+                Some(Event::Done(name, result)) => {
+                    self.updater.done(now(), &name, result.map_err(|why| why.to_string()))
+                }
                 Some(Event::Stop) => return None,
                 None => {}
             }
@@ -148,6 +149,9 @@ impl Worker {
         let mut kinds = Vec::new();
         if self.board.program.is_some() {
             kinds.extend([Kind::File, Kind::Folder, Kind::Program]);
+        }
+        // Service files are read by the code of orders.
+        if self.board.program.is_some() && cfg!(feature = "orders") {
             kinds.extend((!self.snapshot.is_drained).then_some(Kind::Everywhere));
             kinds.extend(
                 Home::at(home).key_path(KeyFile::Operator).exists().then_some(Kind::Service),

@@ -1,24 +1,42 @@
-//! Shows on standard error that a long step of `run` goes on. Nothing is shown without a terminal, or with JSON output.
+//! Shows on standard error how an order goes on. Bars are not shown without a terminal, or with JSON output.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow::orders::Progress;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::context::Context;
+use crate::context::{Context, print_stderr};
 use crate::text;
 
-/// A bar for bytes.
-pub(super) fn bytes(context: &Context, what: &str) -> ProgressBar {
-    start(
-        context,
-        what,
-        "{msg:20!} [{wide_bar}] {decimal_bytes:>9} of {decimal_total_bytes:9} {eta:>3}",
-    )
-}
+/// The line of a step of unknown length.
+const SPINNER: &str = "{elapsed:>3} {wide_msg}";
+/// The line of a download.
+const BYTES: &str = "{msg:20!} [{wide_bar}] {decimal_bytes:>9} of {decimal_total_bytes:9} {eta:>3}";
 
-/// A line for a step of unknown length. The line disappears with the value.
-pub(super) fn spinner(context: &Context, what: &str) -> ProgressBar {
-    start(context, what, "{elapsed:>3} {wide_msg}")
+/// The callback that shows the progress of orders.
+pub(crate) fn printer(context: Context) -> impl Fn(Progress<'_>) + Send + Sync + 'static {
+    // A bar that is not finished disappears when it is replaced.
+    let bar = Mutex::new(ProgressBar::hidden());
+    move |progress| {
+        let mut bar = bar.lock().unwrap_or_else(PoisonError::into_inner);
+        match progress {
+            Progress::Warning(warning) => print_stderr(&format!("warning: {warning}")),
+            Progress::Note(note) => context.note(note),
+            Progress::Began(what) => *bar = start(&context, what, SPINNER),
+            Progress::Instance(it) => {
+                bar.set_message(format!("{} is {} on {}", it.instance, it.state, it.active));
+            }
+            Progress::Downloading(image) => *bar = start(&context, image, BYTES),
+            Progress::Bytes { bytes, of } => {
+                bar.set_length(of);
+                bar.set_position(bytes);
+            }
+            Progress::Downloaded if bar.length().is_some_and(|of| of > 0) => bar.finish(),
+            Progress::Ended => *bar = ProgressBar::hidden(),
+            _ => {}
+        }
+    }
 }
 
 fn start(context: &Context, what: &str, template: &str) -> ProgressBar {

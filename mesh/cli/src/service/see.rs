@@ -34,7 +34,9 @@ pub(crate) async fn resolve(context: &Context, name: &ShortName, port: Option<&s
     let path = format!("/v1/resolve/{}", segment(&name.to_string()));
     let answer = context.client().get(&path).await;
     if answer.is_err()
-        && super::find(context, &name.to_string())
+        && context
+            .orders()
+            .find(&name.to_string())
             .await
             .is_ok_and(|it| it.is_some_and(|it| it.is_everywhere()))
     {

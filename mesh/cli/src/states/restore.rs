@@ -12,8 +12,6 @@ use super::{At, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::service::move_to_standby;
-use crate::service::operator::order;
 use crate::text;
 
 /// The service does not move for a state that is newer by so many seconds only.
@@ -59,7 +57,7 @@ pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> 
     };
     match found.as_ref().map(|found| (&*found.role, &found.board)) {
         Some(("standby", board)) => {
-            move_to_standby(context, name).await?;
+            context.orders().move_to_standby(&name.to_name()).await?;
             context.note(&format!("Only {board} has this state, so {name} has moved there."));
         }
         Some(("other", board)) => {
@@ -74,7 +72,7 @@ pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> 
         }
         _ => {}
     }
-    order(context, Action::Restore { service: name.to_name(), at: id }).await?;
+    context.orders().order(Action::Restore { service: name.to_name(), at: id }).await?;
     let done = Restored {
         done: "restored",
         object: name.to_string(),

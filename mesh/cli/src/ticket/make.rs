@@ -36,8 +36,7 @@ pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -
     };
     let ticket = Ticket::issue(&root, request, random_seed())
         .map_err(|error| Failure::failed(format!("cannot make the ticket: {error}")))?;
-    let entry = log::entry(&ticket);
-    log::append(&Home::open(&context.home)?, &entry)?;
+    let entry = log::append(&Home::open(&context.home)?, &ticket)?;
     let new = NewTicket { ticket: ticket.to_string(), entry };
     context.show(&new, |new| for_people(&status.mesh_name, new))
 }

@@ -16,7 +16,7 @@ use hedgerow_updates::{
     Id, METADATA_BYTES_MAX, Release, Statement, Status, read_content, read_metadata,
 };
 
-use super::fleet::{ask, order};
+use super::fleet::ask;
 use super::release::Scratch;
 use super::repository::Location;
 use super::store::fault;
@@ -41,7 +41,7 @@ pub(super) async fn push(
     let before = ask(context, &Request::Status).await?;
     let is_first = before.metadata.root == 0;
     if is_first {
-        order(context, Statement::Anchor(root.clone())).await?;
+        context.orders().announce(Statement::Anchor(root.clone())).await?;
         context.note("From now on, the boards of this mesh trust only this repository.");
     }
     // New boards take the root only from a present operator, and the first one may be revoked by now.
@@ -49,9 +49,8 @@ pub(super) async fn push(
         fs::read_to_string(context.home.join(FOLDER).join("root.json")).is_ok_and(|it| it == root);
     if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
         // The signatures count without an operator.
-        if let Err(failure) = order(context, Statement::Anchor(root)).await {
-            context
-                .note(&format!("New boards may not learn of this repository: {}", failure.message));
+        if let Err(failure) = context.orders().announce(Statement::Anchor(root)).await {
+            context.note(&format!("New boards may not learn of this repository: {}", failure));
         }
     }
     let status = give(context, files, contents).await?;

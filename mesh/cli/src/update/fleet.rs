@@ -1,20 +1,14 @@
 //! The commands about releases and their rollout.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use hedgerow::net::updates::{Request, sign_note};
-use hedgerow_updates::{Note, Statement, Status};
+use hedgerow::net::updates::Request;
+use hedgerow_updates::{Statement, Status};
 
 use super::repository::Location;
 use super::{carry, release, status};
 use crate::context::Context;
-use crate::exit::{Failure, Outcome};
-use crate::service::everywhere;
-use crate::service::operator::Operator;
-
-/// The board may be busy with a large release on a slow disk.
-const ANSWER_WAIT: Duration = Duration::from_secs(900);
+use crate::exit::Outcome;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
@@ -78,7 +72,7 @@ pub(crate) enum Command {
         /// The file.
         file: PathBuf,
     },
-    /// For a board: write the specification of a released service, and take its images in.
+    /// For the agent of release 0.3.0, which may run beside a newer program: write the specification of a released service, and take its images in.
     #[command(hide = true)]
     Describe { file: PathBuf, to: PathBuf },
 }
@@ -105,7 +99,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
                 all.iter().map(|it| &it.release).filter(|it| it.name == name),
                 &name,
             )? {
-                order(context, Statement::Pause(release.target(), release.round)).await?;
+                context
+                    .orders()
+                    .announce(Statement::Pause(release.target(), release.round))
+                    .await?;
             }
             status::show(context, ask(context, &Request::Status).await?, Some(&name), None).await
         }
@@ -122,21 +119,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
             let now = carry::import(context, &file).await?;
             status::show(context, now, None, None).await
         }
-        Command::Describe { file, to } => everywhere::describe(context, &file, &to).await,
+        Command::Describe { file, to } => Ok(context.orders().describe(&file, &to).await?),
     }
 }
 
 pub(crate) async fn ask(context: &Context, request: &Request) -> Outcome<Status> {
-    let body = serde_json::to_vec(request).map_err(|error| Failure::failed(error.to_string()))?;
-    context.client().ask_long("/v1/updates", body, ANSWER_WAIT).await
-}
-
-/// Signs a note as the operator of this folder, and spreads it.
-pub(crate) async fn order(context: &Context, says: Statement) -> Outcome {
-    let Operator { key, credential, .. } = Operator::of(context).await?;
-    // The time orders the notes of operators who have not heard of each other.
-    let number = ask(context, &Request::Status).await?.next_note.max(crate::ticket::now());
-    ask(context, &Request::Note(sign_note(&Note { number, says }, &key, credential)))
-        .await
-        .map(drop)
+    context.client().ask_updater(request).await
 }

@@ -1,8 +1,7 @@
 //! The options of `update add` that say when each board installs.
 
+use hedgerow::orders::Millis;
 use hedgerow_updates::{Kind, Rollout, Wave, Window};
-
-use crate::service::amount::Millis;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Plan {

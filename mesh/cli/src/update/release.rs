@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use hedgerow::orders::{Millis, ServiceFile};
 use hedgerow_tuf::Target;
 use hedgerow_updates::steps::pack;
 use hedgerow_updates::{Hooks, Index, Kind, Release};
@@ -14,8 +15,6 @@ use super::repository::{Draft, Location};
 use super::store::fault;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::service::amount::Millis;
-use crate::service::everywhere;
 
 /// The versions of one package that a repository lists, beside the revoked ones.
 const VERSIONS_LISTED: usize = 6;
@@ -265,7 +264,7 @@ fn service(source: &Path) -> Outcome<Release> {
             source.display()
         )));
     }
-    let (spec, is_everywhere) = everywhere::read_file(&file)?;
+    let ServiceFile { spec, is_everywhere, .. } = ServiceFile::read(&file)?;
     for container in spec.containers().iter().flat_map(|all| &all.containers) {
         let image = &container.image.name;
         let is_inside = image.starts_with("./")

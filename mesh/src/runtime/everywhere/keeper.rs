@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::super::state::State;
 use super::super::{Reported, Workers};
-use super::{ORDINALS, Order, Ports, Seen, Wanted, Wish};
+use super::{Order, Ordinal, Ports, Seen, Wanted, Wish};
 use crate::runtime::backend::{Backends, Job, Run};
 use crate::runtime::error::StartError;
 
@@ -173,7 +173,7 @@ impl Keeper {
         {
             return;
         }
-        let instances = ORDINALS.map(|ordinal| Instance { service: spec.name.clone(), ordinal });
+        let instances = Ordinal::ALL.map(|ordinal| ordinal.instance(&spec.name));
         let Some(instance) = instances.into_iter().find(|it| !self.running.contains_key(it)) else {
             return;
         };

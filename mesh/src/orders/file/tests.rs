@@ -23,8 +23,12 @@ fn with(line: &str) -> String {
     format!("name = \"a\"\ncommand = [\"true\"]\n{line}\n")
 }
 
+fn parsed(text: &str) -> Result<ServiceSpec, Mistake> {
+    parse(text).map(|file| file.spec)
+}
+
 fn complaint(text: &str) -> String {
-    parsed(text).unwrap_err()
+    parsed(text).unwrap_err().to_string()
 }
 
 #[test]

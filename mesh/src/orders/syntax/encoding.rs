@@ -7,13 +7,13 @@ use std::path::Path;
 
 use hedgerow_core::words::shell::quoted;
 
-use crate::exit::{Exit, Failure, Outcome};
+use crate::orders::{Error, Result};
 
 /// The text of a file with these bytes, without a mark of its encoding. Messages call the file `shown`.
 ///
 /// # Errors
 /// The encoding is unknown. The message has the line, and says how to convert the file.
-pub(crate) fn decode(shown: &str, bytes: &[u8]) -> Outcome<String> {
+pub fn decode(shown: &str, bytes: &[u8]) -> Result<String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let pairs = bytes.chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)]));
         char::decode_utf16(pairs).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
@@ -33,7 +33,7 @@ pub(crate) fn decode(shown: &str, bytes: &[u8]) -> Outcome<String> {
              -f WINDOWS-1252 -t UTF-8 {0} -o {0}.new`",
             quoted(Path::new(shown))
         );
-        Failure::new(Exit::Config, "encoding", message)
+        Error::Encoding(message)
     })
 }
 
@@ -54,8 +54,11 @@ mod tests {
             assert_eq!(decode("a.toml", &bytes).unwrap(), text);
         }
         let failure = decode("my file.toml", b"name = \"a\"\nabout = \"K\xfcche\"\n").unwrap_err();
-        assert!(failure.message.starts_with("my file.toml:2: "), "{failure:?}");
-        assert!(failure.message.contains("Latin-1") && failure.message.contains("'my file.toml'"));
-        assert_eq!(failure.exit, Exit::Config);
+        assert!(failure.to_string().starts_with("my file.toml:2: "), "{failure:?}");
+        assert!(
+            failure.to_string().contains("Latin-1")
+                && failure.to_string().contains("'my file.toml'")
+        );
+        assert_eq!(failure.code(), "encoding");
     }
 }

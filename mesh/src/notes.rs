@@ -1,5 +1,7 @@
 //! Signs and checks the notes about updates with the keys of the mesh. These keys cannot sign a release.
 
+pub(crate) mod everywhere;
+
 use std::collections::BTreeSet;
 
 use hedgerow_core::base::codec;
@@ -20,16 +22,16 @@ struct Sealed {
 
 /// The facts that decide who is an operator.
 #[derive(Clone, Debug)]
-pub(super) struct Trust {
-    pub(super) root: PublicKey,
-    pub(super) revoked: BTreeSet<Revoked>,
-    pub(super) unix: u64,
+pub(crate) struct Trust {
+    pub(crate) root: PublicKey,
+    pub(crate) revoked: BTreeSet<Revoked>,
+    pub(crate) unix: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct Keys {
-    pub(super) identity: Keypair,
-    pub(super) trust: watch::Receiver<Trust>,
+pub(crate) struct Keys {
+    pub(crate) identity: Keypair,
+    pub(crate) trust: watch::Receiver<Trust>,
 }
 
 /// Signs a note as an operator.

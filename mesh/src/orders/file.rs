@@ -8,6 +8,7 @@ pub(super) mod image;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
@@ -22,12 +23,11 @@ use toml::Spanned;
 
 use self::health::HealthTable;
 use self::image::Keep;
-use super::amount::{Bytes, Millis};
-use super::choices::{DrillEvery, UpdateBy};
+use super::Error;
+use super::amount::{Bytes, DrillEvery, Millis};
+use super::choices::UpdateBy;
 use super::secrets::Secrets;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::settings::{explain, position};
-use crate::typo::nearest;
+use super::syntax::{Mistake, nearest, read_text};
 
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
@@ -196,20 +196,31 @@ fn no_bundle<'de, D: Deserializer<'de>>(_: D) -> Result<(), D::Error> {
     Err(de::Error::custom("`bundle` is not supported yet: give a `command`"))
 }
 
-/// Parses the file that messages call `shown`.
-///
-/// # Errors
-/// The file is wrong. The message has the file, line and column, and says what to write instead.
-pub(super) fn parse(shown: &str, text: &str) -> Outcome<ServiceSpec> {
-    parsed(text)
-        .map_err(|told| Failure::new(Exit::Config, "service-file", format!("{shown}:{told}")))
+/// A service file without mistakes. Its images have no digests yet.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ServiceFile {
+    /// The service.
+    pub spec: ServiceSpec,
+    /// Whether the service runs on every board that fits.
+    pub is_everywhere: bool,
+    pub(super) secrets: Secrets,
 }
 
-/// `line:column: what is wrong`.
-fn parsed(text: &str) -> Result<ServiceSpec, String> {
-    let file: File = toml::from_str(text).map_err(|error| hinted(explain(text, error)))?;
-    let at = |span: Range<usize>, told: String| format!("{}: {told}", position(text, span.start));
-    let whole = |told: String| at(0..0, told);
+impl ServiceFile {
+    /// Reads a service file. The path `-` stands for standard input.
+    ///
+    /// # Errors
+    /// The file is wrong. The message has the file, line and column, and says what to write instead.
+    pub fn read(path: &Path) -> Result<Self, Error> {
+        let (file, text) = read_text(path)?;
+        parse(&text).map_err(|mistake| Error::ServiceFile { file, mistake })
+    }
+}
+
+fn parse(text: &str) -> Result<ServiceFile, Mistake> {
+    let mut file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
+    let at = |span: Range<usize>, told: String| Mistake::at(text, span.start, told);
     if let Some((span, told)) = wrong_port(&file).or_else(|| wrong_env(&file)) {
         return Err(at(span, told));
     }
@@ -233,24 +244,36 @@ fn parsed(text: &str) -> Result<ServiceSpec, String> {
         address: file.address.as_ref().map(Spanned::span),
         health: file.health.as_ref().map(Spanned::span),
     };
-    let mut spec = specification(file).map_err(whole)?;
+    let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
+    let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
+    let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
     if let Some(image) = image {
         image::contain(&mut spec, image.get_ref(), &volumes, keep)
-            .map_err(|told| at(image.span(), told))?;
+            .map_err(|error| at(image.span(), error.to_string()))?;
     }
     match spec.check() {
-        Ok(()) => Ok(spec),
+        Ok(()) => Ok(ServiceFile { spec, is_everywhere, secrets }),
         Err(error) => Err(at(spans.of(&error), error.to_string())),
     }
 }
 
 /// Adds what a reader of the error needs: how ports are written, and no keys that are only planned.
-fn hinted(told: String) -> String {
-    let told = told.replace(", `bundle`", "");
-    match told.contains("invalid type") && told.contains("`port") {
-        true => format!("{told}. Write it as in port = [{{ name = \"http\", port = 8080 }}]"),
-        false => told,
+fn hinted(mut mistake: Mistake) -> Mistake {
+    let told = &mut mistake.message;
+    *told = told.replace(", `bundle`", "");
+    if told.contains("invalid type") && told.contains("`port") {
+        told.push_str(". Write it as in port = [{ name = \"http\", port = 8080 }]");
     }
+    mistake
+}
+
+/// A table with more entries than a specification can have.
+#[derive(Debug, thiserror::Error)]
+enum TooMany {
+    #[error("{0} labels in `place`; {LABELS_MAX} at most")]
+    Labels(usize),
+    #[error("{0} variables in `env`; {ENV_MAX} at most")]
+    Variables(usize),
 }
 
 /// The places of keys that are checked only together with the whole specification.
@@ -288,7 +311,7 @@ impl Spans {
     }
 }
 
-fn specification(file: File) -> Result<ServiceSpec, String> {
+fn specification(file: File) -> Result<ServiceSpec, TooMany> {
     let replicate = file.replicate.map(Spanned::into_inner);
     let labels: Vec<_> = file.place.labels.into_iter().collect();
     let env: Vec<_> = file.env.map(Spanned::into_inner).unwrap_or_default().into_iter().collect();
@@ -325,8 +348,7 @@ fn specification(file: File) -> Result<ServiceSpec, String> {
             commit_timeout_ms: millis(replicate.and_then(|table| table.commit_timeout), 0),
         },
         classes: file.place.class,
-        labels: List::try_from(labels)
-            .map_err(|over| format!("{} labels in `place`; {LABELS_MAX} at most", over.len))?,
+        labels: List::try_from(labels).map_err(|over| TooMany::Labels(over.len))?,
         restart: Restart {
             max: file.restart.max.unwrap_or(3),
             within_ms: millis(file.restart.within, 60_000),
@@ -335,8 +357,7 @@ fn specification(file: File) -> Result<ServiceSpec, String> {
             memory_bytes: file.limits.memory.map_or(0, |memory| memory.0),
             pids: file.limits.pids.unwrap_or(0),
         },
-        env: List::try_from(env)
-            .map_err(|over| format!("{} variables in `env`; {ENV_MAX} at most", over.len))?,
+        env: List::try_from(env).map_err(|over| TooMany::Variables(over.len))?,
         later: Later {
             about: file.about,
             keep_states: KeepStates { hourly: kept.hourly, daily: kept.daily },
@@ -369,11 +390,6 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
         }
         _ => None,
     }
-}
-
-/// Whether a file that [`parse`] accepts says `everywhere = true`.
-pub(super) fn is_everywhere(text: &str) -> bool {
-    toml::from_str::<File>(text).is_ok_and(|file| file.everywhere.is_some_and(Spanned::into_inner))
 }
 
 fn wrong_everywhere(file: &File) -> Option<(Range<usize>, String)> {

@@ -4,26 +4,20 @@
 //! given, and the other boards get it from here. So a running service goes on during the download of its next image.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Stdio;
-use std::time::Duration;
+use std::sync::Arc;
 
-use hedgerow::control::schema::{Pull, Pulled};
+use data_encoding::HEXLOWER;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
 use hedgerow_images::{ImageError, is_path, needed_logins, resolve};
-use serde::de::DeserializeOwned;
+use hedgerow_sys::files::write_durably;
+use hedgerow_sys::random_seed;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
-use super::progress;
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
-use crate::schema::Imported;
+use super::{Error, Orders, Progress, Result};
 
-/// The longest time in which the board takes in an image or files.
-const IMPORT_WAIT: Duration = Duration::from_secs(3600);
 /// The programs that may have images on this board. Both understand `save`.
 const ENGINES: [&str; 2] = ["docker", "podman"];
 /// The file in the data folder with the digest that each name had when its registry answered last.
@@ -33,14 +27,18 @@ const DIGESTS: &str = "image-digests.json";
 ///
 /// # Errors
 /// An image is nowhere.
-pub(super) async fn find(context: &Context, containers: &mut Containers, folder: &Path) -> Outcome {
+pub(super) async fn find(
+    orders: &Orders,
+    containers: &mut Containers,
+    folder: &Path,
+) -> Result<()> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     for container in &mut containers.containers {
         let image = &mut container.image;
         let digest = match known.get(&image.name) {
             Some(digest) => digest.clone(),
-            None if is_path(&image.name) => import(context, &folder.join(&image.name)).await?,
-            None => look_up(context, &image.name, &mut containers.logins).await?,
+            None if is_path(&image.name) => import(orders, &folder.join(&image.name)).await?,
+            None => look_up(orders, &image.name, &mut containers.logins).await?,
         };
         known.insert(image.name.clone(), digest.clone());
         image.digest = digest;
@@ -61,71 +59,72 @@ pub(super) fn short_name(image: &str) -> String {
     last.split(ends).next().unwrap_or_default().to_ascii_lowercase()
 }
 
-async fn look_up(context: &Context, name: &str, all_logins: &mut Logins) -> Outcome<String> {
+async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {
     let wanted = name.to_owned();
     let found =
         spawn_blocking(move || resolve(&wanted).map(|digest| (digest, needed_logins(&wanted))))
             .await;
-    let notes = context.home.join(DIGESTS);
+    let notes = orders.home.join(DIGESTS);
     let noted = std::fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let mut digests: BTreeMap<String, String> = noted.unwrap_or_default();
-    let error = match found.map_err(|error| Failure::failed(error.to_string()))? {
+    let error = match found.map_err(|error| Error::Failed(error.to_string()))? {
         Ok((digest, logins)) => {
             all_logins.extend(logins.clone());
             digests.insert(name.to_owned(), digest.clone());
             // Only a later run without the registry needs the note.
-            let _ = std::fs::write(notes, serde_json::json!(digests).to_string());
+            let _ = write_durably(&notes, serde_json::json!(digests).to_string().as_bytes());
             let image = Image { name: name.to_owned(), digest: digest.clone() };
-            return pull(context, &Pull { image, logins }).await.map(|()| digest);
+            return pull(orders, image, logins).await.map(|()| digest);
         }
         Err(error) => error,
     };
     let instead = match (&error, digests.remove(name)) {
         (ImageError::Unreachable { .. } | ImageError::Registry { .. }, Some(digest)) => {
-            eprintln!("warning: {error}. {name} stays the image of the last `run` on this board.");
+            let warning =
+                format!("{error}. {name} stays the image of the last `run` on this board.");
+            orders.report(Progress::Warning(&warning));
             Some(digest)
         }
         // docker may have a much older image of this name, which must not meet the newer data.
         (ImageError::Name { .. } | ImageError::Digest(_), _) | (_, Some(_)) => None,
-        (_, None) => from_engine(context, name).await?,
+        (_, None) => from_engine(orders, name).await?,
     };
-    instead.ok_or_else(|| Failure::new(Exit::Failed, "image", error.to_string()))
+    instead.ok_or(Error::Image(error))
 }
 
 /// This board downloads the image. Another board may have the room or the processor that this board lacks, so a failed download
 /// is only a warning.
-async fn pull(context: &Context, wanted: &Pull) -> Outcome {
-    let garbled = |error: serde_json::Error| Failure::failed(error.to_string());
-    let body = serde_json::to_vec(wanted).map_err(garbled)?;
-    let mut lines =
-        context.client().post_for_stream("/v1/pull", body).await.map_err(update_first)?;
-    let bar = progress::bytes(context, &short_name(&wanted.image.name));
-    let mut last = Pulled::default();
-    while let Some(line) = lines.next().await? {
-        last = serde_json::from_str(&line).map_err(garbled)?;
-        bar.set_length(last.of);
-        bar.set_position(last.bytes);
-    }
-    if let Some(error) = last.error {
-        drop(bar);
-        eprintln!("warning: {error}. The boards of the service try the download themselves.");
-    } else if last.of > 0 {
-        bar.finish();
+async fn pull(orders: &Orders, image: Image, logins: Logins) -> Result<()> {
+    let step = orders.step(Progress::Downloading(&short_name(&image.name)));
+    let report = Arc::clone(&orders.progress);
+    let progress = Box::new(move |bytes, of| report(Progress::Bytes { bytes, of }));
+    match orders.board.pull_image(image, logins, progress).await {
+        Ok(()) => orders.report(Progress::Downloaded),
+        Err(Error::Download(why)) => {
+            drop(step);
+            let warning = format!("{why}. The boards of the service try the download themselves.");
+            orders.report(Progress::Warning(&warning));
+        }
+        Err(error) => return Err(error),
     }
     Ok(())
 }
 
 /// Takes the image from docker or podman. None: they do not have it.
-async fn from_engine(context: &Context, name: &str) -> Outcome<Option<String>> {
+async fn from_engine(orders: &Orders, name: &str) -> Result<Option<String>> {
     for engine in ENGINES {
         // Beside the images of the board, since there must be room for the image anyway.
-        let archive = Archive(context.home.join(format!("{engine}-{}.tar", std::process::id())));
+        let unique = HEXLOWER.encode(&random_seed()[..8]);
+        let archive = Archive(orders.home.join(format!("{engine}-{unique}.tar")));
         let mut save = Command::new(engine);
         save.args(["save", "--output"]).arg(&archive.0).arg(name).kill_on_drop(true);
+        // Only the agent itself may report to systemd.
+        save.env_remove("NOTIFY_SOCKET");
         save.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         if save.status().await.is_ok_and(|status| status.success()) {
-            context.note(&format!("No registry gives {name}, so {engine} on this board gives it."));
-            return import(context, &archive.0).await.map(Some);
+            let note = format!("No registry gives {name}, so {engine} on this board gives it.");
+            orders.report(Progress::Note(&note));
+            return import(orders, &archive.0).await.map(Some);
         }
     }
     Ok(None)
@@ -142,35 +141,18 @@ impl Drop for Archive {
 }
 
 /// The board takes in the image in an archive or folder.
-async fn import(context: &Context, path: &Path) -> Outcome<String> {
-    let _spinner = progress::spinner(context, &format!("reading {}", path.display()));
-    hand_in(context, "/v1/image", path).await.map(|image: Imported| image.digest)
+async fn import(orders: &Orders, path: &Path) -> Result<String> {
+    let _step = orders.step(Progress::Began(&format!("reading {}", path.display())));
+    orders.board.import_image(for_the_board(path)?).await
 }
 
-/// Lets the board read a file or folder.
+/// The absolute path of a file or folder that the board shall read.
 ///
 /// # Errors
-/// The board cannot use it.
-pub(super) async fn hand_in<T: DeserializeOwned>(
-    context: &Context,
-    route: &str,
-    path: &Path,
-) -> Outcome<T> {
-    let fault = |error: io::Error| folder::fault("read", path, &error);
-    std::fs::metadata(path).map_err(fault)?;
-    let whole = absolute(path).map_err(fault)?.into_os_string().into_encoded_bytes();
-    context.client().ask_long(route, whole, IMPORT_WAIT).await.map_err(update_first)
-}
-
-fn update_first(failure: Failure) -> Failure {
-    match &*failure.code {
-        "no-such-path" => {
-            let message = "the board that runs here is still the older program, which cannot take in images: restart \
-                           `hedgerow up`";
-            Failure::new(Exit::Failed, "update-first", message)
-        }
-        _ => failure,
-    }
+/// It does not exist.
+pub(super) fn for_the_board(path: &Path) -> Result<PathBuf> {
+    let whole = std::fs::metadata(path).and_then(|_| absolute(path));
+    whole.map_err(|error| Error::file("read", path, error))
 }
 
 #[cfg(test)]

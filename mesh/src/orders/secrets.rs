@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use hedgerow::net::{Home, KeyFile};
-use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::bounded::{OverLimit, Text};
+use hedgerow_core::service::containers::ContainersError;
 use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
 use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
 
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Version;
+use super::syntax::read_text;
+use super::{Error, Orders, Result};
+use crate::board::home::{Home, KeyFile};
 
 /// Environment variables whose values only the boards of the service can read.
 #[derive(Deserialize, Debug, Default)]
@@ -26,16 +26,24 @@ enum Secret {
     Variable { env: String },
 }
 
-impl Secrets {
-    /// The secrets of a service file that has no mistakes.
-    pub(super) fn of(text: &str) -> Self {
-        #[derive(Deserialize)]
-        struct File {
-            secrets: Secrets,
-        }
-        toml::from_str::<File>(text).map(|file| file.secrets).unwrap_or_default()
-    }
+/// Why a secret cannot be added to a service. No message shows a value.
+#[derive(Debug, thiserror::Error)]
+enum SecretError {
+    #[error(transparent)]
+    File(Error),
+    #[error("set the variable {0} in the shell that runs this command")]
+    NoVariable(String),
+    #[error("it has a zero byte, which no variable can have: encode it as text")]
+    ZeroByte,
+    #[error("it is too long: {0}")]
+    TooLong(OverLimit),
+    #[error("`env` and `secrets` have {ENV_MAX} variables together at most")]
+    TooMany,
+    #[error(transparent)]
+    Containers(#[from] ContainersError),
+}
 
+impl Secrets {
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         self.0.keys()
     }
@@ -47,52 +55,50 @@ impl Secrets {
     /// A secret cannot be read, or is too long. No message shows a value.
     pub(super) async fn encrypt(
         &self,
-        context: &Context,
+        orders: &Orders,
         mut spec: ServiceSpec,
         file: Option<&Path>,
-    ) -> Outcome<ServiceSpec> {
+    ) -> Result<ServiceSpec> {
         if self.0.is_empty() && spec.later.containers.is_empty() {
             return Ok(spec);
         }
-        let wrong = |why: String| Failure::new(Exit::Config, "secrets", why);
         let folder = file.and_then(Path::parent).unwrap_or(Path::new(""));
         for (name, secret) in &self.0 {
             let added = secret.value(folder).and_then(|value| add(&mut spec, name, value));
-            added.map_err(|why| wrong(format!("the secret {name}: {why}")))?;
+            added.map_err(|why| Error::Secrets(format!("the secret {name}: {why}")))?;
         }
         // Without a running board, that is the error to show, and not a missing key.
-        context.client().get::<Version>("/v1/version").await?;
-        let origin = Home::at(&context.home).key(KeyFile::Identity)?;
-        spec.encrypt(&origin).map_err(|error| wrong(error.to_string()))
+        orders.board.wire_max().await?;
+        let origin = Home::at(&orders.home).key(KeyFile::Identity)?;
+        spec.encrypt(&origin).map_err(|error| Error::Secrets(error.to_string()))
     }
 }
 
 impl Secret {
-    fn value(&self, folder: &Path) -> Result<String, String> {
+    fn value(&self, folder: &Path) -> Result<String, SecretError> {
         match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File { file } => {
-                let (_, text) =
-                    super::read(&folder.join(file)).map_err(|failure| failure.message)?;
+                let (_, text) = read_text(&folder.join(file)).map_err(SecretError::File)?;
                 // Editors end a file with a line break.
                 Ok(text.trim_end_matches(['\r', '\n']).to_owned())
             }
-            Self::Variable { env } => std::env::var(env)
-                .map_err(|_| format!("set the variable {env} in the shell that runs this command")),
+            Self::Variable { env } => {
+                std::env::var(env).map_err(|_| SecretError::NoVariable(env.clone()))
+            }
         }
     }
 }
 
-fn add(spec: &mut ServiceSpec, name: &Name, value: String) -> Result<(), String> {
+fn add(spec: &mut ServiceSpec, name: &Name, value: String) -> Result<(), SecretError> {
     if value.contains('\0') {
-        return Err("it has a zero byte, which no variable can have: encode it as text".to_owned());
+        return Err(SecretError::ZeroByte);
     }
     if let Some(mut all) = spec.containers() {
         all.containers[0].env.insert(name.to_string(), value);
-        spec.later.containers = Text::capped(&all.to_json().map_err(|error| error.to_string())?);
+        spec.later.containers = Text::capped(&all.to_json()?);
         return Ok(());
     }
-    let value = Word::try_from(&*value).map_err(|over| format!("it is too long: {over}"))?;
-    let full = |_| format!("`env` and `secrets` have {ENV_MAX} variables together at most");
-    spec.env.push((name.clone(), value)).map_err(full)
+    let value = Word::try_from(&*value).map_err(SecretError::TooLong)?;
+    spec.env.push((name.clone(), value)).map_err(|_| SecretError::TooMany)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use hedgerow_compose::Options;
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
-    COMMAND, Container, ContainerPort, Containers, ContainersError, Image, VOLUMES,
+    COMMAND, Container, ContainerPort, Containers, Image, VOLUMES,
 };
 use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec,
@@ -14,10 +14,7 @@ use hedgerow_core::service::spec::{
 use hedgerow_core::trust::record::Name;
 
 use super::file::image::mount;
-use super::{images, imports};
-use crate::args::ImageArgs;
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
+use super::{Error, ImageService, Orders, Progress, Result, images, imports};
 
 /// Whether a file is a compose file, by its name.
 pub(super) fn is_compose(path: &Path) -> bool {
@@ -29,25 +26,23 @@ pub(super) fn is_compose(path: &Path) -> bool {
 /// # Errors
 /// The file is wrong, or an image is not found.
 pub(super) async fn from_compose(
-    context: &Context,
+    orders: &Orders,
     path: &Path,
     (options, given): (&Options, &[String]),
     memory: bool,
-) -> Outcome<ServiceSpec> {
-    let wrong = |why: String| Failure::new(Exit::Config, "compose-file", why);
+) -> Result<ServiceSpec> {
     let variable = |name: &str| std::env::var(name).ok();
-    let read = hedgerow_compose::read(path, &variable, options);
-    let mut compose = read.map_err(|error| wrong(error.to_string()))?;
+    let mut compose = hedgerow_compose::read(path, &variable, options)?;
     for warning in &compose.warnings {
-        eprintln!("warning: {warning}");
+        orders.report(Progress::Warning(&warning.to_string()));
     }
-    imports::claim_name(context, &compose, path).await?;
+    imports::claim_name(orders, &compose, path).await?;
     compose.containers.memory = memory;
     let numbers = compose.ports.iter().map(|port| (port.name.clone(), port.published.clone()));
     let numbers = numbers.collect::<Vec<_>>();
     let folder = path.parent().unwrap_or(Path::new(""));
-    images::find(context, &mut compose.containers, folder).await?;
-    imports::add(context, &mut compose.containers, &compose.imports, given).await?;
+    images::find(orders, &mut compose.containers, folder).await?;
+    imports::add(orders, &mut compose.containers, &compose.imports, given).await?;
     specification(&compose.name, &compose.containers, &numbers)
 }
 
@@ -56,12 +51,12 @@ pub(super) async fn from_compose(
 /// # Errors
 /// An option is wrong, or the image is not found.
 pub(super) async fn from_image(
-    context: &Context,
-    args: &ImageArgs,
+    orders: &Orders,
+    args: &ImageService,
+    given: &[String],
     memory: bool,
-) -> Outcome<ServiceSpec> {
-    let wrong = |why: String| Failure::new(Exit::Usage, "usage", why);
-    let image = args.image.clone().unwrap_or_default();
+) -> Result<ServiceSpec> {
+    let image = args.image.clone();
     let name = args.name.clone().unwrap_or_else(|| images::short_name(&image));
     let mut container = Container {
         name: name.clone(),
@@ -70,7 +65,7 @@ pub(super) async fn from_image(
         ..Container::default()
     };
     for text in &args.volumes {
-        container.mounts.push(mount(text).map_err(wrong)?);
+        container.mounts.push(mount(text).map_err(|error| Error::Usage(error.to_string()))?);
     }
     for pair in &args.env {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -81,7 +76,7 @@ pub(super) async fn from_image(
         let (published, own) = text.split_once(':').unwrap_or((text, text));
         let number = |text: &str| text.parse::<u16>().ok().filter(|number| *number > 0);
         let (Some(published), Some(own)) = (number(published), number(own)) else {
-            return Err(wrong(format!(
+            return Err(Error::Usage(format!(
                 "`{text}` is no port: write 8080, or 8080:80 if the program listens on 80"
             )));
         };
@@ -91,8 +86,8 @@ pub(super) async fn from_image(
     }
     let mut containers =
         Containers { containers: vec![container], memory, ..Containers::default() };
-    images::find(context, &mut containers, Path::new("")).await?;
-    imports::add(context, &mut containers, &[], &args.imports).await?;
+    images::find(orders, &mut containers, Path::new("")).await?;
+    imports::add(orders, &mut containers, &[], given).await?;
     specification(&name, &containers, &numbers)
 }
 
@@ -101,25 +96,19 @@ pub(super) async fn from_image(
 /// # Errors
 /// The image is not found.
 pub(super) async fn with_images(
-    context: &Context,
+    orders: &Orders,
     mut spec: ServiceSpec,
     file: &Path,
     given: &[String],
-) -> Outcome<ServiceSpec> {
+) -> Result<ServiceSpec> {
     if spec.later.containers.is_empty() {
         let message = "--import fills a volume of a container, and this file has no `image`";
-        return if given.is_empty() {
-            Ok(spec)
-        } else {
-            Err(Failure::new(Exit::Usage, "usage", message))
-        };
+        return if given.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
     }
-    let wrong =
-        |error: ContainersError| Failure::new(Exit::Config, "containers", error.to_string());
-    let mut containers = Containers::parse(&spec.later.containers).map_err(wrong)?;
-    images::find(context, &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
-    imports::add(context, &mut containers, &[], given).await?;
-    spec.later.containers = Text::capped(&containers.to_json().map_err(wrong)?);
+    let mut containers = Containers::parse(&spec.later.containers)?;
+    images::find(orders, &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
+    imports::add(orders, &mut containers, &[], given).await?;
+    spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)
 }
 
@@ -128,9 +117,9 @@ fn specification(
     name: &str,
     containers: &Containers,
     ports: &[(String, Vec<u16>)],
-) -> Outcome<ServiceSpec> {
-    let wrong = |why: String| Failure::new(Exit::Config, "containers", why);
-    let json = containers.to_json().map_err(|error| wrong(error.to_string()))?;
+) -> Result<ServiceSpec> {
+    let wrong = Error::Containers;
+    let json = containers.to_json()?;
     let published = ports.iter().flat_map(|(name, numbers)| {
         numbers.iter().map(|port| Publish { name: Name::capped(name), port: *port })
     });

@@ -3,16 +3,19 @@
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
-    COMMAND, Container, ContainerHealth, ContainerPort, Containers, Image, Mount, Source, VOLUMES,
+    COMMAND, Container, ContainerHealth, ContainerPort, Containers, ContainersError, Image, Mount,
+    Source, VOLUMES,
 };
 use hedgerow_core::service::health::Check;
 use hedgerow_core::service::spec::{ServiceSpec, Word};
+use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
 
 /// What is kept of a container.
-#[derive(Deserialize, clap::ValueEnum, Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Deserialize, Debug, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub(in crate::service) enum Keep {
+#[non_exhaustive]
+pub enum Keep {
     /// Its volumes.
     #[default]
     Volumes,
@@ -22,25 +25,41 @@ pub(in crate::service) enum Keep {
     Memory,
 }
 
+/// Why keys or options describe no container.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::orders) enum ContainerError {
+    #[error(
+        "`{0}` is no volume: write its name and its place in the container, such as data:/data"
+    )]
+    NoVolume(String),
+    #[error(
+        "`{folder}` is a folder, and no name of a volume: write data:{target}, and add `--import data={folder}` to `run`"
+    )]
+    Folder { folder: String, target: String },
+    #[error(
+        "the port `{0}` has no number: name the one on which the program in the container listens"
+    )]
+    NoPortNumber(Name),
+    #[error(transparent)]
+    Containers(#[from] ContainersError),
+}
+
 /// A mount, from a text such as `data:/data` or `/dev/dri:/dev/dri:ro`.
 ///
 /// # Errors
 /// The text is no mount, for users.
-pub(in crate::service) fn mount(text: &str) -> Result<Mount, String> {
-    let wrong = || {
-        format!(
-            "`{text}` is no volume: write its name and its place in the container, such as data:/data"
-        )
-    };
+pub(in crate::orders) fn mount(text: &str) -> Result<Mount, ContainerError> {
+    let wrong = || ContainerError::NoVolume(text.to_owned());
     let (source, rest) = text.split_once(':').ok_or_else(wrong)?;
     let (target, mode) = rest.split_once(':').unwrap_or((rest, "rw"));
     if !target.starts_with('/') || source.is_empty() || !["rw", "ro"].contains(&mode) {
         return Err(wrong());
     }
     if source.starts_with(['.', '~']) {
-        return Err(format!(
-            "`{source}` is a folder, and no name of a volume: write data:{target}, and add `--import data={source}` to `run`"
-        ));
+        return Err(ContainerError::Folder {
+            folder: source.to_owned(),
+            target: target.to_owned(),
+        });
     }
     let source = match source.starts_with('/') {
         true => Source::Board(source.to_owned()),
@@ -66,7 +85,7 @@ pub(super) fn contain(
     image: &str,
     volumes: &[String],
     keep: Keep,
-) -> Result<(), String> {
+) -> Result<(), ContainerError> {
     let words: Vec<String> = spec.command.iter().map(ToString::to_string).collect();
     let user = [&*spec.later.user, &*spec.later.group].join(":");
     let mut container = Container {
@@ -91,10 +110,7 @@ pub(super) fn contain(
     let mut ports = spec.ports.clone().into_vec();
     for port in &mut ports {
         if port.port == 0 {
-            return Err(format!(
-                "the port `{}` has no number: name the one on which the program in the container listens",
-                port.name
-            ));
+            return Err(ContainerError::NoPortNumber(port.name.clone()));
         }
         let name = port.name.to_string();
         container.ports.push(ContainerPort { name, number: std::mem::take(&mut port.port) });
@@ -105,7 +121,7 @@ pub(super) fn contain(
         memory: keep == Keep::Memory,
         ..Containers::default()
     };
-    let json = containers.to_json().map_err(|error| error.to_string())?;
+    let json = containers.to_json()?;
     spec.ports = List::capped(ports);
     spec.command = List::capped([Word::capped(COMMAND)]);
     spec.env = List::new();

@@ -1,12 +1,14 @@
 //! Suggestions for misspelt words in files.
 
+use strsim::levenshtein;
+
 /// How many letters an unknown word may differ from the word that is suggested for it.
 const TYPOS_MAX: usize = 2;
 /// The shortest abbreviation that is understood.
 const SHORT_MIN: usize = 3;
 
 /// Adds a suggestion to an error about an unknown word.
-pub(crate) fn suggested(told: String) -> String {
+pub(super) fn suggested(told: String) -> String {
     let mut quoted = told.split('`').skip(1).step_by(2);
     let (Some(wrong), true) = (quoted.next(), told.contains("unknown ")) else { return told };
     match nearest(wrong, quoted) {
@@ -19,8 +21,8 @@ pub(crate) fn suggested(told: String) -> String {
 /// other.
 pub(crate) fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let typos = |known: &str| match abbreviates(wrong, known) || abbreviates(known, wrong) {
-        true => distance(wrong, known).min(TYPOS_MAX),
-        false => distance(wrong, known),
+        true => levenshtein(wrong, known).min(TYPOS_MAX),
+        false => levenshtein(wrong, known),
     };
     let near = known.map(|word| (typos(word), word)).min_by_key(|(typos, _)| *typos)?;
     (near.0 <= TYPOS_MAX).then_some(near.1)
@@ -33,21 +35,6 @@ fn abbreviates(short: &str, long: &str) -> bool {
     short.len() >= SHORT_MIN
         && same_start
         && short.chars().all(|letter| rest.any(|it| it == letter))
-}
-
-/// Letters to add, remove or replace to make `b` of `a` (Levenshtein).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut corner = std::mem::replace(&mut row[0], i + 1);
-        for (j, to) in b.iter().enumerate() {
-            let replaced = corner + usize::from(from != *to);
-            corner = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(corner + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]
@@ -63,6 +50,5 @@ mod tests {
         assert_eq!(near("cmd"), Some("command"));
         assert_eq!(near("environment"), Some("env"));
         assert_eq!(near("zzzzzz"), None);
-        assert_eq!((distance("kitten", "sitting"), distance("", "ab")), (3, 2));
     }
 }

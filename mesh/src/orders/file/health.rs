@@ -1,12 +1,12 @@
 //! The key `health` of the service file.
 
-use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::bounded::{List, OverLimit, Text};
 use hedgerow_core::service::health::{Check, Health, LocalPort, PATH_BYTES_MAX};
 use hedgerow_core::service::spec::{COMMAND_WORDS_MAX, Word};
 use hedgerow_core::trust::record::Name;
 use serde::{Deserialize, Deserializer, de};
 
-use crate::service::amount::Millis;
+use crate::orders::amount::Millis;
 
 /// The names of this board in a URL.
 const HERE: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
@@ -60,15 +60,23 @@ struct Url {
     path: Text<PATH_BYTES_MAX>,
 }
 
-impl TryFrom<String> for Url {
-    type Error = String;
+#[derive(Debug, thiserror::Error)]
+enum UrlError {
+    #[error(
+        "`{0}` does not lead to the service on its own board: write for instance \"http://127.0.0.1:${{PORT_HTTP}}/healthz\""
+    )]
+    Elsewhere(String),
+    #[error("`{0}`: only the port can be a variable")]
+    Variable(String),
+    #[error("the path is too long: {0}")]
+    TooLong(OverLimit),
+}
 
-    fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || {
-            format!(
-                "`{text}` does not lead to the service on its own board: write for instance \"http://127.0.0.1:${{PORT_HTTP}}/healthz\""
-            )
-        };
+impl TryFrom<String> for Url {
+    type Error = UrlError;
+
+    fn try_from(text: String) -> Result<Self, UrlError> {
+        let wrong = || UrlError::Elsewhere(text.clone());
         let rest = text.strip_prefix("http://").ok_or_else(wrong)?;
         let (place, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (host, port) = match place.rsplit_once(':') {
@@ -77,11 +85,11 @@ impl TryFrom<String> for Url {
         };
         let port = local_port(port).filter(|_| HERE.contains(&host)).ok_or_else(wrong)?;
         if path.contains("${") {
-            return Err(format!("`{text}`: only the port can be a variable"));
+            return Err(UrlError::Variable(text));
         }
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
         let path = Text::try_from(path.as_str());
-        path.map(|path| Self { port, path }).map_err(|over| format!("the path is too long: {over}"))
+        path.map(|path| Self { port, path }).map_err(UrlError::TooLong)
     }
 }
 

@@ -12,10 +12,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Compose, Import};
 use hedgerow_core::service::containers::Containers;
 
-use super::{images, progress};
-use crate::context::Context;
-use crate::exit::{Exit, Failure, Outcome};
-use crate::folder;
+use super::{Error, Orders, Progress, Result, images};
 
 /// The most text that an order carries, with the names of its files, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
@@ -27,33 +24,34 @@ const ORIGINS: &str = "compose";
 /// # Errors
 /// Files cannot be read, or a program writes into them.
 pub(super) async fn add(
-    context: &Context,
+    orders: &Orders,
     containers: &mut Containers,
     imports: &[Import],
     given: &[String],
-) -> Outcome {
-    let given = given.iter().map(|text| parse(containers, text)).collect::<Outcome<Vec<_>>>()?;
+) -> Result<()> {
+    let given = given.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
     let beside = imports.iter().filter(|it| given.iter().all(|other| other.volume != it.volume));
     let mut room = TEXTS_BYTES_MAX;
     for import in beside.chain(&given) {
         let Import { volume, path } = import;
-        let spinner = progress::spinner(context, &format!("packing {}", path.display()));
-        containers.seeds.insert(volume.clone(), images::hand_in(context, "/v1/files", path).await?);
-        drop(spinner);
+        let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
+        let seed = orders.board.import_files(images::for_the_board(path)?).await?;
+        containers.seeds.insert(volume.clone(), seed);
+        drop(step);
         match (!given.contains(import)).then(|| texts(import, &mut room)).flatten() {
             Some(texts) => containers.files.extend(texts),
             None if !containers.can_write(volume) => {}
-            None => context.note(&format!(
+            None => orders.report(Progress::Note(&format!(
                 "The volume {volume} begins with a copy of {}. If the volume has data already, it keeps that data.",
                 path.display()
-            )),
+            ))),
         }
     }
     Ok(())
 }
 
-fn parse(containers: &Containers, text: &str) -> Outcome<Import> {
-    let wrong = |why: &str| Failure::new(Exit::Usage, "usage", format!("--import {text}: {why}"));
+fn parse(containers: &Containers, text: &str) -> Result<Import> {
+    let wrong = |why: &str| Error::Usage(format!("--import {text}: {why}"));
     let (volume, path) = text.split_once('=').ok_or_else(|| wrong("write VOLUME=FOLDER"))?;
     let mut mounts = containers.containers.iter().flat_map(|container| &container.mounts);
     if !mounts.any(|mount| mount.source.volume() == Some(volume)) {
@@ -88,25 +86,20 @@ fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<
 ///
 /// # Errors
 /// The service exists, and came from another file that is still there.
-pub(super) async fn claim_name(context: &Context, compose: &Compose, file: &Path) -> Outcome {
+pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) -> Result<()> {
     let name = &compose.name;
-    let file = fs::canonicalize(file).map_err(|error| folder::fault("read", file, &error))?;
-    let origins = context.home.join(ORIGINS);
+    let file = fs::canonicalize(file).map_err(|error| Error::file("read", file, error))?;
+    let origins = orders.home.join(ORIGINS);
     let note = origins.join(name);
-    if super::find(context, name).await?.is_some()
+    if orders.find(name).await?.is_some()
         && !compose.is_named
         && let Ok(other) = fs::read(&note).map(|bytes| PathBuf::from(OsString::from_vec(bytes)))
         && other != file
         && other.exists()
     {
-        let message = format!(
-            "this file would replace the service {name}, which came from {}. To run both, add a line `name: ANOTHER-NAME` to \
-             this file. To replace the service, add `name: {name}`",
-            other.display()
-        );
-        return Err(Failure::new(Exit::Config, "name-taken", message));
+        return Err(Error::NameTaken { name: name.clone(), other });
     }
     fs::create_dir_all(origins)
         .and_then(|()| fs::write(&note, file.into_os_string().into_vec()))
-        .map_err(|error| folder::fault("write", &note, &error))
+        .map_err(|error| Error::file("write", &note, error))
 }

@@ -1,0 +1,105 @@
+//! The operator of a data folder: the one signer of orders.
+//!
+//! The operator's key is in `operator.key`. `operator.credential` proves that this key may give orders: it
+//! has the chain of signatures from the root key over a ticket to this key. Founding a mesh writes both, and so does
+//! joining with a ticket of the role operator. So you can keep the root key offline. The credential is no
+//! secret, and useless without the key.
+
+use std::path::PathBuf;
+use std::{fs, io};
+
+use hedgerow_core::base::codec::{self, CodecError};
+use hedgerow_core::base::id::{CellId, Keypair, MeshId};
+use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{Credential, Ticket};
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::files::write_durably;
+use hedgerow_sys::random_seed;
+
+use super::home::Home;
+
+/// The file with the credential.
+pub(crate) const CREDENTIAL: &str = "operator.credential";
+/// How long an order is valid, seconds.
+const VALID_SECONDS: u64 = 60;
+
+/// A key that may give orders, with the proof of that.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Operator {
+    /// The key.
+    pub key: Keypair,
+    /// The proof.
+    pub credential: Credential,
+    pub(crate) mesh: MeshId,
+    pub(crate) mesh_name: Name,
+}
+
+/// Why a credential cannot be read or stored.
+#[derive(Debug)]
+pub(crate) enum CredentialError {
+    Missing(PathBuf),
+    Damaged(PathBuf),
+    Io { what: &'static str, path: PathBuf, source: io::Error },
+}
+
+impl Operator {
+    /// Reads the credential that belongs to `key`.
+    pub(crate) fn read(home: &Home, key: Keypair) -> Result<Self, CredentialError> {
+        let path = home.path().join(CREDENTIAL);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(CredentialError::Missing(path));
+            }
+            Err(source) => return Err(CredentialError::Io { what: "read", path, source }),
+        };
+        let credential = codec::decode::<Credential>(&bytes).ok();
+        let operator = credential.and_then(|credential| {
+            let ticket = credential.ticket.peek().ok()?;
+            Some(Self { key, credential, mesh: ticket.mesh, mesh_name: ticket.mesh_name })
+        });
+        operator.ok_or(CredentialError::Damaged(path))
+    }
+
+    /// Stores the proof that `ticket` makes `key` an operator.
+    pub(crate) fn store(
+        home: &Home,
+        key: &Keypair,
+        ticket: &Ticket,
+    ) -> Result<(), CredentialError> {
+        let path = home.path().join(CREDENTIAL);
+        codec::encode(&ticket.bind_operator(&key.public()))
+            .map_err(io::Error::other)
+            .and_then(|bytes| write_durably(&path, &bytes))
+            .map_err(|source| CredentialError::Io { what: "write", path, source })
+    }
+
+    /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
+    pub(crate) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, CodecError> {
+        let issued = unix_now();
+        let order = Order {
+            mesh: self.mesh,
+            cell: CellId::default(),
+            operator: self.key.public(),
+            nonce,
+            issued,
+            expires: issued + VALID_SECONDS,
+            action,
+        };
+        SignedOrder::seal(&order, &self.key, self.credential.clone())
+    }
+}
+
+impl std::fmt::Debug for Operator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Operator({})", self.key.public().short())
+    }
+}
+
+/// The nonce of an order that is like no other.
+pub(crate) fn random_nonce() -> [u8; 16] {
+    let seed = random_seed();
+    std::array::from_fn(|index| seed[index])
+}

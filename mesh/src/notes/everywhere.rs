@@ -1,0 +1,85 @@
+//! The order about a service that runs everywhere.
+//!
+//! It travels in a note, as a [`Decree`]. The crate of updates knows no services, and a board must store and pass on an order of a
+//! newer release that it cannot read. So a decree has the specification as plain JSON. Only this module writes and reads that.
+
+use hedgerow_core::service::spec::{ServiceSpec, SpecError};
+use hedgerow_updates::Decree;
+use serde::Deserialize as _;
+
+/// What all boards that fit shall do with a service.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum EverywhereAction {
+    Run(Box<ServiceSpec>),
+    Stop,
+}
+
+/// Why this board cannot carry out a decree.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DecreeError {
+    #[error("cannot read its order, which may come from a newer release: {0}")]
+    Unreadable(#[from] serde_json::Error),
+    #[error("cannot carry out its order: {0}")]
+    Invalid(#[from] SpecError),
+}
+
+impl EverywhereAction {
+    /// The action in a decree. Its specification is checked.
+    pub(crate) fn of(decree: &Decree) -> Result<Self, DecreeError> {
+        let Some(json) = &decree.service else { return Ok(Self::Stop) };
+        let spec = ServiceSpec::deserialize(json)?;
+        spec.check()?;
+        Ok(Self::Run(Box::new(spec)))
+    }
+
+    /// The content of the note. The order takes the place of the releases of `service` up to the version `over`.
+    #[cfg(any(feature = "orders", test))]
+    pub(crate) fn statement(self, service: &str, over: u64) -> hedgerow_updates::Statement {
+        let json = match self {
+            Self::Run(spec) => Some(serde_json::json!(spec)),
+            Self::Stop => None,
+        };
+        hedgerow_updates::Statement::Decree(service.to_owned(), Decree { over, service: json })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_updates::{Note, Statement};
+
+    use super::*;
+
+    /// The body of a note that release 0.3.0 has stored.
+    const RUN: &str = r#"{"number":1798262533,"says":{"decree":["lamp",{"over":0,"service":{"classes":[],"command":["/bin/sleep","100000"],"env":[],"labels":[],"limits":{"memory_bytes":0,"pids":0},"name":"lamp","on_isolation":"Fence","ports":[],"replicate":{"commit":"Async","commit_timeout_ms":0,"every_ms":1000},"restart":{"max":3,"within_ms":60000},"state":null}}]}}"#;
+    const STOP: &str =
+        r#"{"number":1798262534,"says":{"decree":["lamp",{"over":2,"service":null}]}}"#;
+
+    fn read(body: &str) -> Result<EverywhereAction, DecreeError> {
+        let Note { says: Statement::Decree(_, decree), .. } = serde_json::from_str(body).unwrap()
+        else {
+            panic!("{body} is no decree");
+        };
+        EverywhereAction::of(&decree)
+    }
+
+    fn written(number: u64, action: EverywhereAction, over: u64) -> String {
+        serde_json::to_string(&Note { number, says: action.statement("lamp", over) }).unwrap()
+    }
+
+    #[test]
+    fn orders_have_the_bytes_of_release_0_3_0() {
+        let run = read(RUN).unwrap();
+        assert!(matches!(&run, EverywhereAction::Run(spec) if &*spec.command[1] == "100000"));
+        assert_eq!(written(1_798_262_533, run, 0), RUN);
+        assert_eq!(read(STOP).unwrap(), EverywhereAction::Stop);
+        assert_eq!(written(1_798_262_534, EverywhereAction::Stop, 2), STOP);
+    }
+
+    #[test]
+    fn an_order_that_this_board_cannot_carry_out_is_still_a_note() {
+        let newer = read(&RUN.replace("Fence", "Hibernate"));
+        assert!(matches!(newer, Err(DecreeError::Unreadable(_))), "{newer:?}");
+        let no_command = read(&RUN.replace(r#""/bin/sleep","100000""#, ""));
+        assert!(matches!(no_command, Err(DecreeError::Invalid(_))), "{no_command:?}");
+    }
+}

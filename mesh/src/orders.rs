@@ -1,0 +1,196 @@
+//! The one way to give an order: for the command line, for updates, and for routes in the agent's own process.
+//!
+//! An order is signed with the operator's key of the data folder, and the board only passes it on. So an attacker who
+//! controls a board without that key cannot run anything on other boards.
+//!
+//! ```text
+//! service file ─┐                                                ┌─▶ order ─▶ the master
+//! compose file ─┼─▶ images, imports ─▶ secrets ─▶ sign ─▶ Board ─┤
+//! one image ────┘                                                └─▶ note ──▶ every board (`everywhere`)
+//! ```
+//!
+//! Nothing here prints or exits: results and [`Error`]s are values, and [`Progress`] goes to a callback. Files and environment
+//! variables are those of the calling process, and files are read with blocking calls.
+
+mod amount;
+mod choices;
+mod containers;
+mod error;
+mod everywhere;
+mod file;
+mod images;
+mod imports;
+mod lifecycle;
+mod operator;
+mod run;
+mod secrets;
+mod syntax;
+mod trial;
+
+use std::fmt::{self, Debug};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use hedgerow_core::interface::io::{InstanceView, StatusView};
+use hedgerow_core::service::containers::{Image, Logins, Seed};
+use hedgerow_core::service::order::SignedOrder;
+use tokio::time::sleep;
+
+pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
+pub use self::choices::{Choices, UpdateBy};
+pub use self::error::Error;
+pub use self::file::ServiceFile;
+pub use self::file::image::Keep;
+pub use self::lifecycle::Stopped;
+pub use self::run::{ImageService, Run, Source, Started};
+pub use self::syntax::{Mistake, decode};
+pub use crate::board::operator::Operator;
+pub use crate::board::tickets::TicketEntry;
+
+/// The time between two questions about an instance.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The answer of a [`Board`].
+pub type Answer<'a, T> = BoxFuture<'a, Result<T>>;
+
+/// The board of the data folder: behind its control socket, or in this process.
+pub trait Board: Debug + Send + Sync {
+    /// The newest wire version that the board speaks.
+    fn wire_max(&self) -> Answer<'_, u16>;
+
+    /// The mesh as the board sees it.
+    fn status(&self) -> Answer<'_, StatusView>;
+
+    /// Every instance of every service.
+    fn instances(&self) -> Answer<'_, Vec<InstanceView>>;
+
+    /// Passes an order to the master, and waits for its decision.
+    fn submit(&self, order: SignedOrder) -> Answer<'_, ()>;
+
+    /// The releases and the notes of operators.
+    fn updates(&self) -> Answer<'_, hedgerow_updates::Status>;
+
+    /// Passes a signed note to all boards.
+    fn spread(&self, note: Vec<u8>) -> Answer<'_, ()>;
+
+    /// Takes in the image at an absolute path. The answer is its digest.
+    fn import_image(&self, path: PathBuf) -> Answer<'_, String>;
+
+    /// Packs the file or folder at an absolute path for a volume.
+    fn import_files(&self, path: PathBuf) -> Answer<'_, Seed>;
+
+    /// Downloads an image. `progress` gets the bytes that are here, and all bytes. A failed download is [`Error::Download`].
+    fn pull_image(
+        &self,
+        image: Image,
+        logins: Logins,
+        progress: Box<dyn Fn(u64, u64) + Send>,
+    ) -> Answer<'_, ()>;
+}
+
+/// What happens during an order. At most one step is open at a time.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Progress<'a> {
+    /// Something may not work as the user expects.
+    Warning(&'a str),
+    /// A remark for people.
+    Note(&'a str),
+    /// A step of unknown length begins.
+    Began(&'a str),
+    /// The state of the instance that the open step waits for.
+    Instance(&'a InstanceView),
+    /// A step begins that downloads the image of this name.
+    Downloading(&'a str),
+    /// How far the download is.
+    Bytes {
+        /// The bytes that are here.
+        bytes: u64,
+        /// The bytes of the image.
+        of: u64,
+    },
+    /// The download has succeeded.
+    Downloaded,
+    /// The open step ends, with or without success.
+    Ended,
+}
+
+/// Gives orders as the operator of one data folder.
+pub struct Orders {
+    home: PathBuf,
+    board: Arc<dyn Board>,
+    program: String,
+    progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
+}
+
+/// An open step. Dropping it ends the step.
+struct Step<'a>(&'a Orders);
+
+impl Orders {
+    /// Orders through `board`, whose data folder is `home`.
+    pub fn new(
+        home: PathBuf,
+        board: Arc<dyn Board>,
+        progress: impl Fn(Progress<'_>) + Send + Sync + 'static,
+    ) -> Self {
+        Self { home, board, program: "hedgerow".to_owned(), progress: Arc::new(progress) }
+    }
+
+    /// Sets the first words of the commands that errors suggest, such as `hedgerow --home DIR`.
+    #[must_use]
+    pub fn suggesting(self, program: String) -> Self {
+        Self { program, ..self }
+    }
+
+    /// An instance, as the board knows it.
+    ///
+    /// # Errors
+    /// The board does not answer.
+    pub async fn find(&self, name: &str) -> Result<Option<InstanceView>> {
+        Ok(self.board.instances().await?.into_iter().find(|it| it.instance == name))
+    }
+
+    /// Waits until the instance is as wanted, or until the time is over. Returns the instance and whether it is
+    /// as wanted.
+    async fn wait(
+        &self,
+        name: &str,
+        most: Duration,
+        mut is_wanted: impl FnMut(&InstanceView) -> bool,
+    ) -> Result<(Option<InstanceView>, bool)> {
+        let begun = Instant::now();
+        loop {
+            let found = self.find(name).await?;
+            let is_so = found.as_ref().is_some_and(&mut is_wanted);
+            if is_so || begun.elapsed() > most {
+                return Ok((found, is_so));
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    fn report(&self, progress: Progress<'_>) {
+        (self.progress)(progress);
+    }
+
+    fn step(&self, begins: Progress<'_>) -> Step<'_> {
+        self.report(begins);
+        Step(self)
+    }
+}
+
+impl Debug for Orders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Orders").field("home", &self.home).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Step<'_> {
+    fn drop(&mut self) {
+        self.0.report(Progress::Ended);
+    }
+}

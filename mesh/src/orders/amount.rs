@@ -1,0 +1,118 @@
+//! Times and sizes in service files: `"500ms"`, `"1s"`, `"256 MiB"`.
+
+use std::str::FromStr;
+
+use serde::Deserialize;
+
+/// A time in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Millis(pub u32);
+
+/// A size in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Bytes(pub u64);
+
+/// The time between two drills, milliseconds. 0: no drills.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub struct DrillEvery(pub(super) u32);
+
+/// A text that is no amount.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AmountError {
+    /// It is no time.
+    #[error("`{0}` is no time: write for instance \"500ms\", \"1s\" or \"2m\"")]
+    Time(String),
+    /// The time is too long.
+    #[error("`{0}` is longer than 49 days")]
+    TooLong(String),
+    /// It is no size.
+    #[error("`{0}` is no size: write for instance \"256 MiB\" or \"1 GiB\"")]
+    Size(String),
+    /// It is neither a time nor `off`.
+    #[error("{0}, or \"off\"")]
+    Drill(Box<Self>),
+}
+
+impl FromStr for Millis {
+    type Err = AmountError;
+
+    fn from_str(text: &str) -> Result<Self, AmountError> {
+        let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+        let millis = scaled(text, &units).ok_or_else(|| AmountError::Time(text.to_owned()))?;
+        u32::try_from(millis).map(Self).map_err(|_| AmountError::TooLong(text.to_owned()))
+    }
+}
+
+impl FromStr for Bytes {
+    type Err = AmountError;
+
+    fn from_str(text: &str) -> Result<Self, AmountError> {
+        let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("B", 1)];
+        scaled(text, &units).map(Self).ok_or_else(|| AmountError::Size(text.to_owned()))
+    }
+}
+
+impl FromStr for DrillEvery {
+    type Err = AmountError;
+
+    fn from_str(text: &str) -> Result<Self, AmountError> {
+        if text == "off" {
+            return Ok(Self(0));
+        }
+        text.parse().map(|Millis(ms)| Self(ms)).map_err(|why| AmountError::Drill(Box::new(why)))
+    }
+}
+
+impl TryFrom<String> for DrillEvery {
+    type Error = AmountError;
+
+    fn try_from(text: String) -> Result<Self, AmountError> {
+        text.parse()
+    }
+}
+
+impl TryFrom<String> for Millis {
+    type Error = AmountError;
+
+    fn try_from(text: String) -> Result<Self, AmountError> {
+        text.parse()
+    }
+}
+
+impl TryFrom<String> for Bytes {
+    type Error = AmountError;
+
+    fn try_from(text: String) -> Result<Self, AmountError> {
+        text.parse()
+    }
+}
+
+/// A whole number times one of `units`.
+fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let digits = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let (number, unit) = text.split_at(text.len() - digits.len());
+    let (_, factor) = units.iter().find(|(name, _)| *name == unit.trim())?;
+    number.parse::<u64>().ok()?.checked_mul(*factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_are_read_as_people_write_them() {
+        let time = |text: &str| text.parse::<Millis>().ok().map(|time| time.0);
+        assert_eq!(time("500ms"), Some(500));
+        assert_eq!(time("60 s"), Some(60_000));
+        let size = |text: &str| text.parse::<Bytes>().ok().map(|size| size.0);
+        assert_eq!(size("256 MiB"), Some(256 << 20));
+        assert_eq!(size("1GiB"), Some(1 << 30));
+        for wrong in ["", "1", "s", "-1s", "1.5s", "1 day", "99999999999999999999s", "1é", "50d"] {
+            assert!(time(wrong).is_none() && size(wrong).is_none(), "{wrong}");
+        }
+    }
+}

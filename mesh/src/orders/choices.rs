@@ -1,0 +1,77 @@
+//! The options of `run` for settings that a compose file has no keys for.
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::spec::ServiceSpec;
+use serde::Deserialize;
+
+use super::amount::DrillEvery;
+use super::file::image::Keep;
+use super::{Error, Result};
+
+/// Settings that replace those of the file.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Choices {
+    /// The parts of containers that are copied to the standby.
+    pub keep: Option<Keep>,
+    /// The same as [`Keep::Memory`].
+    pub memory: bool,
+    /// How often the standby tries to start its copy.
+    pub drill: Option<DrillEvery>,
+    /// How a running service gets the changed file.
+    pub update: Option<UpdateBy>,
+}
+
+/// How a running service gets a changed file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum UpdateBy {
+    /// Its board starts it again.
+    Restart,
+    /// Its standby tries the new version. If that fails, the old version goes on from the same state.
+    Move,
+}
+
+impl Choices {
+    pub(super) fn keep_memory(&self) -> bool {
+        self.memory || self.keep == Some(Keep::Memory)
+    }
+
+    /// Each of these options needs a state or a standby.
+    pub(super) fn refuse_for_everywhere(&self, imports: &[String]) -> Result<()> {
+        let options = [
+            ("--keep", self.keep.is_some()),
+            ("--memory", self.memory),
+            ("--drill", self.drill.is_some()),
+            ("--update", self.update.is_some()),
+            ("--import", !imports.is_empty()),
+        ];
+        let Some((option, _)) = options.iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
+        let message = format!(
+            "a service that runs everywhere has no state and no standby: leave {option} out"
+        );
+        Err(Error::Usage(message))
+    }
+
+    /// Lets the options replace the settings of the file.
+    ///
+    /// # Errors
+    /// An option does not fit the service.
+    pub(super) fn apply(&self, mut spec: ServiceSpec) -> Result<ServiceSpec> {
+        spec.later.drill_ms = self.drill.map(|every| every.0).or(spec.later.drill_ms);
+        if let Some(by) = self.update {
+            spec.later.update_by_move = by == UpdateBy::Move;
+        }
+        if self.memory || self.keep.is_some() {
+            let none = || Error::Usage("`--keep` and `--memory` belong to containers".to_owned());
+            let mut all = spec.containers().ok_or_else(none)?;
+            (all.memory, all.disk) = (self.keep_memory(), self.keep == Some(Keep::Disk));
+            let json = all.to_json().map_err(|error| Error::Usage(error.to_string()))?;
+            spec.later.containers = Text::capped(&json);
+        }
+        Ok(spec)
+    }
+}

@@ -1,0 +1,118 @@
+//! `run`, `stop` and `rm` for a service with `everywhere = true`. The order goes to every board, and needs no master.
+
+use std::path::Path;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_sys::files::write_durably;
+use hedgerow_updates::{Kind, Status};
+
+use super::run::{IMAGES_WAIT, STEADY_LOOKS};
+use super::{Error, Orders, Result, ServiceFile, Started, containers};
+use crate::notes::everywhere::EverywhereAction;
+
+/// After this time, a service that has not appeared does not fit this board.
+const APPEAR_WAIT: Duration = Duration::from_secs(2);
+
+impl Orders {
+    /// Writes the specification of a released service to the file `to`, as JSON. The board takes its images in.
+    ///
+    /// # Errors
+    /// The file is wrong, an image is not found, or another service has the name or a published port.
+    pub async fn describe(&self, file: &Path, to: &Path) -> Result<()> {
+        let spec = containers::with_images(self, ServiceFile::read(file)?.spec, file, &[]).await?;
+        refuse_conflicts(self, &spec, true).await?;
+        write_durably(to, serde_json::json!(spec).to_string().as_bytes())
+            .map_err(|error| Error::file("write", to, error))
+    }
+}
+
+pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Started> {
+    if let Some(mut all) = spec.containers() {
+        // Every member reads this order. The boards get a private image from each other.
+        all.logins.clear();
+        spec.later.containers =
+            Text::capped(&all.to_json().map_err(|error| Error::Failed(error.to_string()))?);
+    }
+    refuse_conflicts(orders, &spec, true).await?;
+    let (name, digest) = (spec.name.to_string(), spec.digest());
+    order(orders, &name, EverywhereAction::Run(Box::new(spec))).await?;
+    if !orders.wait(&name, APPEAR_WAIT, |it| it.spec == Some(digest)).await?.1 {
+        return Ok(Started::OnOtherBoards(name));
+    }
+    let mut looks = 0;
+    let settled = orders.wait(&name, IMAGES_WAIT, |it: &InstanceView| {
+        looks = if it.current { looks + 1 } else { 0 };
+        looks >= STEADY_LOOKS || it.failing
+    });
+    match settled.await?.0 {
+        Some(it) if it.current => Ok(Started::Running(Box::new(it))),
+        other => {
+            let message = format!(
+                "the order for {name} was accepted, but it does not run here: {}",
+                other.unwrap_or_default().why
+            );
+            Err(Error::NotRunning { message, instance: None })
+        }
+    }
+}
+
+/// Stops the service on all boards. False: it is no service that runs everywhere.
+pub(super) async fn stop(orders: &Orders, name: &str) -> Result<bool> {
+    if !orders.find(name).await.is_ok_and(|found| found.is_none_or(|it| it.is_everywhere())) {
+        return Ok(false);
+    }
+    let status = status(orders).await;
+    if !status.decrees.contains_key(name) && newest(&status, name) == 0 {
+        return Ok(false);
+    }
+    order(orders, name, EverywhereAction::Stop).await.map(|()| true)
+}
+
+/// The master keeps names and published ports apart, but it does not know the services that run everywhere.
+pub(super) async fn refuse_conflicts(
+    orders: &Orders,
+    spec: &ServiceSpec,
+    is_everywhere: bool,
+) -> Result<()> {
+    // Without a daemon, the order itself says what is wrong.
+    for other in orders.board.instances().await.unwrap_or_default() {
+        let name = &other.instance;
+        let shared =
+            spec.later.publish.iter().find(|it| {
+                other.published.iter().any(|port| port.ends_with(&format!("={}", it.port)))
+            });
+        let message = match (**name == *spec.name, shared) {
+            (true, _) if other.is_everywhere() != is_everywhere => {
+                format!("`everywhere` cannot change while {name} exists: remove it first")
+            }
+            (false, Some(it)) if other.is_everywhere() || is_everywhere => {
+                format!("{name} publishes port {} already: choose another one", it.port)
+            }
+            _ => continue,
+        };
+        return Err(Error::Conflict(message));
+    }
+    Ok(())
+}
+
+async fn order(orders: &Orders, name: &str, action: EverywhereAction) -> Result<()> {
+    let over = newest(&status(orders).await, name);
+    orders.announce(action.statement(name, over)).await
+}
+
+/// The newest released version, or 0.
+fn newest(status: &Status, name: &str) -> u64 {
+    let all = status.releases.iter().map(|it| &it.release);
+    all.filter(|it| it.name == name && it.kind == Kind::Everywhere)
+        .map(|it| it.version)
+        .max()
+        .unwrap_or(0)
+}
+
+/// An older daemon has none.
+async fn status(orders: &Orders) -> Status {
+    orders.board.updates().await.unwrap_or_default()
+}

@@ -1,0 +1,145 @@
+//! Signs orders and notes as the operator of the data folder, and gives them to the board.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::Keypair;
+use hedgerow_core::service::order::Action;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::random_seed;
+use hedgerow_updates::{Note, Statement};
+use tokio::time::sleep;
+
+use super::{Error, Orders, Result};
+use crate::board::home::{Home, HomeError, KeyFile};
+use crate::board::operator::{CREDENTIAL, CredentialError, Operator, random_nonce};
+use crate::board::tickets::TicketEntry;
+use crate::notes::sign_note;
+
+/// How long an order waits for a new master. With preset `wan`, the election takes up to six seconds.
+const MASTER_WAIT: Duration = Duration::from_secs(8);
+/// The time between two attempts.
+const TRY_AGAIN: Duration = Duration::from_millis(250);
+
+impl Orders {
+    /// Reads the operator's key and credential. With the root key, a missing one is made.
+    ///
+    /// # Errors
+    /// This folder has no operator's key for its mesh, or the board does not answer.
+    pub async fn operator(&self) -> Result<Operator> {
+        let key = self.operator_key()?;
+        let status = self.board.status().await?;
+        let home = Home::open(&self.home)?;
+        let operator = match Operator::read(&home, key.clone()) {
+            Err(CredentialError::Missing(_)) => {
+                self.make_credential(&home, &key, &status.mesh_name)?;
+                Operator::read(&home, key)?
+            }
+            read => read?,
+        };
+        if operator.mesh != status.mesh {
+            return Err(Error::OtherMesh(format!(
+                "the operator's key in {} is for the mesh {}, but the board that runs here belongs to \
+                 {} ({}): copy operator.key and {CREDENTIAL} of that mesh here",
+                self.home.display(),
+                operator.mesh,
+                status.mesh_name,
+                status.mesh
+            )));
+        }
+        Ok(operator)
+    }
+
+    /// Signs an order and gives it to the board, which passes it to the master.
+    ///
+    /// # Errors
+    /// This folder has no operator's key, the board does not answer, or the order is refused.
+    pub async fn order(&self, action: Action) -> Result<()> {
+        let signed = self.operator().await?.sign(random_nonce(), action);
+        let signed =
+            signed.map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
+        let begun = Instant::now();
+        loop {
+            // The nonce stays the same, so the order is carried out once even if it is sent several times.
+            match self.board.submit(signed.clone()).await {
+                Err(error) if is_between_masters(&error) && begun.elapsed() < MASTER_WAIT => {}
+                done => return done,
+            }
+            sleep(TRY_AGAIN).await;
+        }
+    }
+
+    /// Signs a note and gives it to the board, which passes it to all boards. This needs no master.
+    ///
+    /// # Errors
+    /// As for [`Orders::order`].
+    pub async fn announce(&self, says: Statement) -> Result<()> {
+        let Operator { key, credential, .. } = self.operator().await?;
+        // The time orders the notes of operators who have not heard of each other.
+        let number = self.board.updates().await?.next_note.max(unix_now());
+        self.board.spread(sign_note(&Note { number, says }, &key, credential)).await
+    }
+
+    fn operator_key(&self) -> Result<Keypair> {
+        // `Home::open` would create the folder.
+        if !self.home.exists() {
+            return Err(self.no_operator("operator.key"));
+        }
+        let home = Home::open(&self.home)?;
+        match home.key(KeyFile::Operator) {
+            // The holder of the root key may make a new key after the old one was revoked.
+            Err(HomeError::NoKey(_)) if home.key_path(KeyFile::Root).exists() => {
+                Ok(home.make_key(KeyFile::Operator)?)
+            }
+            Err(HomeError::NoKey(_)) => Err(self.no_operator("operator.key")),
+            key => Ok(key?),
+        }
+    }
+
+    /// Creates the credential if `init` did not write one. Needs the root key.
+    fn make_credential(&self, home: &Home, operator: &Keypair, mesh_name: &str) -> Result<()> {
+        let root = match home.key(KeyFile::Root) {
+            Err(HomeError::NoKey(_)) => return Err(self.no_operator(CREDENTIAL)),
+            root => root?,
+        };
+        let request = TicketRequest {
+            mesh_name: Name::capped(mesh_name),
+            role: Role::Operator,
+            issued: unix_now(),
+            expires: 0,
+            bootstrap: List::new(),
+        };
+        let ticket = Ticket::issue(&root, request, random_seed()).map_err(|error| {
+            Error::Failed(format!("cannot make the operator's ticket: {error}"))
+        })?;
+        TicketEntry::append(home, &ticket)
+            .map_err(|error| Error::file("write", &home.tickets(), error))?;
+        Ok(Operator::store(home, operator, &ticket)?)
+    }
+
+    fn no_operator(&self, missing: &'static str) -> Error {
+        Error::NoOperator { home: self.home.clone(), missing }
+    }
+}
+
+impl Operator {
+    /// Makes the folder an operator's by a ticket of that role. A key that is there already is kept.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn appoint(home: &Home, ticket: &Ticket) -> Result<()> {
+        Ok(Self::store(home, &home.make_key(KeyFile::Operator)?, ticket)?)
+    }
+
+    /// Whether the folder has a credential.
+    pub fn is_appointed(home: &Home) -> bool {
+        home.path().join(CREDENTIAL).exists()
+    }
+}
+
+/// Whether the order failed because the mesh is electing a master.
+fn is_between_masters(error: &Error) -> bool {
+    matches!(error.code(), "no-master" | "not-master")
+}

@@ -1,0 +1,173 @@
+//! `run`: from a file or an image to a service that runs.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use hedgerow_compose::Options;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_VERSION_MIN;
+
+use super::secrets::Secrets;
+use super::{
+    Choices, Error, Orders, Progress, Result, ServiceFile, containers, everywhere, images, trial,
+};
+
+/// How long `run` waits until the service runs. After that it says what the mesh waits for.
+const RUN_WAIT: Duration = Duration::from_secs(5);
+/// How much longer it waits at most for the first health check that the service passes.
+const GRACE_WAIT: Duration = Duration::from_secs(60);
+/// The same for a service whose images may have to be fetched.
+pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
+/// How many checks in a row must find the service running.
+pub(super) const STEADY_LOOKS: u32 = 10;
+
+/// What to run, and how.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Run {
+    /// The description of the service.
+    pub source: Source,
+    /// Settings that replace those of the description.
+    pub choices: Choices,
+    /// `VOLUME=PATH`: the folders with which new volumes begin.
+    pub imports: Vec<String>,
+    /// What to do with paths outside of the folder of a compose file.
+    pub compose: Options,
+}
+
+/// The description of a service.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Source {
+    /// A compose file if its name ends with `.yaml` or `.yml`, else a service file. `-` stands for standard input.
+    File(PathBuf),
+    /// One container.
+    Image(ImageService),
+}
+
+/// A service that is one container. The texts are those of the options of `hedgerow run`.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ImageService {
+    /// The name of the image, or the path of an archive or folder.
+    pub image: String,
+    /// The name of the service. None: the name of the image.
+    pub name: Option<String>,
+    /// `NAME:PATH`.
+    pub volumes: Vec<String>,
+    /// `8080` or `8080:80`.
+    pub ports: Vec<String>,
+    /// `NAME=VALUE`.
+    pub env: Vec<String>,
+    /// Empty: the command of the image.
+    pub command: Vec<String>,
+}
+
+/// The result of an accepted order to run a service.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Started {
+    /// The service runs. For a service that runs everywhere, this is the instance on this board.
+    Running(Box<InstanceView>),
+    /// The service of this name runs everywhere, but this board does not fit.
+    OnOtherBoards(String),
+    /// This board has not heard of the service of this name yet.
+    Pending(String),
+}
+
+impl Run {
+    /// The service as its description has it.
+    pub fn new(source: Source) -> Self {
+        Self {
+            source,
+            choices: Choices::default(),
+            imports: Vec::new(),
+            compose: Options::default(),
+        }
+    }
+}
+
+impl Orders {
+    /// Orders a service, and waits until it runs.
+    ///
+    /// # Errors
+    /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
+    pub async fn run(&self, run: &Run) -> Result<Started> {
+        let Run { source, choices, imports, compose } = run;
+        let memory = choices.keep_memory();
+        let (mut secrets, mut file) = (Secrets::default(), None);
+        let spec = match source {
+            Source::Image(image) => containers::from_image(self, image, imports, memory).await?,
+            Source::File(path) if containers::is_compose(path) => {
+                containers::from_compose(self, path, (compose, imports), memory).await?
+            }
+            Source::File(path) if images::is_archive(path) => {
+                return Err(Error::Usage(format!(
+                    "{0} looks like an image: write `--image {0}`",
+                    Path::new(".").join(path).display()
+                )));
+            }
+            Source::File(path) => {
+                let read = ServiceFile::read(path)?;
+                if read.is_everywhere {
+                    choices.refuse_for_everywhere(imports)?;
+                }
+                let spec = containers::with_images(self, read.spec, path, imports).await?;
+                if read.is_everywhere {
+                    return everywhere::run(self, spec).await;
+                }
+                (secrets, file) = (read.secrets, Some(&**path));
+                spec
+            }
+        };
+        let spec = secrets.encrypt(self, choices.apply(spec)?, file).await?;
+        self.order_and_wait(spec).await
+    }
+
+    async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {
+        let health = &spec.later.health;
+        // Its ports are told once it has passed its first health check.
+        let is_checked = health.is_given() && !spec.ports.is_empty();
+        let longest = match spec.later.containers.is_empty() {
+            true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
+            false => IMAGES_WAIT,
+        };
+        let (name, digest) = (spec.name.to_string(), spec.digest());
+        self.board_can_read(&spec).await?;
+        everywhere::refuse_conflicts(self, &spec, false).await?;
+        trial::order(self, spec).await?;
+        let (begun, mut looks) = (Instant::now(), 0);
+        let _step = self.step(Progress::Began(&format!("{name} is ordered")));
+        let instance = self.wait(&name, longest, |it| {
+            self.report(Progress::Instance(it));
+            let runs = it.state == "running" && it.current && it.spec.is_none_or(|it| it == digest);
+            let runs = runs && !(is_checked && it.endpoints.is_empty());
+            // A service that ends at once does not count as running.
+            looks = if runs { looks + 1 } else { 0 };
+            looks >= STEADY_LOOKS || it.failing && begun.elapsed() > RUN_WAIT
+        });
+        match instance.await? {
+            (Some(instance), true) if !instance.failing => Ok(Started::Running(Box::new(instance))),
+            (Some(instance), _) => {
+                let message = format!(
+                    "the order for {name} was accepted, but the service does not run as ordered after {} s; \
+                     `{} ps` shows its state",
+                    begun.elapsed().as_secs(),
+                    self.program
+                );
+                Err(Error::NotRunning { message, instance: Some(Box::new(instance)) })
+            }
+            (None, _) => Ok(Started::Pending(name)),
+        }
+    }
+
+    /// After an update, the old program may still run here. It would call an order that it cannot read forged.
+    async fn board_can_read(&self, spec: &ServiceSpec) -> Result<()> {
+        let needed = spec.wire_version();
+        if needed > WIRE_VERSION_MIN && self.board.wire_max().await? < needed {
+            return Err(Error::UpdateFirst { cannot: "read this file" });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,80 @@
+//! What all files that people write have in common: their encodings, and mistakes with a place and a suggestion.
+//!
+//! The TOML parser reports its errors only as sentences, so this module reads those to improve the wording. No decision of a
+//! board depends on that.
+
+mod encoding;
+mod typo;
+
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+pub use self::encoding::decode;
+pub(super) use self::typo::nearest;
+use self::typo::suggested;
+use super::{Error, Result};
+
+/// A mistake in a file.
+#[derive(Debug, thiserror::Error)]
+#[error("{line}:{column}: {message}")]
+#[non_exhaustive]
+pub struct Mistake {
+    /// The line, from 1.
+    pub line: usize,
+    /// The column in characters, from 1.
+    pub column: usize,
+    /// What is wrong, and what to write instead.
+    pub message: String,
+}
+
+impl Mistake {
+    /// The error of the parser about `text`, with its key and the word that was meant.
+    pub fn of(text: &str, mut error: toml::de::Error) -> Self {
+        let at = error.span().map_or(0, |span| span.start);
+        // Without its input, the error names the key instead of printing the line.
+        error.set_input(None);
+        let whole = error.to_string();
+        // The key comes behind the message, which may name it already.
+        let key = whole.strip_prefix(error.message()).unwrap_or_default().trim();
+        let names_it = key.strip_prefix("in ").is_some_and(|key| error.message().contains(key));
+        let told = if names_it { error.message() } else { whole.trim_end() };
+        Self::at(text, at, suggested(plainer(told.replace('\n', " "))))
+    }
+
+    /// A mistake at the byte `at` of `text`.
+    pub(super) fn at(text: &str, at: usize, message: String) -> Self {
+        let before = text.get(..at.min(text.len())).unwrap_or_default();
+        let line = before.matches('\n').count() + 1;
+        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+        Self { line, column, message }
+    }
+}
+
+/// The name of a file in messages, and its text. The path `-` stands for standard input.
+pub(super) fn read_text(path: &Path) -> Result<(String, String)> {
+    let (shown, bytes) = if path.as_os_str() == "-" {
+        let mut bytes = Vec::new();
+        (Path::new("standard input"), io::stdin().read_to_end(&mut bytes).map(|_| bytes))
+    } else {
+        (path, fs::read(path))
+    };
+    let bytes = bytes.map_err(|error| Error::file("read", shown, error))?;
+    let shown = shown.display().to_string();
+    let text = decode(&shown, &bytes)?;
+    Ok((shown, text))
+}
+
+/// Says what to write instead of the parser's and the compiler's own words.
+fn plainer(told: String) -> String {
+    let told = match told.contains("invalid float") {
+        true => "text needs quotes, as in \"text\"".to_owned(),
+        false => told,
+    };
+    if !told.contains("invalid type: string") {
+        return told;
+    }
+    ["u64", "u32", "u16"].iter().fold(told, |told, number| {
+        told.replace(&format!("expected {number}"), "expected a number without quotes")
+    })
+}

@@ -1,0 +1,50 @@
+//! `run` with `update = "move"`: gives the order, and waits until the new version has passed its trial.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::service::order::{Action, Update};
+use hedgerow_core::service::spec::ServiceSpec;
+use tokio::time::sleep;
+
+use super::run::{IMAGES_WAIT, STEADY_LOOKS};
+use super::{Error, Orders, Result};
+
+/// How long the order waits for a standby that is being filled.
+const READY_WAIT: Duration = Duration::from_secs(60);
+const TRY_AGAIN: Duration = Duration::from_millis(500);
+
+/// Orders a service. Returns at once unless the specification wants a trial.
+///
+/// # Errors
+/// The order is refused, or the new version has not passed its trial.
+pub(super) async fn order(orders: &Orders, spec: ServiceSpec) -> Result<()> {
+    let (name, by_move) = (spec.name.to_string(), spec.later.update_by_move);
+    let action = Action::Run(Box::new(spec));
+    let before = if by_move { orders.find(&name).await? } else { None };
+    let Some(before) = before else { return orders.order(action).await };
+    let begun = Instant::now();
+    while let Err(error) = orders.order(action.clone()).await {
+        if error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
+            return Err(error);
+        }
+        sleep(TRY_AGAIN).await;
+    }
+    let mut looks = 0;
+    let ended = orders.wait(&name, IMAGES_WAIT, |it| {
+        // This board may learn of the move a moment later.
+        let is_over = it.update != Some(Update::OnTrial) && (it.state == "running" || it.failing);
+        looks = if is_over { looks + 1 } else { 0 };
+        looks >= STEADY_LOOKS
+    });
+    match ended.await?.0.filter(|it| it.epoch > before.epoch).and_then(|it| it.update) {
+        None => Ok(()),
+        Some(Update::Reverted(why)) => Err(Error::Reverted { name, why: why.to_string() }),
+        Some(Update::OnTrial) => {
+            let message = format!(
+                "the new version of {name} is still on trial: `{} ps` shows its state",
+                orders.program
+            );
+            Err(Error::NotRunning { message, instance: None })
+        }
+    }
+}
