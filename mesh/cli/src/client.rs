@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hedgerow::control::ShortPath;
+use hedgerow::control::schema::Problem;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
@@ -23,7 +24,6 @@ use tokio::time::timeout;
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
-use crate::schema::Problem;
 
 /// The longest time from the connection to the end of the answer.
 const PATIENCE: Duration = Duration::from_secs(15);

@@ -12,6 +12,7 @@ mod services;
 use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
+use hedgerow::control::schema::{NodeView, Version};
 use hedgerow::net::faults::Fault;
 use hedgerow::net::{Home, Settings};
 use serde::Serialize;
@@ -19,7 +20,6 @@ use serde::Serialize;
 use crate::args::{Args, Command, UpArgs};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::{Node, Version};
 use crate::{settings, text};
 
 /// Looks at one thing. No result: it does not matter on this board.
@@ -135,7 +135,7 @@ pub(crate) async fn doctor(context: &Context) -> Outcome {
 impl Board {
     async fn read(context: &Context) -> Self {
         let client = context.client();
-        let nodes: Vec<Node> = client.get("/v1/nodes").await.unwrap_or_default();
+        let nodes: Vec<NodeView> = client.get("/v1/nodes").await.unwrap_or_default();
         let me = nodes.into_iter().find(|node| node.me);
         // As for `up`, the environment counts.
         let flags = match Args::try_parse_from(["hedgerow", "up"]).map(|args| args.command) {

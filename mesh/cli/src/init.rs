@@ -12,7 +12,7 @@ use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::schema::Prepared;
+use crate::output::Prepared;
 use crate::ticket::{log, now};
 use crate::unattended::Starter;
 use crate::{folder, settings, text};

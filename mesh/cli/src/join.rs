@@ -12,7 +12,7 @@ use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Prepared;
+use crate::output::Prepared;
 use crate::ticket::now;
 use crate::unattended::Starter;
 use crate::{folder, settings, text};

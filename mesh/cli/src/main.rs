@@ -25,10 +25,10 @@ mod join;
 mod kv;
 mod launcher;
 mod names;
+mod output;
 #[cfg(test)]
 mod package;
 mod remote;
-mod schema;
 mod see;
 mod service;
 mod settings;

@@ -3,6 +3,7 @@
 use std::io::{self, Read as _};
 use std::time::Duration;
 
+use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::Text;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::{Node, Status};
 use crate::{text, which};
 
 /// Runs a program on a board, and ends this process with the program's exit code.
@@ -60,7 +60,7 @@ pub(crate) async fn status(context: &Context, board: &str) -> Outcome<Status> {
 ///
 /// # Errors
 /// This folder has no operator's key, or the board cannot be reached, or refuses.
-pub(crate) async fn fetch(context: &Context, board: &Node, task: Task) -> Outcome<Vec<u8>> {
+pub(crate) async fn fetch(context: &Context, board: &NodeView, task: Task) -> Outcome<Vec<u8>> {
     let channel = begin(context, board, task).await?;
     let mut all = Vec::new();
     while all.len() <= ANSWER_BYTES_MAX {
@@ -73,7 +73,7 @@ pub(crate) async fn fetch(context: &Context, board: &Node, task: Task) -> Outcom
     Err(Failure::failed(format!("{} sent more than {ANSWER_BYTES_MAX} bytes", board.name)))
 }
 
-async fn begin(context: &Context, board: &Node, task: Task) -> Outcome<Channel> {
+async fn begin(context: &Context, board: &NodeView, task: Task) -> Outcome<Channel> {
     if board.state == "left" {
         let message = format!("{} has left the mesh, or was revoked", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));
@@ -150,7 +150,7 @@ async fn write(mut to: impl AsyncWrite + Unpin, bytes: &[u8]) -> Outcome {
     })
 }
 
-fn broken_off(board: &Node, last: Result<Frame, Closed>) -> Failure {
+fn broken_off(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
     let name = &board.name;
     match last {
         Ok(Frame::Failed { code, message }) => Failure::new(

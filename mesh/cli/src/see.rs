@@ -9,6 +9,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
+use hedgerow::control::schema::{EventLine, NodeView, Status, Version, WhyView};
 use hedgerow_core::words::shell::quote;
 use tokio::time::timeout;
 
@@ -16,7 +17,7 @@ pub(crate) use self::ping::ping;
 use crate::client::segment;
 use crate::context::{Context, print};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::{Done, EventLine, Node, Status, Version, Versions, Why};
+use crate::output::{Done, Versions};
 use crate::text;
 
 /// Longer than the daemon needs before it gives up.
@@ -41,7 +42,7 @@ pub(crate) async fn status(context: &Context, board: Option<&str>) -> Outcome {
 /// # Errors
 /// No daemon answers.
 pub(crate) async fn nodes(context: &Context) -> Outcome {
-    let nodes: Vec<Node> = context.client().get("/v1/nodes").await?;
+    let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await?;
     context.show(&nodes, |nodes| tables::nodes(nodes))
 }
 
@@ -53,7 +54,7 @@ pub(crate) async fn why(context: &Context, object: &str) -> Outcome {
     let updates = crate::update::findings(context, object).await;
     let mut why = match context.client().get(&format!("/v1/why/{}", segment(object))).await {
         Err(failure) if failure.exit == crate::exit::Exit::NotFound && !updates.is_empty() => {
-            Why { object: format!("package {object}"), findings: Vec::new() }
+            WhyView { object: format!("package {object}"), findings: Vec::new() }
         }
         why => why?,
     };

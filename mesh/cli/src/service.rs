@@ -10,6 +10,7 @@ pub(crate) mod see;
 
 use std::path::PathBuf;
 
+use hedgerow::control::schema::InstanceView;
 use hedgerow::orders::{Error, ImageService, Run, Source, Started, Stopped};
 pub(crate) use hedgerow_compose::Options;
 
@@ -18,7 +19,7 @@ use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::exit::Outcome;
 use crate::names::ShortName;
-use crate::schema::{Done, Instance, Moved};
+use crate::output::{Done, Moved};
 use crate::text;
 
 /// Runs the service of a file or an image, and prints its board.
@@ -129,8 +130,8 @@ fn done(context: &Context, word: &str, name: &str, sentence: &str) -> Outcome {
     context.show(&done, |_| text::wrap(sentence, 2))
 }
 
-fn for_people(instance: &Instance) -> String {
-    let Instance { instance: name, state, active, epoch, .. } = instance;
+fn for_people(instance: &InstanceView) -> String {
+    let InstanceView { instance: name, state, active, epoch, .. } = instance;
     let head = match *state {
         "running" => format!("{name} runs on {active}, epoch {epoch}."),
         state => format!("{name} was placed on {active}, epoch {epoch}; it is {state}."),

@@ -12,7 +12,7 @@ use hedgerow_core::base::id::Keypair;
 use crate::args::TicketCommand;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::ListedTicket;
+use crate::output::ListedTicket;
 use crate::text::{Table, date, wrap};
 
 /// Carries out one of the ticket commands.
@@ -94,7 +94,7 @@ fn root_key(context: &Context) -> Outcome<Keypair> {
 }
 
 /// Checks that the root key belongs to the mesh of the running board.
-fn same_mesh(root: &Keypair, status: &crate::schema::Status) -> Outcome {
+fn same_mesh(root: &Keypair, status: &hedgerow::control::schema::Status) -> Outcome {
     let mesh = hedgerow_core::base::id::MeshId::of_root(&root.public());
     if mesh == status.mesh {
         return Ok(());

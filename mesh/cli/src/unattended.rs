@@ -9,6 +9,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow::control::schema::Status;
 use hedgerow::net::{Client, Home};
 use hedgerow_core::base::id::Digest16;
 use hedgerow_core::interface::io::{Command, Reply, StatusView, ViewState};
@@ -18,7 +19,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use crate::args::UpArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Status;
 use crate::{folder, join, systemd};
 
 /// The pause between two looks for a mesh or a ticket.

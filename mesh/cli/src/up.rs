@@ -19,7 +19,7 @@ use tracing_subscriber::EnvFilter;
 use crate::args::UpArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Running;
+use crate::output::Running;
 use crate::unattended::{TicketFiles, attend};
 use crate::{folder, launcher, settings, systemd};
 

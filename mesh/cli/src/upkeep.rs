@@ -1,5 +1,6 @@
 //! Maintenance by an operator: `drain`, `undrain`, `checkpoint` and `recover`.
 
+use hedgerow::control::schema::Status;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::Action;
@@ -7,7 +8,7 @@ use hedgerow_core::service::order::Action;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::schema::{Done, Status};
+use crate::output::Done;
 use crate::{text, which};
 
 /// Drains a board, so that it hosts and decides nothing, or ends that.

@@ -1,8 +1,9 @@
 //! Finds the board that an operator names.
 
+use hedgerow::control::schema::NodeView;
+
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Node;
 
 /// How many matching boards a message lists.
 const LISTED_MAX: usize = 8;
@@ -11,7 +12,7 @@ const LISTED_MAX: usize = 8;
 ///
 /// # Errors
 /// No daemon answers, or not exactly one board matches.
-pub(crate) async fn board(context: &Context, given: &str) -> Outcome<Node> {
+pub(crate) async fn board(context: &Context, given: &str) -> Outcome<NodeView> {
     one(context, given, meant(all(context).await?, given))
 }
 
@@ -19,15 +20,15 @@ pub(crate) async fn board(context: &Context, given: &str) -> Outcome<Node> {
 ///
 /// # Errors
 /// As for [`board`].
-pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<Node> {
+pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<NodeView> {
     one(context, given, called(all(context).await?, given))
 }
 
-async fn all(context: &Context) -> Outcome<Vec<Node>> {
+async fn all(context: &Context) -> Outcome<Vec<NodeView>> {
     context.client().get("/v1/nodes").await
 }
 
-fn one(context: &Context, given: &str, mut found: Vec<Node>) -> Outcome<Node> {
+fn one(context: &Context, given: &str, mut found: Vec<NodeView>) -> Outcome<NodeView> {
     match found.len() {
         0 => {
             let message = format!(
@@ -49,16 +50,16 @@ fn one(context: &Context, given: &str, mut found: Vec<Node>) -> Outcome<Node> {
 }
 
 /// A name can look like the beginning of an id, so names come first.
-fn called(nodes: Vec<Node>, given: &str) -> Vec<Node> {
-    let (named, others): (Vec<Node>, Vec<Node>) =
+fn called(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+    let (named, others): (Vec<NodeView>, Vec<NodeView>) =
         nodes.into_iter().partition(|node| node.name == given);
-    let begins = |node: &Node| node.node.to_string().starts_with(given);
+    let begins = |node: &NodeView| node.node.to_string().starts_with(given);
     if named.is_empty() { others.into_iter().filter(begins).collect() } else { named }
 }
 
 /// Another board may have the name of a board that left, so boards that are present come first.
-fn meant(nodes: Vec<Node>, given: &str) -> Vec<Node> {
-    let (gone, there): (Vec<Node>, Vec<Node>) =
+fn meant(nodes: Vec<NodeView>, given: &str) -> Vec<NodeView> {
+    let (gone, there): (Vec<NodeView>, Vec<NodeView>) =
         called(nodes, given).into_iter().partition(|node| node.state == "left");
     if there.is_empty() { gone } else { there }
 }
@@ -70,8 +71,8 @@ mod tests {
 
     use super::*;
 
-    fn node(seed: u8, name: &str, state: &'static str) -> Node {
-        Node {
+    fn node(seed: u8, name: &str, state: &'static str) -> NodeView {
+        NodeView {
             node: Keypair::from_seed(&[seed; 32]).public(),
             name: name.to_owned(),
             me: false,

@@ -1,8 +1,11 @@
-//! The answers of the control socket, as types for both sides.
+//! The answers of the control socket, as types for both sides. The views of the core are sent as they are.
 //!
 //! Programs read all of this, so fields may be added but never renamed, and readers ignore fields that they do not know.
 //! Ids are in their text form (base32, lower case).
 
+pub use hedgerow_core::interface::io::{
+    InstanceView, MasterView, NodeView, ResolvedView, ViewState, WhyView,
+};
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use serde::{Deserialize, Serialize};

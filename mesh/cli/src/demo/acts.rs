@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use hedgerow::control::schema::Status;
 use tokio::time::sleep;
 
 use super::caller::ledger::unix_us;
@@ -13,7 +14,6 @@ use super::service;
 use super::stage::Since;
 use crate::args::CommitArg;
 use crate::exit::{Failure, Outcome};
-use crate::schema::Status;
 
 /// How many values are written first, so that there is a state to copy: 1 MiB.
 const LOAD_VALUES: u64 = 256;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use hedgerow::control::schema::Status;
 use hedgerow_core::base::id::NodeId;
 use rustix::process::{Pid, Signal};
 use serde::de::DeserializeOwned;
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 use super::processes;
 use crate::client::Client;
 use crate::exit::{Failure, Outcome};
-use crate::schema::Status;
 
 /// How many lines of a board's log are shown if it ends unexpectedly.
 const LOG_LINES_SHOWN: usize = 5;

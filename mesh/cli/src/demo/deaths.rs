@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use hedgerow::control::schema::Status;
 use hedgerow_core::base::promises::promised;
 use tokio::time::sleep_until;
 
@@ -13,7 +14,6 @@ use super::service;
 use super::stage::Since;
 use crate::args::CommitArg;
 use crate::exit::{Failure, Outcome};
-use crate::schema::Status;
 
 /// A board whose processes were all killed.
 #[derive(Clone, Debug)]

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow::control::schema::{EventLine, InstanceView};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::caller::ledger::unix_us;
 use crate::client::Client;
 use crate::exit::Outcome;
-use crate::schema::{EventLine, Instance};
 
 /// The pause before a board that does not answer is asked again.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -105,7 +105,7 @@ async fn ask_for_age(home: PathBuf, name: &'static str, captured: Arc<Mutex<BTre
         sleep(AGE_EVERY).await;
         // Taken before the question, so that the state never looks newer than it is.
         let asked = unix_us();
-        let Ok(all) = client.get::<Vec<Instance>>("/v1/instances").await else { continue };
+        let Ok(all) = client.get::<Vec<InstanceView>>("/v1/instances").await else { continue };
         let Some(instance) = all.into_iter().find(|it| it.instance == name) else { continue };
         let Some(age_ms) = instance.copy_age_ms else { continue };
         let mut captured = captured.lock().unwrap_or_else(PoisonError::into_inner);

@@ -2,6 +2,7 @@
 //! first step that does not hold.
 
 use futures::future::try_join_all;
+use hedgerow::control::schema::{Status, ViewState};
 
 use super::board::Board;
 use super::play::Play;
@@ -9,7 +10,7 @@ use super::stage::{Since, Times};
 use super::{acts, deaths, service};
 use crate::args::CommitArg;
 use crate::exit::{Failure, Outcome};
-use crate::schema::{Done, NewTicket, Prepared, Status, ViewState};
+use crate::output::{Done, NewTicket, Prepared};
 
 /// Runs all steps.
 ///

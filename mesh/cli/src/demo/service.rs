@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Instant;
 
+use hedgerow::control::schema::{InstanceView, MasterView, Status};
 use hyper::Method;
 use hyper::body::Bytes;
 use serde_json::Value;
@@ -12,7 +13,7 @@ use super::play::Play;
 use super::processes;
 use super::stage::{Since, Stage};
 use crate::exit::{Failure, Outcome};
-use crate::schema::{Done, Instance, Master, Moved, Status};
+use crate::output::{Done, Moved};
 
 /// The name of the service. Its clients know nothing else.
 pub(super) const NAME: &str = "kv";
@@ -48,7 +49,7 @@ pub(super) fn share_operator(stage: &Stage) -> Outcome {
 
 /// Whether three living boards are voters, and none of them is in `dead`.
 pub(super) fn three_voters(status: &Status, dead: &[String]) -> bool {
-    let alive = |master: &Master| {
+    let alive = |master: &MasterView| {
         master.voters.len() == VOTERS
             && usize::try_from(master.voters_up) == Ok(VOTERS)
             && !dead.iter().any(|name| master.voters.contains(name))
@@ -181,7 +182,7 @@ pub(super) async fn remove(play: &mut Play) -> Outcome<bool> {
 
 /// Where the service is now.
 pub(super) async fn seen(stage: &Stage) -> Option<Seen> {
-    let mut newest: Option<Instance> = None;
+    let mut newest: Option<InstanceView> = None;
     for board in stage.boards.iter().filter(|board| board.runs()) {
         let Some(status) = board.status().await else { continue };
         for instance in status.workloads.into_iter().filter(|it| it.instance == NAME) {

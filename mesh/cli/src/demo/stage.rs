@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use hedgerow::control::schema::Status;
 use hedgerow::net::Home;
 use tokio::time::sleep;
 
@@ -19,7 +20,6 @@ use super::bounds::Bounds;
 use super::processes;
 use crate::args::MeshArgs;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Status;
 
 /// The pause between two rounds of questions, for each board. The questions must not disturb the boards.
 const ROUND_PER_BOARD: Duration = Duration::from_millis(5);

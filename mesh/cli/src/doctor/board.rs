@@ -3,6 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use hedgerow::control::schema::Version;
 use hedgerow::net::Home;
 use hedgerow::net::faults::{self, as_root};
 use hedgerow_core::words::shell::quoted;
@@ -10,7 +11,6 @@ use rustix::process::geteuid;
 
 use super::{Board, Found};
 use crate::context::SYSTEM_HOME;
-use crate::schema::Version;
 use crate::ticket::now;
 use crate::{folder, text};
 

@@ -1,6 +1,8 @@
 //! The tables of `status` and `nodes`, 80 columns.
 
-use crate::schema::{Instance, Node, Status, ViewState, active, copy};
+use hedgerow::control::schema::{InstanceView, NodeView, Status, ViewState};
+
+use crate::output::{active, copy};
 use crate::text::{Table, WIDTH, ago, cut, wrap};
 
 /// The indentation of the lines about services.
@@ -46,7 +48,7 @@ pub(super) fn status(status: &Status) -> String {
         ("SEEN", 5),
         ("WHY", 0),
     ]);
-    let is_master = |node: &Node| status.master.as_ref().is_some_and(|m| m.node == node.node);
+    let is_master = |node: &NodeView| status.master.as_ref().is_some_and(|m| m.node == node.node);
     for node in sorted(&status.nodes) {
         let marks = format!("{}{}", mark(node.me, " *"), mark(is_master(node), " M"));
         table.row(vec![
@@ -80,7 +82,7 @@ fn deltas(status: &Status) -> String {
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command
 /// takes instead of the name.
-fn told_apart(node: &Node, all: &[Node], width: usize) -> String {
+fn told_apart(node: &NodeView, all: &[NodeView], width: usize) -> String {
     if all.iter().all(|other| other.node == node.node || other.name != node.name) {
         return node.name.clone();
     }
@@ -89,7 +91,7 @@ fn told_apart(node: &Node, all: &[Node], width: usize) -> String {
 }
 
 /// One line for each instance, and what is wrong with it.
-fn workloads(instances: &[Instance]) -> String {
+fn workloads(instances: &[InstanceView]) -> String {
     instances.iter().enumerate().fold(String::new(), |mut text, (row, instance)| {
         let heading = if row == 0 { "WORKLOADS" } else { "" };
         let standby = instance.standby.as_deref().unwrap_or("none");
@@ -115,7 +117,7 @@ fn workloads(instances: &[Instance]) -> String {
 }
 
 /// One line for each member, with its id and its addresses.
-pub(super) fn nodes(nodes: &[Node]) -> String {
+pub(super) fn nodes(nodes: &[NodeView]) -> String {
     let mut table = Table::new(&[
         ("NODE", 20),
         ("ID", 10),
@@ -157,8 +159,8 @@ fn counts(status: &Status) -> String {
     format!("{all} node{}: {}", if all == 1 { "" } else { "s" }, parts.join(", "))
 }
 
-fn sorted(nodes: &[Node]) -> Vec<&Node> {
-    let mut nodes: Vec<&Node> = nodes.iter().collect();
+fn sorted(nodes: &[NodeView]) -> Vec<&NodeView> {
+    let mut nodes: Vec<&NodeView> = nodes.iter().collect();
     nodes.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
     nodes
 }

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
+use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::log_files;
 use hedgerow_core::interface::io::ResolvedView;
 use hedgerow_core::trust::remote::Task;
@@ -13,7 +14,7 @@ use hedgerow_core::trust::remote::Task;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::schema::{Logs, Node, Status};
+use crate::output::Logs;
 use crate::{folder, remote, text, which};
 
 /// Shows the output of a service on the given board, or else on the board that runs it.
@@ -52,7 +53,7 @@ pub(crate) async fn logs(context: &Context, name: &ShortName, board: Option<&str
 }
 
 /// The board that has the newest output. None stands for this board.
-async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Option<Node>> {
+async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Option<NodeView>> {
     let status: Status = match context.client().get("/v1/status").await {
         Err(failure) if failure.exit == Exit::NoDaemon && left_here => {
             context
@@ -80,7 +81,7 @@ async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Optio
     which::board(context, &board).await.map(Some)
 }
 
-async fn fetch(context: &Context, name: &ShortName, board: &Node) -> Outcome<Vec<u8>> {
+async fn fetch(context: &Context, name: &ShortName, board: &NodeView) -> Outcome<Vec<u8>> {
     remote::fetch(context, board, Task::Logs(name.to_name())).await.map_err(|failure| {
         let why = match &*failure.code {
             "no-operator" => "only an operator's board can fetch it",

@@ -1,10 +1,12 @@
 //! `ps` and `resolve`: the services, and where they can be reached.
 
+use hedgerow::control::schema::{InstanceView, ResolvedView, Status};
+
 use crate::client::segment;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::schema::{Instance, Resolved, Status, active, copy};
+use crate::output::{active, copy};
 use crate::text::{Table, wrap};
 
 /// Lists every instance.
@@ -44,7 +46,7 @@ pub(crate) async fn resolve(context: &Context, name: &ShortName, port: Option<&s
             format!("`{name}` runs everywhere: connect to its published port on any board");
         return Err(Failure::new(Exit::NotFound, "everywhere", message));
     }
-    let mut resolved: Resolved = answer?;
+    let mut resolved: ResolvedView = answer?;
     let ports: Vec<&str> = resolved.endpoints.keys().map(String::as_str).collect();
     let listed = ports.join(", ");
     if let Some(port) = port {
@@ -64,7 +66,7 @@ pub(crate) async fn resolve(context: &Context, name: &ShortName, port: Option<&s
 const EPOCH_WIDTH: usize = 5;
 
 /// How clients reach a service that do not know which board runs it.
-pub(super) fn reach(instance: &Instance) -> Vec<String> {
+pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
     let ports = instance.published.iter().filter_map(|port| port.split_once('='));
     let ports: Vec<(&str, &str)> = ports.collect();
     let boards = if instance.is_everywhere() { "each board that runs it" } else { "every board" };
@@ -83,7 +85,7 @@ pub(super) fn reach(instance: &Instance) -> Vec<String> {
 
 /// Endpoints and reasons can be long, and users copy them. So they share the last column, which is wrapped
 /// and never cut.
-fn table(instances: &[Instance]) -> String {
+fn table(instances: &[InstanceView]) -> String {
     let mut table = Table::new(&[
         ("INSTANCE", 12),
         ("STATE", 8),
@@ -120,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_list_fits_the_screen_whatever_things_are_called() {
-        let text = table(&[Instance {
+        let text = table(&[InstanceView {
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-board-with-a-long-name".to_owned(),

@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use hedgerow::control::schema::Status;
 use hedgerow::net::Home;
 use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::store::StoreError;
@@ -19,7 +20,6 @@ use super::{At, archive, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::schema::Status;
 use crate::{folder, text};
 
 /// `hedgerow export`.

@@ -1,5 +1,6 @@
 //! `hedgerow ticket new`: makes a ticket that names boards that are up now.
 
+use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::{Home, random_seed};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::trust::effective_time::BUILD_UNIX;
@@ -11,7 +12,7 @@ use crate::args::RoleArg;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::Lifetime;
-use crate::schema::{NewTicket, Node, Status};
+use crate::output::NewTicket;
 use crate::text;
 
 /// Makes a ticket and prints the command that joins a board with it.
@@ -58,8 +59,8 @@ fn refuse_to_expire_at_birth(now: u64, lifetime: Lifetime) -> Outcome {
 
 /// This board, then those that accept connections from other networks, then others that are up. Only boards with an address.
 fn first_contacts(status: &Status) -> Outcome<List<Bootstrap, BOOTSTRAP_NODES_MAX>> {
-    let usable = |node: &&Node| node.state == "up" && !node.addresses.is_empty();
-    let mut nodes: Vec<&Node> = status.nodes.iter().filter(usable).collect();
+    let usable = |node: &&NodeView| node.state == "up" && !node.addresses.is_empty();
+    let mut nodes: Vec<&NodeView> = status.nodes.iter().filter(usable).collect();
     let reachable = &status.network.reachable;
     nodes.sort_by_key(|node| (!node.me, !reachable.contains(&node.node), node.path != "linked"));
     if nodes.is_empty() {

@@ -3,6 +3,7 @@
 //! The ticket does not need to be in the log: if it was made elsewhere, give its full id or the ticket
 //! itself. A board that this mesh has forgotten is named by its full id.
 
+use hedgerow::control::schema::Status;
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::{Digest16, NodeId, PublicKey};
 use hedgerow_core::base::signed::Signed;
@@ -12,7 +13,7 @@ use super::{log, now, root_key, same_mesh};
 use crate::args::RevokeArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::{Done, Status};
+use crate::output::Done;
 use crate::{text, which};
 
 /// Revokes a ticket or a key.

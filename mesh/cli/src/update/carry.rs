@@ -22,7 +22,7 @@ use super::repository::Location;
 use super::store::fault;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::schema::Done;
+use crate::output::Done;
 
 const FIRST_ROOT: &str = "1.root.json";
 const ENTRIES_MAX: usize = 8192;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex as Lock, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow::control::schema::ResolvedView;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::kv::EPOCH_HEADER;
-use crate::schema::Resolved;
 
 /// If a board takes longer, the next one is asked.
 const BOARD_WAIT: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ impl Guide {
     async fn ask(&self, home: &std::path::Path) -> Option<String> {
         let client = Client::new(home.to_owned(), String::new());
         let path = format!("/v1/resolve/{}", self.name);
-        let resolved = timeout(BOARD_WAIT, client.get::<Resolved>(&path)).await.ok()?.ok()?;
+        let resolved = timeout(BOARD_WAIT, client.get::<ResolvedView>(&path)).await.ok()?.ok()?;
         resolved.endpoints.into_values().next()
     }
 }

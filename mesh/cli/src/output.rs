@@ -1,17 +1,13 @@
-//! The schema of `-o json`: one struct for each answer.
+//! The output of `-o json` that the commands make themselves: one struct for each answer.
 //!
-//! The answers of a running board come from the library. Programs read all of this, so fields may be added but never
+//! The answers of a running board are in [`hedgerow::control::schema`]. Programs read all of this, so fields may be added but never
 //! renamed, and readers ignore fields that they do not know. Ids are in their text form (base32, lower case).
 
 mod service;
 
-pub(crate) use hedgerow::control::schema::{EventLine, Problem, Status, Version};
+use hedgerow::control::schema::Version;
 use hedgerow::orders::TicketEntry;
 use hedgerow_core::base::id::{MeshId, NodeId};
-pub(crate) use hedgerow_core::interface::io::{
-    InstanceView as Instance, MasterView as Master, NodeView as Node, ResolvedView as Resolved,
-    ViewState, WhyView as Why,
-};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::service::{Logs, Moved, active, copy};

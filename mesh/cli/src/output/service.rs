@@ -1,6 +1,6 @@
-//! The parts of the schema about services.
+//! The parts of the output about services.
 
-use hedgerow_core::interface::io::InstanceView;
+use hedgerow::control::schema::InstanceView;
 use hedgerow_core::service::drill::Drill;
 use serde::{Deserialize, Serialize};
 
