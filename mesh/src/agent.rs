@@ -99,6 +99,20 @@ pub struct Settings {
 pub struct ListenError {
     message: String,
     advice: &'static str,
+    wants_other_address: bool,
+    wants_no_mdns: bool,
+}
+
+impl ListenError {
+    /// Whether the advice is to listen on another address or port.
+    pub fn wants_other_address(&self) -> bool {
+        self.wants_other_address
+    }
+
+    /// Whether the advice is to switch mDNS off.
+    pub fn wants_no_mdns(&self) -> bool {
+        self.wants_no_mdns
+    }
 }
 
 /// A running node. Dropping it stops the node as a crash would: nothing is flushed.
@@ -310,6 +324,14 @@ fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> 
 
 impl From<SwarmError> for ListenError {
     fn from(error: SwarmError) -> Self {
-        Self { message: error.to_string(), advice: error.advice() }
+        Self {
+            message: error.to_string(),
+            advice: error.advice(),
+            wants_other_address: matches!(
+                error,
+                SwarmError::PortInUse { .. } | SwarmError::Listen { .. }
+            ),
+            wants_no_mdns: matches!(error, SwarmError::Mdns(_)),
+        }
     }
 }

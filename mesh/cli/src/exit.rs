@@ -4,11 +4,12 @@
 //! fault creates the [`Failure`], and its callers pass it on unchanged.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
+use std::io;
 use std::process::ExitCode;
 
 use hedgerow::error::{RunError, StartError};
-use hedgerow::net::HomeError;
+use hedgerow::net::{HomeError, JournalError};
 use hedgerow::orders;
 use hedgerow_core::node::RecoverError;
 use hedgerow_core::trust::ticket::TicketError;
@@ -128,16 +129,15 @@ impl Failure {
     }
 }
 
-/// The same advice with the flag of this program that carries it out.
-fn with_flag(message: &str) -> String {
-    const FLAGS: [(&str, &str); 4] = [
-        ("another folder", "--home"),
-        ("a writable folder", "--home"),
-        ("to listen on", "--listen"),
-        ("switch mDNS off", "--no-mdns"),
-    ];
-    let flag = FLAGS.iter().find(|(end, _)| message.ends_with(end));
-    flag.map_or_else(|| message.to_owned(), |(_, flag)| format!("{message} with {flag}"))
+/// The message of an error, and the flag of this program that carries out the advice at its end.
+fn with_flag(error: &impl Display, flag: Option<&str>) -> String {
+    flag.map_or_else(|| error.to_string(), |flag| format!("{error} with {flag}"))
+}
+
+/// `--home` if the advice for this error of a file is another folder.
+fn home_flag(error: &io::Error) -> Option<&'static str> {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+    matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem).then_some("--home")
 }
 
 impl From<HomeError> for Failure {
@@ -149,11 +149,15 @@ impl From<HomeError> for Failure {
 impl From<orders::Error> for Failure {
     fn from(error: orders::Error) -> Self {
         use orders::Error;
-        let mut message = error.to_string();
+        let mut flag = None;
         let exit = match &error {
             Error::File { what, path, source } => return folder::fault(what, path, source),
-            Error::Home(_) => {
-                message = with_flag(&message);
+            Error::Home(home) => {
+                flag = match home {
+                    HomeError::Locked(_) => Some("--home"),
+                    HomeError::Io { source, .. } => home_flag(source),
+                    _ => None,
+                };
                 Exit::Folder
             }
             Error::NoOperator { .. } | Error::DamagedCredential(_) => Exit::Folder,
@@ -168,7 +172,7 @@ impl From<orders::Error> for Failure {
             Error::Unreachable(_) => Exit::NoDaemon,
             _ => Exit::Failed,
         };
-        Self::new(exit, error.code().to_owned(), message)
+        Self::new(exit, error.code().to_owned(), with_flag(&error, flag))
     }
 }
 
@@ -186,7 +190,13 @@ impl From<TicketError> for Failure {
 
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
-        let message = with_flag(&error.to_string());
+        let flag = match &error {
+            StartError::Journal(JournalError::Io { source, .. }) => home_flag(source),
+            StartError::Listen(error) if error.wants_other_address() => Some("--listen"),
+            StartError::Listen(error) if error.wants_no_mdns() => Some("--no-mdns"),
+            _ => None,
+        };
+        let message = with_flag(&error, flag);
         match error {
             StartError::Home(error) => error.into(),
             StartError::Recording { .. } => Self::new(Exit::Folder, "recording", message),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use hedgerow::control::schema::Status;
+use hedgerow::control::schema::{Problem, Status};
 use hedgerow_core::base::id::NodeId;
 use rustix::process::{Pid, Signal};
 use serde::de::DeserializeOwned;
@@ -72,7 +72,7 @@ impl Board {
     /// Runs one command of this program with this board's folder and reads its JSON.
     ///
     /// # Errors
-    /// The command fails. The failure has its message.
+    /// The command fails. The failure has its code and its message.
     pub(super) async fn command<T: DeserializeOwned>(
         &self,
         words: &[&str],
@@ -88,9 +88,16 @@ impl Board {
         }
         let output = child.wait_with_output().await.map_err(fault)?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
+            let said = String::from_utf8_lossy(&output.stderr);
+            // Warnings come before the problem.
+            let problem = said.lines().rev().find_map(|line| serde_json::from_str(line).ok());
             let said = crate::text::clean(said.trim());
-            return Err(self.broken(&format!("`hedgerow {}` failed: {said}", words.join(" "))));
+            let mut failure =
+                self.broken(&format!("`hedgerow {}` failed: {said}", words.join(" ")));
+            if let Some(Problem { code, .. }) = problem {
+                failure.code = code.into();
+            }
+            return Err(failure);
         }
         serde_json::from_slice(&output.stdout)
             .map_err(|error| self.broken(&format!("`hedgerow {}`: {error}", words.join(" "))))

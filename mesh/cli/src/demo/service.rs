@@ -116,8 +116,7 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
     // On a busy computer, the master may change meanwhile, or the service starts later than `run` waits. An order
     // that was carried out may be repeated.
     while let Err(failure) = operator(&play.stage)?.command::<Value>(&["run", &path], "").await {
-        let passes = [r#""code":"unknown""#, r#""code":"not-running""#];
-        if !passes.iter().any(|code| failure.message.contains(code))
+        if !matches!(&*failure.code, "unknown" | "not-running")
             || since.start.elapsed() > since.patience
         {
             return Err(failure);
@@ -146,7 +145,7 @@ pub(super) async fn order_move(stage: &Stage) -> Outcome<Moved> {
     loop {
         let moved = operator(stage)?.command(&["failover", NAME], "").await;
         // The master may choose a better standby at any time, and refuses a move until that board has the state.
-        let is_early = |failure: &Failure| failure.message.contains(r#""code":"not-ready""#);
+        let is_early = |failure: &Failure| failure.code == "not-ready";
         if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > stage.bounds.fill() {
             return moved;
         }
