@@ -3,10 +3,10 @@
 //! To watch a board means to ask its own `/v1/status` until it gives the wanted answer. So each time is exact
 //! to one round of questions ([`Stage::round`]).
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, Permissions};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -88,10 +88,13 @@ impl Stage {
     /// # Errors
     /// The folder cannot be created.
     pub(super) fn new(args: &MeshArgs, seed: u64, apart: bool) -> Outcome<Self> {
-        let name = format!("hedgerow-demo-{}-{seed}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
-            let message = format!("cannot make {}: {error}; TMPDIR says where", path.display());
+        let prefix = format!("hedgerow-demo-{seed}-");
+        let private = Permissions::from_mode(0o700);
+        let made = tempfile::Builder::new().prefix(&prefix).permissions(private).tempdir();
+        // `Folder` removes it, after the processes in it have ended.
+        let path = made.map(tempfile::TempDir::keep).map_err(|error| {
+            let message =
+                format!("cannot make a folder for the boards: {error}; TMPDIR says where");
             Failure::new(Exit::Folder, "data-folder", message)
         })?;
         let preset = args.preset.preset().name;

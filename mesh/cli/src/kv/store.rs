@@ -202,49 +202,28 @@ fn checksum(body: &[u8]) -> [u8; 8] {
 mod tests {
     use super::*;
 
-    struct Place(PathBuf);
-
-    impl Place {
-        fn new(name: &str) -> Self {
-            let name = format!("hedgerow-kv-{name}-{}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            let _ = fs::remove_dir_all(&path);
-            Self(path)
-        }
-
-        fn log(&self) -> PathBuf {
-            self.0.join(FILE)
-        }
-    }
-
-    impl Drop for Place {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
-
     fn put(key: &str, value: &str) -> Change {
         Change::Put(key.to_owned(), value.as_bytes().to_vec())
     }
 
     #[test]
     fn a_torn_tail_is_cut_wherever_it_is_torn_and_nothing_before_it_is_lost() {
-        let place = Place::new("torn");
-        let (mut log, _) = Log::open(&place.0).unwrap();
+        let place = tempfile::tempdir().unwrap();
+        let (mut log, _) = Log::open(place.path()).unwrap();
         log.append(&[put("a", "1"), put("b", "2")]).unwrap();
         log.append(&[Change::Delete("a".to_owned())]).unwrap();
         drop(log);
-        let good = fs::read(place.log()).unwrap();
+        let good = fs::read(place.path().join(FILE)).unwrap();
         let last = record(&[put("c", "never"), put("e", "acknowledged")]).unwrap();
         for cut in 0..last.len() {
             for filler in [None, Some(0), Some(0xff)] {
                 let mut torn = [&good[..], &last[..cut]].concat();
                 torn.extend(filler.map_or(vec![], |byte| vec![byte; last.len() - cut]));
-                fs::write(place.log(), torn).unwrap();
-                let (mut log, map) = Log::open(&place.0).unwrap();
+                fs::write(place.path().join(FILE), torn).unwrap();
+                let (mut log, map) = Log::open(place.path()).unwrap();
                 assert_eq!((map.len(), map["b"].as_slice()), (1, &b"2"[..]), "{cut}");
                 log.append(&[put("d", "4")]).unwrap();
-                let (_, map) = Log::open(&place.0).unwrap();
+                let (_, map) = Log::open(place.path()).unwrap();
                 assert_eq!((map.len(), map["d"].as_slice()), (2, &b"4"[..]), "{cut}");
             }
         }
@@ -252,30 +231,30 @@ mod tests {
 
     #[test]
     fn damage_before_acknowledged_changes_is_told_and_not_cut() {
-        let place = Place::new("damage");
-        let (mut log, _) = Log::open(&place.0).unwrap();
+        let place = tempfile::tempdir().unwrap();
+        let (mut log, _) = Log::open(place.path()).unwrap();
         log.append(&[put("a", "1")]).unwrap();
         log.append(&[put("b", "2")]).unwrap();
-        let good = fs::read(place.log()).unwrap();
+        let good = fs::read(place.path().join(FILE)).unwrap();
         for at in 0..good.len() / 2 {
             let mut bad = good.clone();
             bad[at] ^= 0x40;
-            fs::write(place.log(), &bad).unwrap();
-            let error = Log::open(&place.0).unwrap_err();
+            fs::write(place.path().join(FILE), &bad).unwrap();
+            let error = Log::open(place.path()).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}");
-            assert_eq!(fs::read(place.log()).unwrap(), bad);
+            assert_eq!(fs::read(place.path().join(FILE)).unwrap(), bad);
         }
     }
 
     #[test]
     fn what_is_too_long_changes_nothing() {
-        let place = Place::new("long");
-        let (mut log, _) = Log::open(&place.0).unwrap();
+        let place = tempfile::tempdir().unwrap();
+        let (mut log, _) = Log::open(place.path()).unwrap();
         let (key, value) = ("k".repeat(KEY_BYTES_MAX), "v".repeat(VALUE_BYTES_MAX));
         assert!(log.append(&[put(&format!("{key}k"), "")]).is_err());
         assert!(log.append(&[put("k", &format!("{value}v"))]).is_err());
         assert!(log.append(&[]).is_err());
         log.append(&[put(&key, &value)]).unwrap();
-        assert_eq!(Log::open(&place.0).unwrap().1.len(), 1);
+        assert_eq!(Log::open(place.path()).unwrap().1.len(), 1);
     }
 }

@@ -198,8 +198,8 @@ mod tests {
 
     #[test]
     fn the_file_says_what_was_acknowledged_and_pauses_are_counted_to_the_end() {
-        let file = std::env::temp_dir().join(format!("hedgerow-ledger-{}", std::process::id()));
-        let ledger = Ledger::new(file.clone()).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let ledger = Ledger::new(folder.path().join("ledger")).unwrap();
         let from = unix_us();
         for count in 1..=100 {
             ledger.acknowledged(3, count, 1 + count / 50);
@@ -213,6 +213,5 @@ mod tests {
         assert_eq!(ledger.last_of(2).unwrap().count, 99);
         let acks = ledger.since(0);
         assert_eq!(ledger.close().unwrap(), acks);
-        fs::remove_file(file).unwrap();
     }
 }

@@ -55,7 +55,8 @@ fn gnu_tar_unpacks_exactly_the_state() {
     if Command::new("tar").arg("--version").output().is_err() {
         return eprintln!("SKIPPED: there is no `tar` on this computer");
     }
-    let home = std::env::temp_dir().join(format!("hedgerow-archive-{}", std::process::id()));
+    let folder = tempfile::tempdir().unwrap();
+    let home = folder.path();
     let [from, to] = ["from", "to"].map(|name| home.join(name));
     fs::create_dir_all(&to).unwrap();
     fs::create_dir_all(&from).unwrap();
@@ -72,5 +73,4 @@ fn gnu_tar_unpacks_exactly_the_state() {
     // A state is equal if its list is: content, names, links, owners, modes, times and attributes.
     assert_eq!(captured(&to, &mut chunks).entries, state.entries);
     assert_eq!(captured(&to, &mut chunks).hash(), state.hash());
-    fs::remove_dir_all(home).unwrap();
 }
