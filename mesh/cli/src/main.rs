@@ -28,6 +28,8 @@ mod names;
 mod output;
 #[cfg(test)]
 mod package;
+#[cfg(test)]
+mod reference;
 mod remote;
 mod see;
 mod service;
