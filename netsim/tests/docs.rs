@@ -1,4 +1,4 @@
-//! The code cites rules that the pages under `docs/` define, and the pages name scenarios. All of them exist.
+//! Everything that the manual and the code say of each other exists: rules, scenarios, links, pages and source files.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -18,7 +18,10 @@ fn texts(folder: &str, ext: &str) -> Vec<(PathBuf, String)> {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                let name = path.file_name().unwrap().to_string_lossy();
+                if name != "target" && !name.starts_with('.') {
+                    folders.push(path);
+                }
             } else if path.extension().is_some_and(|it| it == ext) {
                 let text = fs::read_to_string(&path).unwrap();
                 texts.push((path, text));
@@ -57,4 +60,87 @@ fn every_scenario_that_a_page_names_is_there() {
             assert!(!is_name || file.exists(), "{}: {scenario}", path.display());
         }
     }
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_a_heading() {
+    let mut broken = Vec::new();
+    for (path, text) in texts(".", "md") {
+        let links = prose(&text).flat_map(|line| line.split("](").skip(1));
+        for link in links.filter_map(|rest| rest.split(')').next()) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            if !link.contains("://") && !resolves(&target, anchor) {
+                broken.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn every_page_that_the_source_names_is_there() {
+    let mut missing = Vec::new();
+    for (path, text) in ["rs", "toml", "service"].into_iter().flat_map(|ext| texts(".", ext)) {
+        for word in paths(&text).filter(|word| word.starts_with("docs/")) {
+            let (file, anchor) = word.split_once('#').unwrap_or((word, ""));
+            if file.ends_with(".md") && !resolves(&root().join(file), anchor) {
+                missing.push(format!("{}: {word}", path.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "missing pages:\n{}", missing.join("\n"));
+}
+
+/// Only paths from the root of the repository are checked.
+#[test]
+fn every_source_file_that_a_page_names_is_there() {
+    let folders = ["mesh/", "replication/", "netsim/", "fuzz/", "examples/", "docs/", ".ci/"];
+    let mut missing = Vec::new();
+    for (path, text) in texts(".", "md") {
+        for word in paths(&text).filter(|word| folders.iter().any(|it| word.starts_with(it))) {
+            let file = word.split('#').next().unwrap();
+            // `FILE` stands for any file.
+            if !file.contains("FILE") && !root().join(file).exists() {
+                missing.push(format!("{}: {word}", path.display()));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "missing files:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn the_index_of_the_manual_lists_every_page() {
+    let docs = root().join("docs");
+    let index = fs::read_to_string(docs.join("README.md")).unwrap();
+    for (path, _) in texts("docs", "md") {
+        let page = path.strip_prefix(&docs).unwrap().to_str().unwrap();
+        assert!(page == "README.md" || index.contains(&format!("]({page})")), "{page}");
+    }
+}
+
+/// The lines of a page that are outside of its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    page.split("\n```").step_by(2).flat_map(str::lines)
+}
+
+/// The words of a text, with the characters of paths as letters.
+fn paths(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|c: char| !c.is_alphanumeric() && !"/._-#".contains(c));
+    words.map(|word| word.trim_end_matches('.'))
+}
+
+/// Whether the file exists, and has a heading with this anchor unless the anchor is empty.
+fn resolves(file: &Path, anchor: &str) -> bool {
+    if anchor.is_empty() {
+        return file.exists();
+    }
+    let page = fs::read_to_string(file).unwrap_or_default();
+    prose(&page).filter(|line| line.starts_with('#')).any(|heading| anchor_of(heading) == anchor)
+}
+
+/// The anchor that GitHub gives a heading.
+fn anchor_of(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
