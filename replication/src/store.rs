@@ -208,6 +208,21 @@ impl Store {
         shelf.read_manifest(&self.disk, *serial)
     }
 
+    /// The two states of a delta: the state `ckpt`, and the newest other state that the receiver has too. An
+    /// ancestor whose manifest cannot be read counts as missing.
+    #[doc(hidden)]
+    pub fn state_and_ancestor(
+        &self,
+        instance: &str,
+        ckpt: CkptId,
+        receiver_has: impl Fn(&ManifestHash) -> bool,
+    ) -> Result<(SealedManifest, Option<SealedManifest>), StoreError> {
+        let new = self.manifest(instance, ckpt)?;
+        let is_common = |state: &State| state.hash != new.hash() && receiver_has(&state.hash);
+        let common = self.states(instance).into_iter().rfind(is_common);
+        Ok((new, common.and_then(|state| self.manifest(instance, state.ckpt).ok())))
+    }
+
     /// The chunks of an instance, for deltas and restores. It keeps the packs that it reads open, so make one
     /// per job.
     pub fn chunks<'a>(&'a self, instance: &'a str) -> StoreChunks<'a> {

@@ -25,6 +25,10 @@ const FRAME_BYTES: usize = 64 << 10;
 const READ_BYTES_MAX: usize = 16 << 20;
 /// A literal of this length may gain by a prefix.
 const PREFIX_LITERAL_BYTES_MIN: usize = 16;
+/// [`Encoder::update_index_in_part`] reads so many old bytes for each changed byte, within these limits.
+const INDEXED_FOR_EACH_BYTE: u64 = 16;
+const INDEXED_BYTES_MIN: u64 = 1 << 20;
+const INDEXED_BYTES_MAX: u64 = 128 << 20;
 
 /// Makes the frames of one delta. It borrows nothing, so the store can do other work between two frames.
 ///
@@ -140,6 +144,20 @@ impl Encoder {
         }
     }
 
+    /// [`Encoder::update_index`] with the limit of a board. After a restart the index is empty. Each delta fills a
+    /// part of the index, so a small commit never waits until a large state is read.
+    #[doc(hidden)]
+    pub fn update_index_in_part(&self, index: &mut Index, chunks: &dyn ChunkSource) {
+        let bytes = self.head.new_bytes * INDEXED_FOR_EACH_BYTE;
+        self.update_index(index, chunks, bytes.clamp(INDEXED_BYTES_MIN, INDEXED_BYTES_MAX));
+    }
+
+    /// The number of chunks before the next frame.
+    #[doc(hidden)]
+    pub fn done(&self) -> u32 {
+        (self.next - self.first) as u32
+    }
+
     /// The next frame begins behind so many chunks: see [`DeltaReceiver::done`](super::DeltaReceiver::done).
     pub fn resume_at(&mut self, done: u32) {
         self.next = self.first + done.min(self.head.chunks()) as usize;
@@ -160,12 +178,25 @@ impl Encoder {
         chunks: &dyn ChunkSource,
         effort: Effort,
     ) -> Result<Vec<u8>, DeltaError> {
+        self.short_frame(index, chunks, effort, READ_BYTES_MAX)
+    }
+
+    /// Like [`Encoder::frame`], but the frame ends once it covers `new_bytes_max` of new chunks. So the small states
+    /// of a simulation have several frames.
+    #[doc(hidden)]
+    pub fn short_frame(
+        &mut self,
+        index: &mut Index,
+        chunks: &dyn ChunkSource,
+        effort: Effort,
+        new_bytes_max: usize,
+    ) -> Result<Vec<u8>, DeltaError> {
         let mut draft =
             Draft { steps: StepWriter::default(), gaps: Gaps::new(), replaced: BTreeMap::new() };
         let (mut number, mut read_bytes) = (self.next, 0);
         while number < self.row.chunks.len()
             && draft.steps.len_bytes() < self.plain_goal
-            && read_bytes < READ_BYTES_MAX
+            && read_bytes < new_bytes_max.clamp(1, READ_BYTES_MAX)
         {
             if let Some(kept) = self.kept(number) {
                 self.shift = self.row.start(kept.start) - self.row.start(number);
@@ -178,7 +209,7 @@ impl Encoder {
             }
         }
         let prefix = self.prefix(&mut draft, chunks, effort);
-        let place = ((self.next - self.first) as u32, (number - self.next) as u32);
+        let place = (self.done(), (number - self.next) as u32);
         let frame = frame::seal(&self.head, place, &draft.steps.columns, &prefix, effort)
             .map_err(DeltaError::Compress)?;
         let goal = draft.steps.len_bytes() as u64 * FRAME_BYTES as u64 / frame.len() as u64;

@@ -62,3 +62,17 @@ pub enum DeltaError {
     #[error(transparent)]
     Store(#[from] StoreError),
 }
+
+impl DeltaError {
+    /// Whether the receiver must ask for the whole state after this error of
+    /// [`DeltaReceiver::finish`](super::DeltaReceiver::finish). A damaged frame is fetched again, and a full disk has
+    /// no room for the whole state either.
+    #[doc(hidden)]
+    pub fn blames_old_state(&self) -> bool {
+        match self {
+            Self::Damaged { .. } => false,
+            Self::Store(error) => error.is_loss() || matches!(error, StoreError::Incomplete { .. }),
+            _ => true,
+        }
+    }
+}
