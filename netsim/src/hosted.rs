@@ -104,6 +104,10 @@ impl Simulation {
         plan.schedule.retain(|timed| {
             !matches!(timed.fault, faults::Fault::Restore { .. } | faults::Fault::Remove { .. })
         });
+        // Rot that is aimed at copies tests the store, and makes it likely that both boards lose a state.
+        plan.schedule.retain(|timed| {
+            timed.cue.is_none() || !matches!(timed.fault, faults::Fault::StoreRot { .. })
+        });
         Self::of(plan)
     }
 

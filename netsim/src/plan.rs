@@ -40,7 +40,8 @@ pub struct Plan {
     pub strangers: BTreeSet<BoardIndex>,
     /// Boards that relay messages to boards behind a NAT.
     pub relays: BTreeSet<BoardIndex>,
-    /// Boards that run an older release, which speaks the oldest wire version only.
+    /// Boards that run an older release, which speaks the oldest wire version only, and copies states in the
+    /// format of `hedgerow_replication::transfer`.
     pub older: BTreeSet<BoardIndex>,
     /// How long messages take.
     pub link: LinkLaw,

@@ -1,11 +1,11 @@
 //! The stores of one board.
 //!
-//! As in the real driver (`net/copies/shelf.rs` of the mesh), there is one store for each instance. It opens
+//! As in the real driver (its `StoreWorker`), there is one store for each instance. It opens
 //! at its first use and when the agent starts, and closes with the agent. When the agent ends during a write,
 //! a random draw decides how much was written. The world decides how long a transfer takes.
 //!
 //! There are two kinds of store, and all stores of a run are of one kind. `bytes` is the production store on
-//! a simulated disk. Its states are a few hundred real bytes each, so deltas, deduplication, compression,
+//! a simulated disk. Its states are about a thousand real bytes each, so deltas, deduplication, compression,
 //! verification and garbage collection all run. `names` only remembers which states exist. It costs nothing,
 //! so most random runs use it.
 
@@ -24,7 +24,7 @@ use hedgerow_replication::vfs::Loss;
 use hedgerow_replication::{ManifestHash, Transfer};
 use serde::{Deserialize, Serialize};
 
-use self::bytes::Bytes;
+pub(crate) use self::bytes::{Bytes, Frame, Sending};
 use self::names::Names;
 use crate::seed::{Purpose, Stream};
 use crate::service::{Found, Point};
@@ -62,7 +62,7 @@ pub enum Syncs {
     Names,
 }
 
-/// A state on its way to another board.
+/// A whole state on its way: in the format of older boards, or as a name.
 #[derive(Debug)]
 pub enum Packed {
     /// Its bytes.
@@ -101,6 +101,9 @@ trait Shelf: Debug {
     }
     fn is_damaged(&self) -> bool {
         false
+    }
+    fn production(&mut self) -> Option<&mut Bytes> {
+        None
     }
 }
 
@@ -269,7 +272,19 @@ impl Shelves {
         self.shelf(instance).wants()
     }
 
-    /// Packs a state as the difference to the newest state that both sides have.
+    /// The production store of an instance, which sends and receives deltas. `None` for stores of names.
+    pub(crate) fn production(&mut self, instance: &Instance) -> Option<&mut Bytes> {
+        self.shelf(instance).production()
+    }
+
+    /// No board may fetch this instance, so its index of moved content is freed.
+    pub(crate) fn stop_serving(&mut self, instance: &Instance) {
+        if let Some(store) = self.shelves.get_mut(instance).and_then(|shelf| shelf.production()) {
+            store.drop_index();
+        }
+    }
+
+    /// Packs a state in the format of older boards, as the difference to the newest state that both sides have.
     ///
     /// # Errors
     /// The state is not here, or is damaged.

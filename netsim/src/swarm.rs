@@ -14,9 +14,13 @@
 //!
 //! Two of five seeds have faults that begin when a board does something (`cued`).
 //!
+//! One of eight seeds has the production store. Some of these have older boards, and all have faults that begin
+//! while a state is copied (`copies`).
+//!
 //! [`Schedule::Chaos`] has ten minutes with all kinds of faults, one every 0.1 to 12 s, with services in
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
 
+mod copies;
 mod cued;
 mod relays;
 mod rough;
@@ -140,6 +144,7 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     join_storm(&mut plan, heal_at);
     cued::add(&mut plan, heal_at, family);
     cued::add_duels(&mut plan, heal_at, family);
+    copies::add(&mut plan, heal_at);
     if family == Schedule::Swarm {
         relays::add(&mut plan, heal_at);
     }

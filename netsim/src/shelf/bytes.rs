@@ -1,10 +1,15 @@
 //! The production store of one instance on one board, on a disk of its own.
+//!
+//! [`delta`] copies states between boards of the present release. This file has the format of older boards.
+
+mod delta;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::delta::{DeltaReceiver, Index};
 use hedgerow_replication::manifest::{ManifestBuilder, Meta};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;
@@ -13,8 +18,9 @@ use hedgerow_replication::{
     Ancestor, CkptId, Layer, ManifestHash, Receiver, Store, StoreConfig, Transfer,
 };
 
+pub(crate) use self::delta::{Frame, Sending};
 use super::{Packed, Shelf, Syncs, content};
-use crate::seed::Stream;
+use crate::seed::{Purpose, Stream};
 use crate::service::{Found, Point};
 
 /// The name of the only instance in each store.
@@ -30,23 +36,36 @@ const FLIPS: u64 = 4;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Bytes {
+pub(crate) struct Bytes {
     disk: MemVfs,
     store: Option<Store>,
     /// The complete states, as far as the agent knows.
     listed: BTreeSet<CheckpointId>,
     /// A capture that waits for the disk.
     capturing: Option<(CheckpointId, Point)>,
-    /// A transfer that waits for the disk.
-    receiving: Option<Receiver>,
+    /// A state that is arriving, or waits for the disk.
+    receiving: Option<Receiving>,
+    /// Finds moved content for the deltas of the current process.
+    index: Index,
+    /// Random draws for the effort and the length of frames.
+    draws: Stream,
+    /// See [`Bytes::failed_deltas`].
+    failed_deltas: u32,
     /// The last capture of the current process.
     previous: Option<ManifestHash>,
-    /// The last transfer did not fit the state that it started from, so the next one must be complete.
+    /// A copy did not fit the state that it started from, so whole states are fetched until one is stored.
     without_ancestor: bool,
     /// A sync has failed. The store writes nothing until it is opened again.
     stopped: bool,
     /// Bits of the store have flipped.
     rotten: bool,
+}
+
+/// The receiver of a state, in either format.
+#[derive(Debug)]
+enum Receiving {
+    Frames(DeltaReceiver),
+    Segments(Receiver),
 }
 
 impl Bytes {
@@ -58,6 +77,9 @@ impl Bytes {
             listed: BTreeSet::new(),
             capturing: None,
             receiving: None,
+            index: Index::default(),
+            draws: Stream::new(seed, Purpose::Platter, 0, 1),
+            failed_deltas: 0,
             previous: None,
             without_ancestor: false,
             stopped: false,
@@ -86,29 +108,45 @@ impl Bytes {
     }
 
     /// The store. Opens it if necessary.
-    fn store(&mut self) -> Result<&mut Store, TransferError> {
+    fn store(&mut self) -> Result<&mut Store, StoreError> {
+        self.store_and_index().map(|(store, _)| store)
+    }
+
+    fn store_and_index(&mut self) -> Result<(&mut Store, &mut Index), StoreError> {
         let store = match self.store.take() {
             Some(store) => store,
             None => Store::open(Arc::new(self.disk.clone()), StoreConfig::default())?,
         };
-        Ok(self.store.insert(store))
+        Ok((self.store.insert(store), &mut self.index))
+    }
+
+    fn note<T>(&mut self, done: Result<T, impl Into<TransferError>>) -> Result<T, TransferError> {
+        let done = done.map_err(Into::into);
+        self.note_store(match &done {
+            Err(TransferError::Store(error)) => Some(error),
+            _ => None,
+        });
+        done
     }
 
     /// Records what the store holds after an action, and whether it has stopped.
-    fn note<T>(&mut self, done: Result<T, TransferError>) -> Result<T, TransferError> {
+    fn note_store(&mut self, error: Option<&StoreError>) {
         if let Some(store) = &self.store {
             let states = store.states(SHELF);
             self.listed = states.iter().map(|state| named(state.ckpt)).collect();
         }
-        if let Err(TransferError::Store(error)) = &done {
+        if let Some(error) = error {
             let failed = matches!(error, StoreError::Io { doing: "sync", .. });
             self.stopped |= failed || matches!(error, StoreError::Stopped);
         }
-        done
     }
 }
 
 impl Shelf for Bytes {
+    fn production(&mut self) -> Option<&mut Bytes> {
+        Some(self)
+    }
+
     fn set_full(&self, full: bool) {
         self.disk.set_capacity_bytes(if full { 0 } else { u64::MAX });
     }
@@ -149,11 +187,14 @@ impl Shelf for Bytes {
         if let Some((id, point)) = self.capturing.take() {
             let _ = self.write(id, point);
         }
-        if let (Some(mut receiver), Some(store)) = (self.receiving.take(), &mut self.store) {
-            let _ = receiver.finish(store);
+        match (self.receiving.take(), &mut self.store) {
+            (Some(Receiving::Frames(receiver)), Some(store)) => _ = receiver.finish(store),
+            (Some(Receiving::Segments(mut receiver)), Some(store)) => _ = receiver.finish(store),
+            _ => {}
         }
         (self.store, self.previous, self.without_ancestor) = (None, None, false);
-        self.stopped = false;
+        (self.stopped, self.failed_deltas) = (false, 0);
+        self.drop_index();
         self.disk.crash(Loss::Nothing);
     }
 
@@ -168,7 +209,7 @@ impl Shelf for Bytes {
             for _ in 0..FLIPS {
                 let (byte, bit) = (draws.below(found.len_bytes.max(1)), draws.below(8) as u8);
                 self.disk.flip_bit(&format!("{SHELF}/{}", found.name), byte, bit);
-                self.rotten = true;
+                (self.rotten, self.failed_deltas) = (true, 0);
             }
         }
     }
@@ -210,29 +251,25 @@ impl Shelf for Bytes {
 
     fn keep(&mut self, states: &[CheckpointId]) -> Result<(), TransferError> {
         let pinned: Vec<CkptId> = states.iter().map(|id| ckpt(*id)).collect();
-        let kept = self.store().and_then(|store| Ok(store.gc(SHELF, &pinned).map(drop)?));
+        let kept = self.store().and_then(|store| store.gc(SHELF, &pinned).map(drop));
         self.note(kept)
     }
 
     fn forget(&mut self) -> Result<(), TransferError> {
-        let forgotten = self.store().and_then(|store| Ok(store.forget(SHELF)?));
+        let forgotten = self.store().and_then(|store| store.forget(SHELF));
         self.note(forgotten)
     }
 
     fn wants(&mut self) -> Vec<ManifestHash> {
-        let without = std::mem::take(&mut self.without_ancestor);
+        let without = self.without_ancestor;
         let states = self.store().map(|store| store.states(SHELF)).unwrap_or_default();
         if without { Vec::new() } else { states.iter().map(|state| state.hash).collect() }
     }
 
     fn pack(&mut self, id: CheckpointId, theirs: &[ManifestHash]) -> Result<Packed, TransferError> {
         let store = self.store()?;
-        let state = store.manifest(SHELF, ckpt(id))?;
-        let states = store.states(SHELF);
-        let is_common =
-            |hash: &ManifestHash| *hash != state.hash() && theirs.iter().any(|t| t == hash);
-        let common = states.iter().rev().find(|state| is_common(&state.hash));
-        let old = common.and_then(|state| store.manifest(SHELF, state.ckpt).ok());
+        let (state, old) =
+            store.state_and_ancestor(SHELF, ckpt(id), |hash| theirs.contains(hash))?;
         let chunks = store.chunks(SHELF);
         let ancestor = old.as_ref().map(|manifest| Ancestor { manifest, chunks: &chunks });
         let packed = match Transfer::encode(&state, &chunks, ancestor, LEVEL) {
@@ -247,7 +284,7 @@ impl Shelf for Bytes {
 
     fn condemn(&mut self, id: CheckpointId) -> Result<Vec<CheckpointId>, TransferError> {
         self.previous = None;
-        let lost = self.store().and_then(|store| Ok(store.condemn(SHELF, ckpt(id))?));
+        let lost = self.store().and_then(|store| store.condemn(SHELF, ckpt(id)));
         Ok(self.note(lost)?.into_iter().map(named).collect())
     }
 
@@ -257,36 +294,35 @@ impl Shelf for Bytes {
             return Err(TransferError::Header { why: "it is of another kind of store" });
         };
         let header = packed.header.bytes();
-        let opened = self.store().and_then(|store| Receiver::open(store, SHELF, header));
+        let opened = Receiver::open(self.store()?, SHELF, header);
         self.without_ancestor |= matches!(opened, Err(TransferError::AncestorMissing { .. }));
         let received = opened.and_then(|mut receiver| {
             let missing: Vec<u32> = receiver.missing().collect();
             for index in missing.into_iter().take(count) {
                 receiver.accept(index, &packed.segments[index as usize])?;
             }
-            self.receiving = Some(receiver);
+            self.receiving = Some(Receiving::Segments(receiver));
             Ok(())
         });
         self.note(received)
     }
 
     fn finish(&mut self) -> Result<(), TransferError> {
-        let Some(mut receiver) = self.receiving.take() else {
+        let Some(Receiving::Segments(mut receiver)) = self.receiving.take() else {
             return Err(TransferError::Unfinished { missing: 0 });
         };
-        let finished = self.store().and_then(|store| match receiver.finish(store) {
-            Ok(_durable) => Ok(()),
+        let store = self.store()?;
+        let finished = receiver.finish(store).map(drop);
+        match finished {
+            Ok(()) => (self.without_ancestor, self.failed_deltas) = (false, 0),
             // A segment that this disk has damaged is fetched again.
-            Err(error @ TransferError::CorruptSegment { .. }) => Err(error),
+            Err(TransferError::CorruptSegment { .. }) => {}
             // The next attempt cannot use the received data, and should not use the same ancestor.
-            Err(error) => {
+            Err(_) => {
                 let _ = receiver.abandon(store);
-                Err(error)
+                self.without_ancestor = true;
             }
-        });
-        self.without_ancestor |= finished
-            .as_ref()
-            .is_err_and(|error| !matches!(error, TransferError::CorruptSegment { .. }));
+        }
         self.note(finished)
     }
 }

@@ -1,8 +1,14 @@
 //! The content of states, as bytes. It depends only on the point that a state stands for.
 //!
-//! One file never changes, so its chunk is found again each time. In the other file a few bytes change
-//! between two states of one run, so the file is sent as a delta. A reader compares every byte: only the
-//! exact content of a point is a state.
+//! Each file needs another part of the delta format. A reader compares every byte: only the exact content of a
+//! point is a state.
+//!
+//! | file | between two states of one run | in a delta |
+//! |---|---|---|
+//! | `counters` | all numbers grow by the same amount | differences |
+//! | `log` | old lines go, new lines come, and the others move | copies that the index finds; literals with a prefix |
+//! | `program` | nothing changes | a kept chunk |
+//! | `writes` | a few bytes change | copies from the same place |
 
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::manifest::Manifest;
@@ -17,10 +23,24 @@ const PROGRAM: &str = "program";
 const PROGRAM_BYTES: usize = 96;
 /// The number of bytes after these two numbers, which depend on the run.
 const RUN_BYTES: usize = 180;
+const COUNTERS: u64 = 12;
+const LOG_LINES: u64 = 24;
+/// The log gets a line after this many writes.
+const WRITES_PER_LINE: u64 = 4;
+/// The length of a counter with its key, and of a line of the log.
+const RECORD_BYTES: u64 = 16;
+/// The length of all files of a state.
+pub(super) const STATE_BYTES: u64 =
+    (COUNTERS + LOG_LINES) * RECORD_BYTES + (PROGRAM_BYTES + 4 + 8 + RUN_BYTES) as u64;
 
 /// The files of a state, ascending by path.
-pub(super) fn files(point: Point) -> [(RelPath, Vec<u8>); 2] {
-    [(path(PROGRAM), vec![0x48; PROGRAM_BYTES]), (path(WRITES), writes(point))]
+pub(super) fn files(point: Point) -> [(RelPath, Vec<u8>); 4] {
+    [
+        (path("counters"), counters(point)),
+        (path("log"), log(point)),
+        (path(PROGRAM), vec![0x48; PROGRAM_BYTES]),
+        (path(WRITES), writes(point)),
+    ]
 }
 
 /// Finds out which point a stored state stands for.
@@ -41,6 +61,25 @@ pub(super) fn read(state: &Manifest, chunks: &dyn ChunkSource) -> Found {
         Some(point) => Found::State(point),
         None => Found::OtherBytes,
     }
+}
+
+fn counters(point: Point) -> Vec<u8> {
+    let counter = |number: u64| {
+        let key = scramble(number);
+        [key.to_le_bytes(), scramble(key).wrapping_add(point.writes).to_le_bytes()]
+    };
+    (0..COUNTERS).map(counter).collect::<Vec<_>>().concat().concat()
+}
+
+fn log(point: Point) -> Vec<u8> {
+    let first = point.writes / WRITES_PER_LINE;
+    let line = |number: u64| format!("order {:09x}\n", scramble(number) >> 28);
+    (first..first + LOG_LINES).map(line).collect::<String>().into_bytes()
+}
+
+/// Bits that look random, and differ for each number.
+fn scramble(number: u64) -> u64 {
+    number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 fn writes(point: Point) -> Vec<u8> {

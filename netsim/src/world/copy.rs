@@ -5,6 +5,11 @@
 //! written and synced. To fetch a state, a board says what it already has, and the other side packs the rest.
 //! The board receives it, then verifies and syncs it. A capture also syncs the folder, so a service that
 //! continues there after a power cut finds at least the captured state.
+//!
+//! Between boards of the present release a state travels as a delta, frame by frame ([`delta`]). If one of the
+//! boards is older, or the stores keep only names, the state is packed and received as a whole.
+
+mod delta;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
@@ -16,6 +21,7 @@ use hedgerow_replication::ManifestHash;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;
 
+use self::delta::Flow;
 use super::World;
 use super::task::Task;
 use crate::board::Wake;
@@ -51,6 +57,8 @@ enum Stage {
     Asks(Vec<ManifestHash>),
     /// The state arrives in pieces, because the rate may change on the way.
     Arrives(Packed),
+    /// The head or the next frame of a delta arrives, also in pieces.
+    Flows(Box<Flow>),
     /// The disk has synced the state.
     Synced,
     /// The state was there before.
@@ -181,7 +189,11 @@ impl World {
     }
 
     pub(super) fn serve(&mut self, board: BoardIndex, instance: Instance, to: Vec<NodeId>) {
-        self.board(board).host.serves.insert(instance, to);
+        let host = &mut self.board(board).host;
+        if to.is_empty() {
+            host.store.stop_serving(&instance);
+        }
+        host.serves.insert(instance, to);
     }
 
     pub(super) fn keep(
@@ -245,11 +257,12 @@ impl World {
         }
         match fetch.stage {
             Stage::There => return self.fetch_ends(fetch, Ok(())),
+            Stage::Synced if self.uses_deltas(&fetch) => return self.finish_delta(fetch),
             Stage::Synced => {
                 let finished = self.board(board).host.store.finish(&fetch.instance);
                 return self.fetch_ends(fetch, finished.map_err(Failure::Own));
             }
-            Stage::Asks(_) | Stage::Arrives(_) => {}
+            Stage::Asks(_) | Stage::Arrives(_) | Stage::Flows(_) => {}
         }
         let cut = self.net.is_barred(board, peer);
         let paused = self.net.paused[usize::from(peer)] || self.net.paused[usize::from(board)];
@@ -273,10 +286,15 @@ impl World {
         let Fetch { stage, peer_process, .. } = fetch;
         let fetch = Fetch { stage: Stage::Synced, ..fetch };
         match stage {
-            Stage::Asks(theirs) => self.pack(Fetch { peer_process: process, ..fetch }, &theirs),
-            Stage::Arrives(packed) if fetch.left > 0 && process == peer_process => {
-                self.carry(Fetch { stage: Stage::Arrives(packed), ..fetch }, 0);
+            Stage::Asks(theirs) if self.uses_deltas(&fetch) => {
+                self.send_head(Fetch { peer_process: process, ..fetch }, &theirs);
             }
+            Stage::Asks(theirs) => self.pack(Fetch { peer_process: process, ..fetch }, &theirs),
+            Stage::Arrives(_) | Stage::Flows(_) if fetch.left > 0 && process == peer_process => {
+                self.carry(Fetch { stage, ..fetch }, 0);
+            }
+            Stage::Flows(flow) if process == peer_process => self.flow(fetch, flow),
+            Stage::Flows(_) => self.fetch_refused(fetch, "the connection broke"),
             Stage::Arrives(packed) => self.unpack(fetch, &packed, process == peer_process),
             Stage::Synced | Stage::There => {}
         }
@@ -288,11 +306,7 @@ impl World {
         let packed = self.board(peer).host.store.pack(&fetch.instance, fetch.id, theirs);
         let packed = match packed {
             Ok(packed) => packed,
-            Err(error) => {
-                self.feel_store(peer, &error);
-                self.condemn(peer, &fetch.instance, fetch.id, &error);
-                return self.fetch_ends(fetch, Err(Failure::Refused(error.to_string())));
-            }
+            Err(error) => return self.not_packed(fetch, &error),
         };
         let left = self.bytes_of(&fetch.instance);
         let crossing = self.crossing(peer, board);
@@ -314,17 +328,13 @@ impl World {
         self.later(self.now + crossing + piece, Task::Fetch(Box::new(Fetch { left, ..fetch })));
     }
 
-    /// A state could not be packed. If the state cannot be read, the node is told.
-    fn condemn(
-        &mut self,
-        board: BoardIndex,
-        instance: &Instance,
-        id: CheckpointId,
-        error: &TransferError,
-    ) {
+    /// The other board could not pack the state. If the state cannot be read, the node of that board is told.
+    fn not_packed(&mut self, fetch: Fetch, error: &TransferError) {
+        self.feel_store(fetch.peer, error);
         if matches!(error, TransferError::Store(error) if error.is_loss()) {
-            self.forget_unreadable(board, instance, id);
+            self.forget_unreadable(fetch.peer, &fetch.instance, fetch.id);
         }
+        self.fetch_refused(fetch, &error.to_string());
     }
 
     /// Forgets a state that cannot be read, and tells the node. Otherwise the node would offer the state, or
@@ -335,7 +345,9 @@ impl World {
         instance: &Instance,
         id: CheckpointId,
     ) {
-        if let Ok(lost) = self.board(board).host.store.condemn(instance, id) {
+        if let Ok(lost) = self.board(board).host.store.condemn(instance, id)
+            && !lost.is_empty()
+        {
             let states = List::capped(lost.into_iter().rev());
             let input = Input::Spoilt { instance: instance.clone(), states };
             self.wake(board, Wake::Input(Box::new(input)));

@@ -1,7 +1,7 @@
 //! The rules that the world itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 24] = [
+pub const RULES: [(&str, &str); 26] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -55,4 +55,13 @@ pub const RULES: [(&str, &str); 24] = [
     ),
     ("one-capture-at-a-time", "Only one state of a service is captured at a time."),
     ("names-of-states-are-unique", "No two states of a service have the same name."),
+    (
+        "deltas-give-their-state",
+        "A delta whose frames and old state are undamaged gives exactly the state that it names.",
+    ),
+    (
+        "copies-recover-from-damage",
+        "After bits have flipped in the store of a receiver, at most two deltas fail before a \
+         state arrives.",
+    ),
 ];

@@ -1,0 +1,150 @@
+//! A state travels as a delta, frame by frame, as between two real boards of the present release.
+//!
+//! The sender makes the first frame and sends the head. A delta of one frame goes with its head. Otherwise the
+//! receiver first says how many chunks it has from an earlier attempt, and the sender goes on there. Each frame
+//! is made and stored at its own time, so captures, removals and faults happen between two frames.
+
+use hedgerow_replication::ManifestHash;
+use hedgerow_replication::delta::DeltaError;
+
+use super::{Failure, Fetch, PATIENCE, Stage};
+use crate::faults::Fault;
+use crate::queue::BoardIndex;
+use crate::shelf::{Bytes, Frame, Sending, States};
+use crate::time::Nanos;
+use crate::world::World;
+use crate::world::task::Task;
+
+/// After bits have flipped, one attempt may fail on a stored frame and one on the old state. The third attempt
+/// brings the whole state.
+const FAILED_DELTAS_MAX: u32 = 2;
+
+/// A delta between two of its steps.
+#[derive(Debug)]
+pub(super) struct Flow {
+    sending: Sending,
+    /// The head, until it has arrived.
+    head: Option<Vec<u8>>,
+    frame: Frame,
+}
+
+impl World {
+    /// Whether both boards know deltas. An older board gets and sends states in its own format.
+    pub(super) fn uses_deltas(&self, fetch: &Fetch) -> bool {
+        let is_older = |board: BoardIndex| self.boards[usize::from(board)].is_older;
+        self.plan.states == States::Bytes && !is_older(fetch.board) && !is_older(fetch.peer)
+    }
+
+    /// The other board begins the delta, and sends its head.
+    pub(super) fn send_head(&mut self, fetch: Fetch, theirs: &[ManifestHash]) {
+        let link_bytes = self.bytes_of(&fetch.instance);
+        let store = self.store_of(fetch.peer, &fetch);
+        let begun = store.begin_delta(fetch.id, theirs, link_bytes).and_then(|mut sending| {
+            let frame = store.next_frame(&mut sending)?;
+            Ok(Flow { head: Some(sending.head()), sending, frame })
+        });
+        let flow = match begun {
+            Ok(flow) => flow,
+            Err(error) => return self.not_sent(fetch, error),
+        };
+        let left = if flow.sending.is_done() { flow.frame.link_bytes } else { 0 };
+        let crossing = self.crossing(fetch.peer, fetch.board);
+        self.carry(Fetch { stage: Stage::Flows(Box::new(flow)), left, ..fetch }, crossing);
+    }
+
+    /// The head or a frame has arrived.
+    pub(super) fn flow(&mut self, mut fetch: Fetch, mut flow: Box<Flow>) {
+        let (board, peer) = (fetch.board, fetch.peer);
+        fetch.gives_up = self.now + PATIENCE;
+        if let Some(head) = flow.head.take() {
+            let all = flow.sending.is_done();
+            let done = match self.store_of(board, &fetch).open_delta(&head, all) {
+                Ok(done) => done,
+                Err(error) => return self.not_received(fetch, error),
+            };
+            if !all {
+                let round_trip = self.crossing(board, peer) + self.crossing(peer, board);
+                if done == 0 {
+                    return self.send_frame(fetch, flow, round_trip);
+                }
+                flow.sending.resume_at(done);
+                return self.send_next_frame(fetch, flow, round_trip);
+            }
+        }
+        match self.store_of(board, &fetch).accept_frame(&flow.frame.bytes) {
+            Ok(true) => {
+                let takes = self.fsync_of_state(board);
+                self.later(self.now + takes, Task::Fetch(Box::new(fetch)));
+            }
+            Ok(false) => self.send_next_frame(fetch, flow, 0),
+            // The network changes no byte, so the frame does not fit its place.
+            Err(error @ DeltaError::Damaged { .. }) => self.faulty_delta(fetch, &error),
+            Err(error) => self.not_received(fetch, error),
+        }
+    }
+
+    /// The disk has synced the state that the frames describe.
+    pub(super) fn finish_delta(&mut self, fetch: Fetch) {
+        let (board, instance) = (fetch.board, &fetch.instance);
+        let store = self.store_of(board, &fetch);
+        let Err(error) = store.finish_delta() else { return self.fetch_ends(fetch, Ok(())) };
+        let failed = store.failed_deltas();
+        if failed > FAILED_DELTAS_MAX {
+            let text =
+                format!("fails {failed} times in a row to get a state of {instance}: {error}");
+            self.find("copies-recover-from-damage", Some(board), text);
+        }
+        let newest = self.board(board).host.store.ids(instance).next_back();
+        if let Some(newest) = newest.filter(|_| error.blames_old_state()) {
+            self.forget_unreadable(board, instance, newest);
+        }
+        self.not_received(fetch, error);
+    }
+
+    fn send_next_frame(&mut self, fetch: Fetch, mut flow: Box<Flow>, crossing: Nanos) {
+        match self.store_of(fetch.peer, &fetch).next_frame(&mut flow.sending) {
+            Ok(frame) => flow.frame = frame,
+            Err(error) => return self.not_sent(fetch, error),
+        }
+        self.send_frame(fetch, flow, crossing);
+    }
+
+    fn send_frame(&mut self, fetch: Fetch, flow: Box<Flow>, crossing: Nanos) {
+        let left = flow.frame.link_bytes;
+        self.carry(Fetch { stage: Stage::Flows(flow), left, ..fetch }, crossing);
+    }
+
+    fn not_sent(&mut self, fetch: Fetch, error: DeltaError) {
+        match error {
+            DeltaError::Store(error) => self.not_packed(fetch, &error.into()),
+            error => self.faulty_delta(fetch, &error),
+        }
+    }
+
+    fn not_received(&mut self, fetch: Fetch, error: DeltaError) {
+        match error {
+            DeltaError::Store(error) => self.fetch_ends(fetch, Err(Failure::Own(error.into()))),
+            DeltaError::Damaged { .. } => {
+                self.feel(|fault| *fault == Fault::StoreRot { node: fetch.board });
+                self.fetch_refused(fetch, &error.to_string());
+            }
+            DeltaError::AncestorMissing { .. } | DeltaError::Unfinished { .. } => {
+                self.fetch_refused(fetch, &error.to_string());
+            }
+            error => self.faulty_delta(fetch, &error),
+        }
+    }
+
+    /// No fault of a disk or of the network explains this error. Boards would hide it: they fetch the whole state.
+    fn faulty_delta(&mut self, fetch: Fetch, error: &DeltaError) {
+        let text =
+            format!("gets a faulty delta of {} from n{}: {error}", fetch.instance, fetch.peer);
+        self.find("deltas-give-their-state", Some(fetch.board), text);
+        self.fetch_refused(fetch, &error.to_string());
+    }
+
+    fn store_of(&mut self, board: BoardIndex, fetch: &Fetch) -> &mut Bytes {
+        let store = self.board(board).host.store.production(&fetch.instance);
+        store.expect("only runs with the production store use deltas")
+    }
+}
