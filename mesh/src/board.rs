@@ -4,5 +4,13 @@ pub(crate) mod facts;
 pub(crate) mod faults;
 pub(crate) mod home;
 pub(crate) mod journal;
+#[cfg_attr(
+    not(feature = "orders"),
+    expect(unreachable_pub, reason = "`orders` publishes its types")
+)]
 pub(crate) mod operator;
+#[cfg_attr(
+    not(feature = "orders"),
+    expect(unreachable_pub, reason = "`orders` publishes its types")
+)]
 pub(crate) mod tickets;

@@ -7,8 +7,7 @@ use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use hedgerow::net::Home;
 use hedgerow::orders::Operator;
-use hedgerow_core::trust::ticket::Role;
-use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
+use hedgerow_core::trust::ticket::{Role, TICKET_TEXT_BYTES_MAX, Ticket, TicketBody};
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};

@@ -50,7 +50,7 @@ pub(super) async fn push(
     if !is_first && is_anchor && Home::open(&context.home)?.key_path(KeyFile::Operator).exists() {
         // The signatures count without an operator.
         if let Err(failure) = context.orders().announce(Statement::Anchor(root)).await {
-            context.note(&format!("New boards may not learn of this repository: {}", failure));
+            context.note(&format!("New boards may not learn of this repository: {failure}"));
         }
     }
     let status = give(context, files, contents).await?;
