@@ -14,7 +14,8 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::io::{AsyncRead, ReadBuf, join};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 /// So much of the beginning of an answer is kept, bytes.
 const HEAD_BYTES_MAX: usize = 1024;
@@ -51,7 +52,8 @@ pub(super) async fn get(mut stream: TcpStream, port: u16, path: &str) -> Result<
         .header(CONNECTION, "close")
         .body(String::new())?;
     let (reader, writer) = stream.split();
-    let mut reader = Recorder { reader, head: Vec::new() };
+    let (on_line, first_line) = oneshot::channel();
+    let mut reader = Recorder { reader, head: Vec::new(), on_line: Some(on_line) };
     let io = TokioIo::new(join(&mut reader, writer));
     let (mut sender, connection) =
         http1::Builder::new().title_case_headers(true).handshake(io).await?;
@@ -61,9 +63,16 @@ pub(super) async fn get(mut stream: TcpStream, port: u16, path: &str) -> Result<
         let _ = timeout(BODY_WAIT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
         Ok(())
     });
+    // A script may print one line and then wait for the client to close. hyper would wait for the rest of the head.
+    let only_a_line = async {
+        let head = first_line.await.ok()?;
+        sleep(BODY_WAIT).await;
+        Some(check_first_line(&head))
+    };
     let result = tokio::select! {
         result = &mut answer => result,
         _ = connection => answer.await,
+        Some(result) = only_a_line => result,
     };
     match result {
         Err(HttpError::Connection(_)) if !reader.head.is_empty() => check_first_line(&reader.head),
@@ -96,6 +105,8 @@ fn check_first_line(head: &[u8]) -> Result<(), HttpError> {
 struct Recorder<R> {
     reader: R,
     head: Vec<u8>,
+    /// Gets `head` as soon as that has a whole line.
+    on_line: Option<oneshot::Sender<Vec<u8>>>,
 }
 
 impl<R: AsyncRead + Unpin> AsyncRead for Recorder<R> {
@@ -108,6 +119,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for Recorder<R> {
         ready!(Pin::new(&mut self.reader).poll_read(cx, buffer))?;
         let room = HEAD_BYTES_MAX - self.head.len();
         self.head.extend(buffer.filled()[before..].iter().take(room));
+        if self.head.contains(&b'\n')
+            && let Some(on_line) = self.on_line.take()
+        {
+            let _ = on_line.send(self.head.clone());
+        }
         Poll::Ready(Ok(()))
     }
 }

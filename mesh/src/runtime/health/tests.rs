@@ -132,6 +132,17 @@ async fn a_status_line_is_enough_even_if_the_rest_is_not_http() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_status_line_is_enough_even_if_the_connection_stays_open() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let asked = tokio::spawn(http::get(stream, 80, "/"));
+    let mut client = listener.accept().unwrap().0;
+    client.read_exact(&mut [0; 3]).unwrap();
+    client.write_all(b"HTTP/1.1 200 OK\n").unwrap();
+    tokio::time::timeout(PATIENCE, asked).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_request_has_these_bytes() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
