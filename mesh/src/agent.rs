@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// As [`Node::start`], with settings for a board behind a NAT. `installed` is the file of the program `hedgerow`, if the
-    /// caller is that program: only then the board installs updates.
+    /// caller is that program: only then the board installs updates. Releases of services also need the feature `orders`.
     ///
     /// # Errors
     /// As [`Node::start`].

@@ -9,7 +9,7 @@
 //! The thread sleeps, and makes no file, until the mesh has its first update.
 
 #[cfg(feature = "orders")]
-mod ordering;
+mod service_steps;
 mod services;
 mod snapshot;
 mod streams;

@@ -48,6 +48,9 @@ pub(super) enum StepError {
     #[cfg(feature = "orders")]
     #[error("{what}: stopped after {after:.1?}")]
     Interrupted { what: &'static str, after: Duration },
+    #[cfg(feature = "orders")]
+    #[error("the service does not run as ordered: {why}")]
+    NotRunning { why: String },
     #[cfg(not(feature = "orders"))]
     #[error("this program is built without the feature `orders`, and reads no service files")]
     NoOrders,

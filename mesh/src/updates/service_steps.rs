@@ -5,9 +5,13 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::words::plain::clean;
+use hedgerow_core::words::shell::quoted;
+use tokio::sync::oneshot;
 
 use super::tasks::{Job, StepError};
 use crate::orders::{self, Orders, Progress, Run, Source, UpdateBy};
@@ -18,14 +22,15 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 impl Job<'_> {
     /// Writes the specification of a service that runs everywhere to `to`, and takes its images in.
     pub(super) fn describe(&self, file: &Path, to: &Path) -> Result<(), StepError> {
-        self.order("its service file", async |orders| orders.describe(file, to).await)
+        let (file, to) = (file.to_owned(), to.to_owned());
+        self.order("its service file", async move |orders| orders.describe(&file, &to).await)
     }
 
     /// Does what `hedgerow run --update move FILE` does.
     pub(super) fn run_service(&self, file: PathBuf) -> Result<(), StepError> {
         let mut run = Run::new(Source::File(file));
         run.choices.update = Some(UpdateBy::Move);
-        self.order("hedgerow run", async |orders| orders.run(&run).await.map(drop))
+        self.order("hedgerow run", async move |orders| orders.run(&run).await.map(drop))
     }
 
     /// Does `work` until the deadline of the release, or until the step is cancelled. Warnings and the error go to the log of
@@ -33,7 +38,7 @@ impl Job<'_> {
     fn order(
         &self,
         what: &'static str,
-        work: impl AsyncFnOnce(&Orders) -> Result<(), orders::Error>,
+        work: impl AsyncFnOnce(&Orders) -> Result<(), orders::Error> + Send + 'static,
     ) -> Result<(), StepError> {
         let agent = self.board.agent.get().expect("a step begins after the driver has answered");
         // A server that a hook has started may still write to the old file.
@@ -48,26 +53,44 @@ impl Job<'_> {
             if let Progress::Warning(line) | Progress::Note(line) = progress {
                 note(line);
             }
-        });
+        })
+        .suggesting(format!("hedgerow --home {}", quoted(&self.board.home)));
         // The timers of the agent's runtime would panic when the agent stops during the step.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let result = runtime.block_on(async {
-            tokio::select! {
-                done = work(&orders) => done.map_err(|error| StepError::Order { what, error: Box::new(error) }),
-                after = self.interrupted() => Err(StepError::Interrupted { what, after }),
-            }
-        });
-        // A registry that hangs must not hold the step up.
-        runtime.shutdown_background();
-        result.inspect_err(|error| log(&error.to_string()))
+        let ((done, result), (_is_wanted, unwanted)) = (mpsc::channel(), oneshot::channel::<()>());
+        // A thread of its own, because a file on a mount that hangs must not hold the step beyond its deadline.
+        thread::Builder::new().name("hedgerow-order".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = unwanted => {}
+                    result = work(&orders) => drop(done.send(result)),
+                }
+            });
+            runtime.shutdown_background();
+        })?;
+        self.wait_for(what, &result).inspect_err(|error| log(&error.to_string()))
     }
 
-    /// Waits until the step must end. Returns how long it has run.
-    async fn interrupted(&self) -> Duration {
+    fn wait_for(
+        &self,
+        what: &'static str,
+        result: &mpsc::Receiver<Result<(), orders::Error>>,
+    ) -> Result<(), StepError> {
         let began = Instant::now();
         while began.elapsed() <= self.deadline() && !self.cancelled.load(Ordering::Relaxed) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            match result.recv_timeout(LOOK_AGAIN) {
+                Ok(Ok(())) => return Ok(()),
+                // The cause must be in the result: after the rollback, `ps` shows the old version.
+                Ok(Err(orders::Error::NotRunning { instance: Some(instance), .. })) => {
+                    return Err(StepError::NotRunning { why: instance.why });
+                }
+                Ok(Err(error)) => return Err(StepError::Order { what, error: Box::new(error) }),
+                Err(RecvTimeoutError::Timeout) => {}
+                // The thread has panicked, and the agent's log has the message.
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
         }
-        began.elapsed()
+        Err(StepError::Interrupted { what, after: began.elapsed() })
     }
 }
