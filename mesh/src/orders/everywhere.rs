@@ -15,6 +15,8 @@ use crate::notes::everywhere::EverywhereAction;
 
 /// After this time, a service that has not appeared does not fit this board.
 const APPEAR_WAIT: Duration = Duration::from_secs(2);
+/// The time limit for the status of the updater.
+const STATUS_WAIT: Duration = Duration::from_secs(15);
 
 impl Orders {
     /// Writes the specification of a released service to the file `to`, as JSON. The board takes its images in.
@@ -80,10 +82,10 @@ pub(super) async fn refuse_conflicts(
     // Without a daemon, the order itself says what is wrong.
     for other in orders.board.instances().await.unwrap_or_default() {
         let name = &other.instance;
-        let shared =
-            spec.later.publish.iter().find(|it| {
-                other.published.iter().any(|port| port.ends_with(&format!("={}", it.port)))
-            });
+        // The API gives each published port as `NAME=NUMBER`.
+        let taken: Vec<u16> =
+            other.published.iter().filter_map(|it| it.rsplit_once('=')?.1.parse().ok()).collect();
+        let shared = spec.later.publish.iter().find(|it| taken.contains(&it.port));
         let message = match (**name == *spec.name, shared) {
             (true, _) if other.is_everywhere() != is_everywhere => {
                 format!("`everywhere` cannot change while {name} exists: remove it first")
@@ -112,7 +114,8 @@ fn newest(status: &Status, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// An older daemon has none.
+/// Empty if the board runs an older release, or if its updater is busy with an import.
 async fn status(orders: &Orders) -> Status {
-    orders.board.updates().await.unwrap_or_default()
+    let status = tokio::time::timeout(STATUS_WAIT, orders.board.updates()).await;
+    status.ok().and_then(Result::ok).unwrap_or_default()
 }
