@@ -90,7 +90,7 @@ pub(crate) enum Command {
     },
     /// List every member with its id, version and addresses.
     Nodes,
-    /// Look at this board: what it can do for Hedgerow, what is missing, and the command that mends it.
+    /// Look at this board: what it can do for Hedgerow, what is missing, and the command that fixes it.
     ///
     /// It works before `init` and while the board runs. It changes nothing and sends nothing to other computers.
     Doctor {

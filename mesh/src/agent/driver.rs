@@ -76,7 +76,7 @@ pub(crate) struct State {
     connected: BTreeSet<NodeId>,
     /// A member is up or down, so services may be reached or not.
     members_changed: bool,
-    /// Whether the input that is being handled [is routine](Services::is_routine).
+    /// Whether the input that is being handled [is routine](Services::take_routine).
     is_routine: bool,
     halted: Option<String>,
 }
@@ -184,7 +184,7 @@ impl Driver {
     fn input(&mut self, input: Input) {
         let now = Time(clock::now_ns());
         self.record(now, Some(&input));
-        self.state.is_routine = self.services.is_routine(&input);
+        self.state.is_routine = self.services.take_routine(&input);
         self.node.handle_input(now, input, &mut self.state.effects);
         self.carry_out();
         self.state.is_routine = false;

@@ -56,7 +56,7 @@ impl Services {
         match news {}
     }
 
-    pub(super) fn is_routine(&self, _: &Input) -> bool {
+    pub(super) fn take_routine(&self, _: &Input) -> bool {
         false
     }
 

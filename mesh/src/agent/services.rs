@@ -118,7 +118,7 @@ impl Services {
 
     /// Whether this input is an end or a failed capture that belongs to each planned move. The event that follows from
     /// it has only a text. Call it once for each input.
-    pub(super) fn is_routine(&self, input: &Input) -> bool {
+    pub(super) fn take_routine(&self, input: &Input) -> bool {
         match input {
             Input::Captured { instance, id, .. } => self.copies.take_too_early(instance, *id),
             Input::Workload { report: Report::Ended { exit, .. }, .. } => *exit == Exit::Stopped,

@@ -1,7 +1,7 @@
 //! The exam of generated mutants: a seeded sample of what `cargo mutants` can think of.
 //!
 //! ```text
-//! cargo mutants -p hedgerow --list --json > target/mutants.json     which files: .cargo/mutants.toml
+//! cargo mutants -p hedgerow-core --list --json > target/mutants.json     which files: .cargo/mutants.toml
 //! netsim exam --generated target/mutants.json --sample 60 --results target/results.jsonl
 //! ```
 //!

@@ -7,7 +7,6 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
 use hedgerow_core::interface::journal::Record;
-use hedgerow_core::node::REVOKED;
 use hedgerow_core::wire::hello::Refusal;
 use hedgerow_core::wire::{self, Message};
 
@@ -261,7 +260,9 @@ impl World {
             }
             Event::Halted { why } => {
                 let state = &self.boards[usize::from(board)];
-                if *why == REVOKED && self.is_unwelcome(&state.id) {
+                if state.node.as_ref().is_some_and(|node| node.is_revoked())
+                    && self.is_unwelcome(&state.id)
+                {
                     // The process is started again each time it stops.
                     let why = "its identity was revoked";
                     return self.later(self.now, Task::Fail(board, state.process, why, SECOND));

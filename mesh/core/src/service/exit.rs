@@ -31,12 +31,14 @@ pub enum Exit {
         why: String,
     },
     /// It could not be started.
+    // Other boards read the first words: see `ExitKind::decode`.
     #[error("it could not be started: {why}")]
     Failed {
         /// Why.
         why: String,
     },
     /// It did not pass its health check, so this node killed it.
+    // Other boards read the first words: see `ExitKind::decode`.
     #[error("it did not pass its health check: {why}")]
     Unhealthy {
         /// The error of the last check.

@@ -7,7 +7,7 @@ use core::fmt;
 #[non_exhaustive]
 pub struct Terms {
     /// The beginning of a command that has no method.
-    pub(super) hedgerow: &'static str,
+    pub hedgerow: &'static str,
     pub(super) ps: &'static str,
     pub(super) status: &'static str,
     pub(super) nodes: &'static str,

@@ -134,8 +134,7 @@ impl Client {
             let hints = [is_cut_off.then_some(NO_RELAY), must_call.then_some(MUST_CALL)];
             let unlinked = (member.state == "up").then(|| {
                 format!(
-                    "this board has no link to it now: `hedgerow ping {name}` makes one, and shows \
-                     its path"
+                    "this board has no link to it now: `{} ping {name}` makes one, and shows its path", self.terms.hedgerow
                 )
             });
             return hints.into_iter().flatten().map(str::to_owned).chain(unlinked).collect();
