@@ -72,8 +72,18 @@ impl Board {
     /// Runs one command of this program with this board's folder and reads its JSON.
     ///
     /// # Errors
-    /// The command fails. The failure has its code and its message.
+    /// The command fails. The failure has its message.
     pub(super) async fn command<T: DeserializeOwned>(
+        &self,
+        words: &[&str],
+        input: &str,
+    ) -> Outcome<T> {
+        let result = self.command_with_code(words, input).await;
+        result.map_err(|failure| Failure::failed(failure.message))
+    }
+
+    /// The same, but a failure also has the code of the command. The demo's own code is always `failed`.
+    pub(super) async fn command_with_code<T: DeserializeOwned>(
         &self,
         words: &[&str],
         input: &str,

@@ -115,11 +115,13 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
     let path = file.display().to_string();
     // On a busy computer, the master may change meanwhile, or the service starts later than `run` waits. An order
     // that was carried out may be repeated.
-    while let Err(failure) = operator(&play.stage)?.command::<Value>(&["run", &path], "").await {
+    while let Err(failure) =
+        operator(&play.stage)?.command_with_code::<Value>(&["run", &path], "").await
+    {
         if !matches!(&*failure.code, "unknown" | "not-running")
             || since.start.elapsed() > since.patience
         {
-            return Err(failure);
+            return Err(Failure::failed(failure.message));
         }
     }
     // `run` has its own limit, which includes the time for an image.
@@ -143,11 +145,11 @@ pub(super) async fn run_file(play: &mut Play, text: &str) -> Outcome<bool> {
 pub(super) async fn order_move(stage: &Stage) -> Outcome<Moved> {
     let begun = Instant::now();
     loop {
-        let moved = operator(stage)?.command(&["failover", NAME], "").await;
+        let moved = operator(stage)?.command_with_code(&["failover", NAME], "").await;
         // The master may choose a better standby at any time, and refuses a move until that board has the state.
         let is_early = |failure: &Failure| failure.code == "not-ready";
         if !moved.as_ref().is_err_and(is_early) || begun.elapsed() > stage.bounds.fill() {
-            return moved;
+            return moved.map_err(|failure| Failure::failed(failure.message));
         }
         sleep(stage.round()).await;
     }
