@@ -212,10 +212,8 @@ pub(super) fn states_of(
     store: &Store,
     want: &Want,
 ) -> Result<(SealedManifest, Option<SealedManifest>), StoreWorkerError> {
-    let new = store.manifest(STATES, ckpt(want.id))?;
-    let theirs = |hash: ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
-    let common = store.states(STATES).into_iter().rfind(|s| s.hash != new.hash() && theirs(s.hash));
-    Ok((new, common.and_then(|state| store.manifest(STATES, state.ckpt).ok())))
+    let theirs = |hash: &ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
+    Ok(store.state_and_ancestor(STATES, ckpt(want.id), theirs)?)
 }
 
 async fn refuse(outgoing: &mut Outgoing, why: &Refusal) -> Result<(), WireError> {

@@ -2,7 +2,6 @@
 
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
-use hedgerow_replication::store::StoreError;
 
 use super::super::messages::{Request, Response, SILENCE_MAX, WireError};
 use super::super::store_worker::{Queue, STATES, StoreWorker, named};
@@ -33,7 +32,7 @@ pub(super) async fn receive(
     }
     let state_bytes = store_state(queue, move |worker| {
         let finished = receiver.finish(worker.store()?);
-        if finished.as_ref().is_err_and(blames_old_state) {
+        if finished.as_ref().is_err_and(DeltaError::blames_old_state) {
             worker.without_ancestor = true;
             worker.check_newest();
         }
@@ -41,17 +40,6 @@ pub(super) async fn receive(
     })
     .await?;
     Ok(Transferred { wire_bytes: channel.incoming.bytes, state_bytes, full: head.from.is_none() })
-}
-
-/// A damaged frame is fetched again, and a full disk has no room for the whole state either.
-fn blames_old_state(error: &DeltaError) -> bool {
-    match error {
-        DeltaError::Damaged { .. } => false,
-        DeltaError::Store(error) => {
-            error.is_loss() || matches!(error, StoreError::Incomplete { .. })
-        }
-        _ => true,
-    }
 }
 
 fn open(worker: &mut StoreWorker, head: Head) -> Result<DeltaReceiver, FetchError> {

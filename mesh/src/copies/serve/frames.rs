@@ -25,11 +25,6 @@ use super::{
 
 /// Frames that are sent and not confirmed. The window is the usual limit.
 const UNCONFIRMED_MAX: usize = 256;
-/// After a restart the index is empty. Each delta reads so many old bytes into it for each changed byte, so that a small
-/// commit never waits until a large state is read.
-const INDEXED_FOR_EACH_BYTE: u64 = 16;
-const INDEXED_BYTES_MIN: u64 = 1 << 20;
-const INDEXED_BYTES_MAX: u64 = 128 << 20;
 
 impl Sending<'_> {
     pub(super) async fn frames(
@@ -143,12 +138,7 @@ fn begin(worker: &mut StoreWorker, want: &Want) -> Result<Encoder, PackError> {
     let (store, index) = worker.store_and_index()?;
     let (new, old) = states_of(store, want)?;
     let encoder = Encoder::new(&new, old.as_ref());
-    let bytes = encoder.head().new_bytes * INDEXED_FOR_EACH_BYTE;
-    encoder.update_index(
-        index,
-        &store.chunks(STATES),
-        bytes.clamp(INDEXED_BYTES_MIN, INDEXED_BYTES_MAX),
-    );
+    encoder.update_index_in_part(index, &store.chunks(STATES));
     Ok(encoder)
 }
 
