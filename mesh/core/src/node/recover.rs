@@ -102,8 +102,7 @@ impl Node {
             (Some(known), None) => known,
             (None, None) => return Err(RecoverError::NoMesh),
         };
-        let membership = Membership::new(config.membership, now);
-        let preset = config.preset;
+        let (membership, preset) = (Membership::new(config.membership, now), config.preset);
         let mut specs = Specs::default();
         for order in durable.specs.into_values() {
             specs.put(order);
