@@ -169,17 +169,9 @@ impl Node {
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
-        let begin = |path: PathBuf| {
-            Recorder::begin(&path, &head).map_err(|source| StartError::Recording { path, source })
-        };
-        let recorder = settings.record.clone().map(begin).transpose()?;
+        let recorder = recorder(&settings, &head)?;
         let fronts = publish::hosts_of(&settings.listen);
-        let swarm_config = SwarmConfig {
-            identity: identity.clone(),
-            listen: settings.listen.clone(),
-            mdns: settings.mdns,
-            agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
-        };
+        let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
         let journal = journal
@@ -287,6 +279,22 @@ impl Drop for Node {
 fn config(settings: &Settings, keypair: Keypair, board: Board) -> Config {
     let Settings { name, labels, ticket, membership, preset, .. } = settings.clone();
     Config { keypair, name, cell: CellId::default(), board, labels, ticket, membership, preset }
+}
+
+fn swarm_config(settings: &Settings, identity: Keypair) -> SwarmConfig {
+    SwarmConfig {
+        identity,
+        listen: settings.listen.clone(),
+        mdns: settings.mdns,
+        agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
+    }
+}
+
+fn recorder(settings: &Settings, head: &Head) -> Result<Option<Recorder>, StartError> {
+    let begin = |path: PathBuf| {
+        Recorder::begin(&path, head).map_err(|source| StartError::Recording { path, source })
+    };
+    settings.record.clone().map(begin).transpose()
 }
 
 /// Locks the folder; waits a moment for the threads of a node that was dropped in this process.

@@ -46,6 +46,7 @@ pub struct TooMuch;
 
 impl Pace {
     /// A pace with the window of state transfers.
+    #[expect(clippy::new_without_default, reason = "tunnels have another window")]
     pub fn new() -> Self {
         Self::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
     }

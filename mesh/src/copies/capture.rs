@@ -10,6 +10,7 @@ mod snapshot;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+#[cfg(feature = "containers")]
 use hedgerow_containers::memory::still::StillError;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
@@ -21,7 +22,6 @@ use hedgerow_replication::store::{Draft, StoreError};
 use hedgerow_replication::{Layer, SealedManifest};
 use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::START_WAIT;
-#[cfg(feature = "containers")]
 use hedgerow_shim::wire::{Refusal, Reply};
 
 use self::priority::Raised;

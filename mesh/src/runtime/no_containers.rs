@@ -23,6 +23,7 @@ impl Images {
         match *self {}
     }
 
+    #[expect(clippy::unused_async, reason = "the signature of the other module")]
     pub(crate) async fn serve(self: Arc<Self>, _: NodeId, _: BulkStream) -> Result<(), WireError> {
         match *self {}
     }
