@@ -7,6 +7,7 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
 
+pub mod bucket;
 #[cfg(feature = "services")]
 pub mod names;
 pub mod pace;

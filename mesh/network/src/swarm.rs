@@ -26,7 +26,6 @@
 //! and frames on the next one may overtake frames that are still in the old one. The core decides which
 //! peers are dialled, and when a failed dial is repeated.
 
-mod bucket;
 mod bulk;
 mod compat;
 mod frame;

@@ -317,15 +317,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_board_keeps_its_port_while_that_is_free() {
-        let home = std::env::temp_dir().join(format!("hedgerow-port-{}", std::process::id()));
-        fs::create_dir(&home).unwrap();
-        let first = kept_port(&home).await;
-        keep_port(&home, first);
-        assert_eq!(kept_port(&home).await, first);
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path();
+        let first = kept_port(home).await;
+        keep_port(home, first);
+        assert_eq!(kept_port(home).await, first);
         let taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, first)).unwrap();
-        assert_ne!(kept_port(&home).await, first);
+        assert_ne!(kept_port(home).await, first);
         drop(taken);
-        assert_eq!(kept_port(&home).await, first, "a start that failed changes nothing");
-        fs::remove_dir_all(home).unwrap();
+        assert_eq!(kept_port(home).await, first, "a start that failed changes nothing");
     }
 }

@@ -9,14 +9,13 @@ mod handshakes;
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use libp2p::Multiaddr;
-use libp2p::multiaddr::Protocol;
-
 pub(super) use backoff::Backoff;
 pub(super) use conduct::{BAN, Conduct, Traffic, Verdict};
 pub(super) use guard::guard;
+use libp2p::Multiaddr;
+use libp2p::multiaddr::Protocol;
 
-use super::bucket::{Bucket, Rate};
+use crate::bucket::{Bucket, Rate};
 
 /// An IPv4 address, or an IPv6 network of 64 bits. All relayed connections are one source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

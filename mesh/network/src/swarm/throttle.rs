@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::bucket::Bucket;
+use crate::bucket::Bucket;
 
 /// The bucket holds the bytes of this time.
 const BURST: Duration = Duration::from_millis(50);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Event;
+use hedgerow_network::bucket::Bucket;
 
 /// So many lines of one kind are written at once.
 const BURST: u32 = 5;
@@ -42,9 +43,7 @@ pub(crate) struct Rate(BTreeMap<Kind, Lines>);
 
 #[derive(Debug)]
 struct Lines {
-    /// How many more lines may be written.
-    left: u32,
-    refilled: Instant,
+    bucket: Bucket,
     /// Those that were not written since the last summary.
     hidden: u64,
     boards: BTreeSet<NodeId>,
@@ -72,8 +71,7 @@ impl Rate {
     /// Whether this line may be written. If not, it is counted.
     pub(crate) fn allows(&mut self, kind: Kind, by: NodeId, text: &str, now: Instant) -> bool {
         let new = || Lines {
-            left: BURST,
-            refilled: now,
+            bucket: Bucket::default(),
             hidden: 0,
             boards: BTreeSet::new(),
             last: String::new(),
@@ -81,15 +79,7 @@ impl Rate {
             pause: SUMMARY_MIN,
         };
         let lines = self.0.entry(kind).or_insert_with(new);
-        while now.duration_since(lines.refilled) >= REFILL && lines.left < BURST {
-            lines.refilled += REFILL;
-            lines.left += 1;
-        }
-        if lines.left == BURST {
-            lines.refilled = now;
-        }
-        if lines.left > 0 {
-            lines.left -= 1;
+        if lines.bucket.try_charge(REFILL, REFILL * BURST, now) {
             return true;
         }
         if lines.hidden == 0 {
@@ -108,9 +98,7 @@ impl Rate {
         let due = |lines: &&mut Lines| lines.hidden > 0 && now >= lines.summary_at;
         let told = self.0.values_mut().filter(due).map(Lines::summary).collect();
         // Nothing has happened for so long that the next line is news.
-        self.0.retain(|_, lines| {
-            lines.hidden > 0 || now.duration_since(lines.refilled) < REFILL * BURST
-        });
+        self.0.retain(|_, lines| lines.hidden > 0 || !lines.bucket.is_full(now));
         told
     }
 }

@@ -4,21 +4,26 @@ use std::time::{Duration, Instant};
 
 /// How fast a bucket fills, and how many tokens it holds.
 #[derive(Clone, Copy)]
-pub(super) struct Rate {
-    pub(super) per_second: u32,
-    pub(super) burst: u32,
+pub(crate) struct Rate {
+    pub(crate) per_second: u32,
+    pub(crate) burst: u32,
 }
 
 /// A token bucket, kept as the time at which it is full again. A fuller bucket is the smaller one.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Bucket(Option<Instant>);
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Bucket(Option<Instant>);
 
 impl Bucket {
     /// Takes the tokens if there are enough.
-    pub(super) fn take(&mut self, rate: Rate, tokens: u32, now: Instant) -> bool {
+    pub(crate) fn take(&mut self, rate: Rate, tokens: u32, now: Instant) -> bool {
         let time = |tokens: u32| Duration::from_secs(tokens.into()) / rate.per_second;
+        self.try_charge(time(tokens), time(rate.burst), now)
+    }
+
+    /// Takes the tokens of the time `price` from a bucket that holds those of the time `burst`, if there are enough.
+    pub fn try_charge(&mut self, price: Duration, burst: Duration, now: Instant) -> bool {
         let mut after = *self;
-        let has_enough = after.charge(time(tokens), time(rate.burst), now).is_none();
+        let has_enough = after.charge(price, burst, now).is_none();
         if has_enough {
             *self = after;
         }
@@ -27,7 +32,7 @@ impl Bucket {
 
     /// Takes the tokens of the time `price` from a bucket that holds those of the time `burst`, even if there are
     /// not enough. Then it returns when the debt is paid.
-    pub(super) fn charge(
+    pub(crate) fn charge(
         &mut self,
         price: Duration,
         burst: Duration,
@@ -38,7 +43,8 @@ impl Bucket {
         (full > now + burst).then(|| full - burst)
     }
 
-    pub(super) fn is_full(self, now: Instant) -> bool {
+    /// Whether no token is missing.
+    pub fn is_full(self, now: Instant) -> bool {
         self.0.is_none_or(|full| full <= now)
     }
 }
