@@ -65,18 +65,18 @@ impl Drop for Services<'_> {
 
 /// None if the archive is missing or cannot be used, with a message.
 fn archive() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/releases");
-    let folder = std::env::var_os("HEDGEROW_ARCHIVES").map_or(beside, PathBuf::from);
-    let archive = folder.join("format-3.tar.zst");
-    if !archive.exists() || !cfg!(target_arch = "x86_64") {
-        report_skip(&format!("this needs {} and x86-64", archive.display()));
+    let Some(folder) = std::env::var_os("HEDGEROW_ARCHIVES") else {
+        report_skip("HEDGEROW_ARCHIVES names no folder with format-3.tar.zst");
+        return None;
+    };
+    let archive = Path::new(&folder).join("format-3.tar.zst");
+    assert!(archive.exists(), "{} is missing", archive.display());
+    if !cfg!(target_arch = "x86_64") {
+        report_skip("the container in the archive needs x86-64");
         return None;
     }
-    let found = Board::new().ask(&["doctor"]).out;
-    let found: Vec<Value> = serde_json::from_str(&found).unwrap();
-    let snapshots = found.iter().find(|it| it["check"] == "snapshots").unwrap()["text"].to_string();
-    if !snapshots.contains("this board can") {
-        report_skip(&snapshots);
+    if let Err(why) = hedgerow_replication::btrfs::support(&std::env::temp_dir()) {
+        report_skip(&format!("the archive has a state in a btrfs image: {why}"));
         return None;
     }
     Some(archive)
