@@ -1,12 +1,13 @@
 //! A copy of the workspace below the target folder, that may be broken, built and run.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::fs::{FlockOperation, flock};
 
 use super::limited::{self, Ended};
 use super::mutants::{self, Mutant, SWITCH};
@@ -23,6 +24,7 @@ pub(super) struct Copy {
     target: PathBuf,
     /// Whether the core checks its own assertions and overflows, as in a debug build.
     asserts: bool,
+    _lock: File,
 }
 
 impl Drop for Copy {
@@ -37,6 +39,14 @@ impl Copy {
         let target =
             std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
         let target = std::path::absolute(target.join("exam"))?;
+        fs::create_dir_all(&target)?;
+        let lock = File::create(target.join("lock"))?;
+        flock(&lock, FlockOperation::NonBlockingLockExclusive).with_context(|| {
+            format!(
+                "another exam uses {}: give this one another CARGO_TARGET_DIR",
+                target.display()
+            )
+        })?;
         // The path is the same in each run, so the compiler can reuse its work on the code that has not changed.
         let folder = target.join("source");
         if folder.exists() {
@@ -54,7 +64,7 @@ impl Copy {
             fs::create_dir_all(parent)?;
             fs::copy(&from, &to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
-        Ok(Self { folder, target, asserts: false })
+        Ok(Self { folder, target, asserts: false, _lock: lock })
     }
 
     /// The same, with a core that checks its own assertions.
