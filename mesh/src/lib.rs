@@ -57,10 +57,9 @@
 //! | `net` (default) | a whole board: also hosted services, their copies, signed updates and UPnP |
 //! | `control` (default) | the control socket, so that `hedgerow --home DATA_DIR …` works beside the application |
 //! | `containers` | services made of containers |
-//! | `orders` | service files and compose files, for the `hedgerow` program |
 //! | `orders` | service files and compose files, for the `hedgerow` program and for releases of services |
 //! | `hosted` | only the trait [`Hosted`] and its types, for a service that is tested in the simulator |
-//! | `workloads` | only [`workload::dispatch`], for a program that is nothing but a shim |
+//! | `workloads` (default) | only [`workload::dispatch`], for a program that is nothing but a shim |
 //!
 //! # Inside
 //!
