@@ -29,7 +29,7 @@ use crate::base::codec::CodecError;
 /// The largest frame without its length field, bytes.
 pub const FRAME_BYTES_MAX: usize = codec::DECODE_BYTES_MAX;
 /// The wire version of this build. It also speaks every version from [`WIRE_VERSION_MIN`] on.
-pub const WIRE_VERSION: u16 = 3;
+pub const WIRE_VERSION: u16 = 4;
 /// The first wire version that has [`News`], and in which values may grow at their end.
 pub const WIRE_GROWS: u16 = 2;
 /// The oldest wire version that this build speaks.
