@@ -1,8 +1,9 @@
-//! What all processes of Hedgerow take from Linux: clocks, durable files, addresses and randomness.
+//! What all processes of Hedgerow take from Linux: clocks, durable files, safe paths, addresses and randomness.
 //!
 //! Applications use the crate `hedgerow`.
 
 pub mod addresses;
+pub mod beneath;
 pub mod clock;
 pub mod files;
 
