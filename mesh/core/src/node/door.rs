@@ -88,9 +88,10 @@ impl Node {
             let name = record.name.to_string();
             out.push(Effect::Event(Event::Admitted { node: peer, name }));
         }
-        let (Parts { membership, failover, .. }, mut ctx) = self.ctx(now, out);
+        let (Parts { membership, failover, copies, .. }, mut ctx) = self.ctx(now, out);
         membership.on_admitted(&mut ctx, peer, record, joined);
         failover.on_linked(peer, now);
+        copies.on_linked(&peer, now);
     }
 
     pub(super) fn refuse(&mut self, now: Time, peer: NodeId, reason: Refusal, out: &mut Effects) {

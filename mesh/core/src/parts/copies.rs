@@ -26,6 +26,7 @@ use self::source::Capturing;
 pub use self::source::{COMMITS_MAX, Source};
 use self::target::Fetching;
 use super::call_context::CallContext;
+use crate::base::id::NodeId;
 use crate::base::machine::{Time, Timeout};
 use crate::interface::io::{Effect, STATES_KEPT_MAX};
 use crate::service::order::Instance;
@@ -51,6 +52,8 @@ pub struct Copies {
     gave_room: BTreeMap<Instance, Time>,
     /// States that this board is fetching.
     fetching: BTreeMap<Instance, Fetching>,
+    /// Offers that may have overtaken their row: the state, the sender, and when each came.
+    early: BTreeMap<Instance, (CheckpointId, NodeId, Time)>,
     notices: Vec<Notice>,
 }
 

@@ -21,7 +21,7 @@ const INCARNATION_SHIFT: u32 = 32;
 /// Commits of one instance that wait at the same time. Its shim allows 16 connections.
 pub const COMMITS_MAX: usize = 64;
 /// An offer without an answer is repeated after this time.
-const OFFER_AGAIN: Duration = Duration::from_millis(500);
+pub(super) const OFFER_AGAIN: Duration = Duration::from_millis(500);
 /// A board whose disk takes no state gets the next offer after this time.
 const UNABLE_AGAIN: Duration = Duration::from_secs(5);
 /// An offer keeps the link to its target open for this long.
@@ -296,6 +296,13 @@ impl Copies {
             source.newest = Some((base, ctx.now));
             // The former base is no longer needed, and would be offered for ever.
             source.offered.clear();
+        }
+    }
+
+    /// A link to `peer` is up. Offers were lost while it was down, and commits may wait for them.
+    pub(crate) fn on_linked(&mut self, peer: &NodeId, now: Time) {
+        for (_, at) in self.sources.values_mut().filter_map(|it| it.offered.get_mut(peer)) {
+            *at = now - OFFER_AGAIN;
         }
     }
 

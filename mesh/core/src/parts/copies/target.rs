@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use super::history::history;
+use super::source::OFFER_AGAIN;
 use super::{Copies, Notice};
 use crate::base::bounded::{List, Text};
 use crate::base::id::{Epoch, NodeId};
@@ -30,8 +31,12 @@ impl Copies {
     /// The active offers a state.
     pub(crate) fn on_offer(&mut self, ctx: &mut CallContext<'_>, from: NodeId, offer: Offer) {
         let Offer { instance, id } = offer;
-        // The row may still be on its way. The active repeats the offer.
+        self.early.retain(|of, (.., at)| *of != instance && ctx.now < *at + OFFER_AGAIN);
         if !is_wanted(ctx, &instance, id, from) {
+            // The row may still be on its way. Commits would wait until the active repeats the offer.
+            if self.early.len() < super::FETCHES_MAX {
+                self.early.insert(instance, (id, from, ctx.now));
+            }
             return;
         }
         if ctx.holdings.own(&instance).any(|own| own == id) {
@@ -86,11 +91,16 @@ impl Copies {
         }
     }
 
-    /// A newer table is known. Removes states that it no longer needs.
+    /// A newer table is known. Removes states that it no longer needs, and takes offers that came before it.
     pub(crate) fn on_table(&mut self, ctx: &mut CallContext<'_>) {
         let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
         for instance in held {
             self.keep_what_the_row_needs(ctx, &instance);
+        }
+        for (instance, (id, from, at)) in self.early.clone() {
+            if ctx.now < at + OFFER_AGAIN && is_wanted(ctx, &instance, id, from) {
+                self.on_offer(ctx, from, Offer { instance, id });
+            }
         }
     }
 
