@@ -171,6 +171,11 @@ impl Assignment {
         self.switching == Some(self.row.revision)
     }
 
+    /// Whether the instance may run for longer by the grants of a former standby than by those of the master.
+    pub(super) fn rests_on_former(&self, now: Time) -> bool {
+        self.is_switching() && now.max(self.lease.until()) < self.former_until
+    }
+
     /// Whether "the standby does not count" is being written to the disk for this revision.
     pub(super) fn is_recording_switch(&self, revision: u64) -> bool {
         self.switch_kept_for == Some(revision)

@@ -96,11 +96,9 @@ impl Failover {
             return Some(Claimed::Begins(start));
         }
         if assignment.is_switching() {
-            // By now the grants of the former standby have run out here, whatever presets other boards use.
-            // Its successor counts silence from the moment when it learns of its role (rule
+            // The successor knows nothing of the grants of the former standby, and may use another preset (rule
             // `former-standby-ignored`).
-            let over = ctx.now >= assignment.former_until;
-            return over.then_some(Claimed::Filled);
+            return (!assignment.rests_on_former(ctx.now)).then_some(Claimed::Filled);
         }
         self.claim_about_copies(ctx, assignment)
     }

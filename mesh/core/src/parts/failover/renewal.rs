@@ -90,6 +90,7 @@ impl Failover {
         let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
         let is_urgent =
             standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
+        let is_urgent = is_urgent || assignment.rests_on_former(ctx.now);
         assignment.lease.renew_at = ctx.now + if is_urgent { heartbeat / 4 } else { heartbeat };
         // An instance that is being given up needs no lease, and no board is to promise one.
         if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
@@ -177,6 +178,10 @@ impl Failover {
         granted.until = granted.until.max(sent + lease);
         let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
         assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
+        if grant.as_master && assignment.row.fill.is_some() {
+            // The replacement of the standby may wait for this grant.
+            assignment.claim_at = ctx.now;
+        }
         let until = assignment.lease.until();
         if until <= before || until <= ctx.now + kill_bound {
             return;
