@@ -14,7 +14,9 @@ use hedgerow_core::state::table::{CheckpointId, Generation, Row, Table, Version}
 use hedgerow_core::state::voters::{KnownVoters, SignedTable, VoterChange};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::wire;
-use hedgerow_core::wire::authority::{App, AppOk, PreVote, Signs, Vote};
+use hedgerow_core::wire::authority::{
+    App, AppOk, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal, Word,
+};
 use hedgerow_core::wire::copies::Offer;
 use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, Renew, Submit, WantKey};
 use hedgerow_core::wire::gossip::{
@@ -174,8 +176,8 @@ fn known_voters() -> KnownVoters {
     known
 }
 
-/// The messages with signatures of tables.
-fn about_voters() -> [Message; 2] {
+/// The messages with signatures of tables, and those of a voter that stops.
+fn about_voters() -> [Message; 5] {
     let told = told();
     let (version, signature) = (told.announcement.table.version, told.by[0].1);
     let change = VoterChange { what: told.what(), by: told.by.clone() };
@@ -184,7 +186,13 @@ fn about_voters() -> [Message; 2] {
         Fact::Voters(Box::new(change)),
         Fact::Table(Box::new(told)),
     ];
-    [News::from(Facts { facts: List::capped(facts) }).into(), Signs { version, signature }.into()]
+    [
+        News::from(Facts { facts: List::capped(facts) }).into(),
+        Signs { version, signature }.into(),
+        Handover { term: Term(10), last: version, binds_ms: 1500 }.into(),
+        Withdraw { sent: 7, life: Incarnation(3) }.into(),
+        Withdrawal { sent: 7, word: Word::Wait }.into(),
+    ]
 }
 
 /// The messages about secrets, drills and trials.

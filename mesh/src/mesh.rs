@@ -272,7 +272,10 @@ impl Mesh {
 
     /// Stops this board without an interruption of its services. They move to their standbys, and other boards become the
     /// standbys in place of this one. Services without a standby are asked to end, and their last state stays on
-    /// this board. The board stays a member of the mesh. All that takes a few seconds, and 25 at most.
+    /// this board. A master hands its role to another voter. The board stays a member of the mesh.
+    ///
+    /// In a healthy mesh that takes a fraction of a second, plus the time to copy the states. If another voter has just
+    /// restarted, this one stays until that voter's lease time has passed. The limit for everything is 30 s.
     pub async fn shutdown(mut self) {
         self.stop().await;
     }
@@ -280,17 +283,15 @@ impl Mesh {
     async fn stop(&mut self) {
         #[cfg(feature = "net")]
         self.stop_services().await;
+        #[cfg(not(feature = "net"))]
+        self.client.prepare_restart().await;
         self.end().await;
     }
 
     #[cfg(feature = "net")]
     async fn stop_services(&self) {
-        if !self.has_left().await {
-            if !self.client.hand_over(HAND_OVER_MAX).await {
-                tracing::warn!("not every service has moved to its standby in time");
-            }
-            self.hosts.start_nothing_more();
-            self.client.be_replaced(&self.name).await;
+        if !self.client.hand_over(HAND_OVER_MAX).await {
+            tracing::warn!("not every service has moved to its standby in time");
         }
         self.hosts.close();
         let ended = self.wait(|mesh| mesh.hosts.running().is_empty());

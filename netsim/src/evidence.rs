@@ -63,6 +63,10 @@ pub struct ServiceRecord {
     pub down_since: Option<Nanos>,
     /// Commits that were acknowledged to its client.
     pub commits: u64,
+    /// When the last one was acknowledged.
+    pub last_commit: Option<Nanos>,
+    /// The longest time between two of them, ns.
+    pub longest_pause: Nanos,
     /// How often it started from an older state because an operator ordered it.
     pub set_back: u64,
     /// The answers to orders of an operator: codes of refusals, and `done`.
@@ -72,6 +76,14 @@ pub struct ServiceRecord {
 }
 
 impl ServiceRecord {
+    /// A commit was acknowledged.
+    pub fn note_commit(&mut self, now: Nanos) {
+        self.commits += 1;
+        if let Some(last) = self.last_commit.replace(now) {
+            self.longest_pause = self.longest_pause.max(now - last);
+        }
+    }
+
     /// The service runs again.
     pub fn is_back(&mut self, now: Nanos) {
         if let Some(since) = self.down_since.take() {
@@ -240,6 +252,13 @@ impl Evidence {
         let record = &self.service(name)?.record;
         let present = record.down_since.map_or(0, |since| self.now - since);
         Ok(record.longest_gap.max(present))
+    }
+
+    /// The longest time without an acknowledged commit since the first one, including the present pause.
+    pub(crate) fn longest_pause(&self, name: &str) -> Result<Nanos, String> {
+        let record = &self.service(name)?.record;
+        let last = record.last_commit.ok_or("no commit was acknowledged")?;
+        Ok(record.longest_pause.max(self.now - last))
     }
 
     /// Running boards with a valid ticket.

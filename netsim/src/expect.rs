@@ -102,6 +102,14 @@ pub enum Expect {
         /// Milliseconds.
         ms: u64,
     },
+    /// Since the first acknowledged commit of a service, the next one never came later than this. Its client
+    /// writes all the time.
+    CommitsEvery {
+        /// Its name.
+        service: String,
+        /// Milliseconds.
+        ms: u64,
+    },
     /// This board keeps a state of a service.
     Keeps {
         /// Its name.
@@ -194,6 +202,10 @@ impl Expect {
                 let was = if longest <= *ms { Ok(()) } else { Err(()) };
                 was.map_err(|()| format!("it was down for {longest} ms"))
             }
+            Self::CommitsEvery { service, ms } => match evidence.longest_pause(service)? / MILLI {
+                longest if longest <= *ms => Ok(()),
+                longest => Err(format!("no commit was acknowledged for {longest} ms")),
+            },
             Self::Keeps { service, node } => {
                 let kept = &evidence.service(service)?.kept_by;
                 if kept.contains(node) { Ok(()) } else { Err(format!("only {kept:?} keep it")) }
@@ -253,6 +265,7 @@ impl Expect {
             Self::RunsNowhere { .. }
             | Self::Rights { .. }
             | Self::NeverDownFor { .. }
+            | Self::CommitsEvery { .. }
             | Self::Commits { .. }
             | Self::SetBack { .. }
             | Self::Answered { .. }
@@ -275,6 +288,7 @@ impl Expect {
             | Self::Roles { service, .. }
             | Self::Rights { service, .. }
             | Self::NeverDownFor { service, .. }
+            | Self::CommitsEvery { service, .. }
             | Self::Commits { service, .. }
             | Self::SetBack { service, .. }
             | Self::Answered { service, .. } => Some(service),

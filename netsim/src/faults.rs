@@ -40,6 +40,16 @@ pub enum Fault {
         /// Which board.
         node: BoardIndex,
     },
+    /// The process gives its roles to other boards, ends, and starts again some time later.
+    Shutdown {
+        /// Which board.
+        node: BoardIndex,
+        /// Time from the end of the process to its next start, milliseconds.
+        ms: u64,
+        /// The board stays the active or standby of its services, which keep running under their shims.
+        #[serde(default, rename = "agent-only", skip_serializing_if = "core::ops::Not::not")]
+        agent_only: bool,
+    },
     /// Starts a board that is down.
     Restart {
         /// Which board.

@@ -14,6 +14,8 @@
 //!
 //! Two of five seeds have faults that begin when a board does something (`cued`).
 //!
+//! Two of five seeds have boards that shut down in order, so that masters hand their role over (`shutdowns`).
+//!
 //! One of eight seeds has the production store. Some of these have older boards, and all have faults that begin
 //! while a state is copied (`copies`).
 //!
@@ -25,6 +27,7 @@ mod cued;
 mod relays;
 mod rough;
 mod services;
+mod shutdowns;
 
 use crate::distribution::LinkLaw;
 use crate::faults::{Fault, Timed};
@@ -145,6 +148,7 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     cued::add(&mut plan, heal_at, family);
     cued::add_duels(&mut plan, heal_at, family);
     copies::add(&mut plan, heal_at);
+    shutdowns::add(&mut plan, heal_at, family);
     if family == Schedule::Swarm {
         relays::add(&mut plan, heal_at);
     }

@@ -1,4 +1,6 @@
 //! `cargo bench -p edge-app`: what the application costs, and how long its clients wait. Three boards on this computer.
+//!
+//! `cargo bench -p edge-app -- rolling` measures only the restart of all boards.
 
 #![allow(clippy::expect_used, reason = "a measurement that fails shall say where")]
 
@@ -18,13 +20,17 @@ use site::{Client, Site, Writer};
 const PORTS: [u16; 2] = [28_321, 28_322];
 /// How long each rate is measured.
 const MEASURED: Duration = Duration::from_secs(5);
-/// The time between two changes, in which the boards elect a master if it was stopped.
+/// The time between two changes, in which a board that has restarted ends its silence.
 const REST: Duration = Duration::from_secs(3);
 /// How often each gap is measured.
-const ROUNDS: usize = 5;
+const ROUNDS: usize = ORDERS.len();
+const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 fn main() {
     let mut site = Site::start(Path::new(env!("CARGO_BIN_EXE_edge-app")), 3, PORTS[0]);
+    if std::env::args().any(|word| word == "rolling") {
+        return rolling(&mut site);
+    }
     idle(&site);
     for clients in [1, 16, 64] {
         println!("{clients} clients: {:.0} acknowledged writes a second", rate(&site, clients));
@@ -40,16 +46,34 @@ fn main() {
         site.stop(active);
         site.up(active, PORTS[0], &[]);
     });
+    rolling(&mut site);
     gaps(&mut site, "a new release has another port", |site, round| {
         let port = PORTS[(round + 1) % 2];
         for number in 0..3 {
             site.stop(number);
-            site.up(number, port, &[]);
-            sleep(REST);
-            site.settled();
+            site.back(number, port);
         }
         site.door.serves_at(port);
     });
+}
+
+/// All boards restart one after the other, in every order. Then each one stops in a mesh that has rested.
+fn rolling(site: &mut Site) {
+    gaps(site, "all boards restart", |site, round| {
+        for number in ORDERS[round] {
+            site.stop(number);
+            site.back(number, PORTS[0]);
+        }
+    });
+    let stops = (0..ROUNDS).map(|round| {
+        sleep(REST);
+        let begun = Instant::now();
+        site.stop(round % 3);
+        let took = begun.elapsed().as_secs_f64();
+        site.back(round % 3, PORTS[0]);
+        took
+    });
+    println!("a shutdown takes {}", median_and_worst(stops.collect()));
 }
 
 /// The memory and the processor time of each board without clients.
@@ -107,7 +131,7 @@ fn rate(site: &Site, clients: usize) -> f64 {
 
 /// The longest time without an acknowledged write while something happens, several times.
 fn gaps(site: &mut Site, what: &str, happens: impl Fn(&mut Site, usize)) {
-    let mut gaps: Vec<f64> = (0..ROUNDS)
+    let gaps: Vec<f64> = (0..ROUNDS)
         .map(|round| {
             sleep(REST);
             site.settled();
@@ -117,10 +141,10 @@ fn gaps(site: &mut Site, what: &str, happens: impl Fn(&mut Site, usize)) {
             writer.end().gap.as_secs_f64()
         })
         .collect();
-    gaps.sort_by(f64::total_cmp);
-    println!(
-        "{what}: no acknowledged write for {:.2} s (median), {:.2} s (worst)",
-        gaps[ROUNDS / 2],
-        gaps[ROUNDS - 1]
-    );
+    println!("{what}: no acknowledged write for {}", median_and_worst(gaps));
+}
+
+fn median_and_worst(mut seconds: Vec<f64>) -> String {
+    seconds.sort_by(f64::total_cmp);
+    format!("{:.2} s (median), {:.2} s (worst)", seconds[ROUNDS / 2], seconds[ROUNDS - 1])
 }

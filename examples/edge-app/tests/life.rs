@@ -21,17 +21,28 @@ fn no_acknowledged_rule_is_lost_whatever_happens_to_the_boards() {
     let stopped = site.settled_without(died);
     site.up(died, PORTS[0], &[]);
     site.stop(stopped);
-    site.up(stopped, PORTS[0], &[]);
-    site.settled();
-    // The new release has another port.
-    for number in 0..3 {
+    site.back(stopped, PORTS[0]);
+    // The new release has another port. The master gets it first.
+    let first = site.master().expect("a master");
+    for number in (first..first + 3).map(|number| number % 3) {
         site.stop(number);
-        site.up(number, PORTS[1], &[]);
-        site.settled();
+        has_no_role(&site, number);
+        site.back(number, PORTS[1]);
     }
     site.door.serves_at(PORTS[1]);
     let written = writer.end();
     let kept = site.door.rules().unwrap();
     let lost: Vec<_> = written.rules.iter().filter(|rule| kept[rule.as_str()].is_null()).collect();
     assert!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), written.rules.len());
+}
+
+/// Checks that a board that has just ended has given all its roles away, and has seen no fault meanwhile.
+fn has_no_role(site: &Site, number: usize) {
+    let log = site.log(number);
+    let master = site.master().unwrap_or_else(|| panic!("there is no master:\n{log}"));
+    let (engine, name) = (site.door.engine(master), format!("board-{number}"));
+    assert!(engine["active"] != name && engine["standby"] != name, "{engine}\n{log}");
+    let faults = ["could not start it", "has moved to its standby in time", "its lease"];
+    let is_fault = |line: &str| line.contains("WARN") && faults.iter().any(|it| line.contains(it));
+    assert!(!log.lines().any(is_fault), "{log}");
 }

@@ -141,14 +141,19 @@ async fn run(
             None => tokio::select! {
                 name = signals.next() => {
                     tracing::info!(signal = name, "stopping");
+                    client.prepare_restart().await;
                     return Ok(End::Stop);
                 }
                 () = &mut attended => {
                     tracing::info!("there is another ticket to join with: starting again");
+                    client.prepare_restart().await;
                     return Ok(End::Again);
                 }
-                // No goodbye to the peers: the next agent must renew the leases in time.
-                () = client.updates().wants_restart() => return Err(launcher::restart()),
+                () = client.updates().wants_restart() => {
+                    client.prepare_restart().await;
+                    // No goodbye to the peers: the next agent must renew the leases in time.
+                    return Err(launcher::restart());
+                }
                 stopped = node.stopped() => return Ok(End::Halted(match stopped {
                     Ok(()) => Failure::failed("the node stopped without saying why"),
                     Err(error) => error.into(),

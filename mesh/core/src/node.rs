@@ -14,6 +14,7 @@ mod services;
 mod stalls;
 mod states;
 mod view;
+mod withdrawal;
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -97,6 +98,7 @@ pub struct Node {
     ops: Ops,
     bootstrap_at: Time,
     departure: departure::Departure,
+    withdrawal: Option<withdrawal::Withdrawal>,
     questions: states::Questions,
     /// The time of the last call.
     called_at: Time,
@@ -249,6 +251,9 @@ impl Node {
         if due(self.departure_timeout()) {
             self.run_departure(now, out);
         }
+        if due(self.withdrawal_timeout()) {
+            self.run_withdrawal(now, out);
+        }
         if due(self.questions_timeout()) {
             self.run_questions(now, out);
         }
@@ -287,6 +292,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.failover.poll_timeout());
                 let parts = Timeout::earlier(parts, self.copies.poll_timeout());
                 let parts = Timeout::earlier(parts, self.departure_timeout());
+                let parts = Timeout::earlier(parts, self.withdrawal_timeout());
                 let parts = Timeout::earlier(parts, self.questions_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
@@ -379,6 +385,9 @@ impl Node {
             Message::Signs(signs) => authority.on_signs(&mut ctx, from, &signs),
             Message::Depart(depart) => authority.on_depart(&mut ctx, from, depart),
             Message::Departure(answer) => self.on_departure(now, answer, out),
+            Message::Handover(vote) => authority.on_handover(&mut ctx, from, vote),
+            Message::Withdraw(withdraw) => authority.on_withdraw(&mut ctx, from, withdraw),
+            Message::Withdrawal(answer) => self.on_withdrawal(now, answer),
             Message::Submit(submit) => failover.on_submit(&mut ctx, &snapshot, from, submit),
             Message::Submitted(answer) => failover.on_submitted(&mut ctx, from, &answer),
             Message::WantSpec(wanted) => {
@@ -553,12 +562,14 @@ impl Node {
         let announced = self.directory.newest();
         let newer = announced.filter(|a| heard.is_none() || a.table.version.term > term);
         let table = told.map_or(own, |told| &told.table);
+        let withdrawn = self.authority.withdrawn(&self.members, now);
         AuthoritySnapshot {
             reign: self.authority.reign(now),
             master: newer.map(|newer| newer.master).or(heard),
             electorate: table.electorate().into_iter().collect(),
             changing: self.authority.changing().collect(),
-            suspected: self.membership.suspicions().subjects().collect(),
+            suspected: self.membership.suspicions().subjects().chain(withdrawn).collect(),
+            inherits: self.authority.inherits(now),
         }
     }
 

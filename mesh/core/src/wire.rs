@@ -16,7 +16,10 @@ pub mod failover;
 pub mod gossip;
 pub mod hello;
 
-use self::authority::{App, AppOk, Depart, Departure, PreVote, PreVoteOk, Signs, Vote, VoteOk};
+use self::authority::{
+    App, AppOk, Depart, Departure, Handover, PreVote, PreVoteOk, Signs, Vote, VoteOk, Withdraw,
+    Withdrawal,
+};
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
 use self::failover::{
     Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
@@ -32,6 +35,8 @@ pub const FRAME_BYTES_MAX: usize = codec::DECODE_BYTES_MAX;
 pub const WIRE_VERSION: u16 = 4;
 /// The first wire version that has [`News`], and in which values may grow at their end.
 pub const WIRE_GROWS: u16 = 2;
+/// The first wire version that has [`Handover`] and [`Withdraw`].
+pub(crate) const WIRE_HANDS_OVER: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -182,6 +187,12 @@ messages! {
     99 AskStates,
     /// The states that the sender has.
     100 States,
+    /// The master has stepped down, and votes for the receiver.
+    101 Handover,
+    /// The sender is about to stop.
+    102 Withdraw,
+    /// The master's answer: whether it keeps its lease without that board.
+    103 Withdrawal,
 }
 
 /// Why a frame holds no message.

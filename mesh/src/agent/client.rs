@@ -69,6 +69,14 @@ impl Client {
         self.watcher.failing_copies()
     }
 
+    /// Prepares a restart of the node that leaves its services where they are. A master hands its role over, and a voter
+    /// waits while the master needs it because another voter has just restarted. That takes a little more than one lease at
+    /// most.
+    pub async fn prepare_restart(&self) {
+        // An error means that the node has no role.
+        let _ = self.ask(Command::Withdraw { move_within: None }).await;
+    }
+
     /// Stops the node: what was sent is flushed, peers see the connection close. Returns when it has stopped.
     pub(crate) async fn stop(&self) {
         self.stop.notify_one();

@@ -251,7 +251,9 @@ impl Driver {
             Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
         );
         let text = self.told(&event);
-        self.observer.event(event, text, self.state.is_routine);
+        let is_planned =
+            matches!(event, Event::SteppedDown { .. }) && self.node.authority().has_handed_over();
+        self.observer.event(event, text, self.state.is_routine || is_planned);
     }
 
     fn send(&mut self, to: NodeId, message: &Message) {

@@ -308,7 +308,7 @@ fn is_alike(new: &Event, old: &Event) -> bool {
 /// How much an event matters to whoever reads the log.
 fn level(event: &Event, is_routine: bool) -> Level {
     match event {
-        Event::Ended { .. } if is_routine => Level::INFO,
+        Event::Ended { .. } | Event::SteppedDown { .. } if is_routine => Level::INFO,
         Event::CopyFailed { .. } if is_routine => Level::DEBUG,
         Event::Halted { .. }
         | Event::SplitRan { .. }

@@ -187,14 +187,9 @@ impl Hosts {
             .collect()
     }
 
-    /// Starts no more services.
-    pub(crate) fn start_nothing_more(&self) {
-        self.0.closing.store(true, Ordering::Release);
-    }
-
     /// Starts no more services, and asks the running ones to end.
     pub(crate) fn close(&self) {
-        self.start_nothing_more();
+        self.0.closing.store(true, Ordering::Release);
         self.running().iter().for_each(|live| live.ask_to_stop());
     }
 

@@ -48,9 +48,6 @@ pub(super) struct InProcess {
 
 impl Backend for InProcess {
     fn check(&self, Job { instance, .. }: &Job) -> Option<Result<(), StartError>> {
-        if self.hosts.is_closing() {
-            return Some(Err(HostError::Closing.into()));
-        }
         // A program that has just started may still register the service.
         let is_hosted = self.hosts.hosts(&instance.service)?;
         let unknown = || HostError::Unknown { name: instance.service.to_string() }.into();

@@ -72,6 +72,7 @@ impl Fault {
             Self::Crash { .. } => "crash",
             Self::PowerCut { .. } => "power-cut",
             Self::Wipe { .. } => "wipe",
+            Self::Shutdown { .. } => "shutdown",
             Self::Restart { .. } => "restart",
             Self::Pause { .. } => "pause",
             Self::SlowFsync { .. } => "slow-fsync",
@@ -156,6 +157,7 @@ impl Fault {
             Self::Crash { node }
             | Self::PowerCut { node }
             | Self::Wipe { node }
+            | Self::Shutdown { node, .. }
             | Self::Restart { node }
             | Self::Pause { node }
             | Self::SlowFsync { node }
@@ -240,6 +242,7 @@ impl Fault {
         matches!(
             self,
             Self::Restart { .. }
+                | Self::Shutdown { .. }
                 | Self::Leave { .. }
                 | Self::Join { .. }
                 | Self::JoinStorm { .. }
@@ -269,6 +272,7 @@ impl Fault {
             Self::Delay { ms, .. }
             | Self::Jitter { ms }
             | Self::Flap { ms, .. }
+            | Self::Shutdown { ms, .. }
             | Self::CrashLoop { ms, .. }
             | Self::Stutter { ms, .. } => Some(*ms),
             _ => None,

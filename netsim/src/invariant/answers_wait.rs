@@ -29,13 +29,14 @@ impl AnswersWait {
     fn wrong(&self, seen: &Observation<'_>) -> Option<String> {
         let What::Sent(Effect::Send { to, message }, _) = seen.what else { return None };
         let kept = self.disks.of(seen.board);
+        let early_vote = |term: u64| {
+            let is_kept = kept.term == term && kept.vote == Some(*to);
+            (!is_kept)
+                .then(|| format!("sends a vote in term {term} before the vote is on its disk"))
+        };
         match message {
-            Message::VoteOk(ok) if ok.granted => {
-                let is_kept = kept.term == ok.term.0 && kept.vote == Some(*to);
-                (!is_kept).then(|| {
-                    format!("sends a vote in term {} before the vote is on its disk", ok.term.0)
-                })
-            }
+            Message::VoteOk(ok) if ok.granted => early_vote(ok.term.0),
+            Message::Handover(vote) => early_vote(vote.term.0),
             Message::AppOk(ok) => {
                 let heard = self.heard[usize::from(seen.board)].get(to);
                 let answers = heard.is_some_and(|(highest, last)| {

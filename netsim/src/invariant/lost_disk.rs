@@ -44,7 +44,7 @@ impl Invariant for LostDisk {
                     Message::VoteOk(ok) => ok.granted,
                     Message::PreVoteOk(ok) => ok.granted,
                     Message::AppOk(ok) => ok.sent != 0,
-                    Message::Vote(_) => true,
+                    Message::Vote(_) | Message::Handover(_) => true,
                     _ => false,
                 };
                 if votes && now.is_some_and(|node| self.lost.contains(&node)) {

@@ -44,6 +44,9 @@ impl Invariant for OneVote {
             What::Sent(Effect::Send { to, message: Message::VoteOk(ok) }, _) if ok.granted => {
                 (ok.term.0, *to)
             }
+            What::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
+                (vote.term.0, *to)
+            }
             _ if changed && kept.vote == Some(me) => (kept.term, me),
             _ => return,
         };

@@ -5,8 +5,18 @@
 //! terms of one board are also two claims, because a master that is elected again must not forget the leases
 //! that it issued before (rule `issued-lease-binds`). The world knows all clocks, so both ends of a claim are
 //! true times.
+//!
+//! There is one exception. A master that has handed its role over claims nothing more, and its heir may reign at
+//! once. Until the old claim ends, the heir takes no service from its active, and does not change the voters (rule
+//! `heir-inherits-promises`).
 
 use std::collections::BTreeMap;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::interface::journal::Record;
+use hedgerow_core::state::table::{Row, Table};
+use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use crate::observe::{Belief, Finding, Findings, Observation, What, kind};
@@ -17,6 +27,11 @@ use crate::time::{Nanos, Seconds};
 pub(super) struct ReignsApart {
     /// For each generation and term: the board, and the latest end of a lease that it claimed.
     claims: BTreeMap<(u32, u64), (BoardIndex, Nanos)>,
+    /// For each generation and term whose master has handed its role over: the heir.
+    heirs: BTreeMap<(u32, u64), NodeId>,
+    /// The present identity of each board, and the last table that it wrote.
+    nodes: BTreeMap<BoardIndex, NodeId>,
+    tables: BTreeMap<BoardIndex, Table>,
 }
 
 impl ReignsApart {
@@ -31,8 +46,13 @@ impl ReignsApart {
         if until <= seen.at {
             return None;
         }
+        if self.heirs.contains_key(&reign) {
+            return Some(format!(
+                "is master in term {term}, although it has handed that role over"
+            ));
+        }
         let overlaps = |(other, (_, end)): &(&(u32, u64), &(BoardIndex, Nanos))| {
-            **other != reign && *end > seen.at
+            **other != reign && *end > seen.at && !self.inherits(seen.board, reign, **other)
         };
         let ((_, other), (board, end)) = self.claims.iter().rev().find(overlaps)?;
         Some(format!(
@@ -40,6 +60,54 @@ impl ReignsApart {
             Seconds(until),
             Seconds(*end)
         ))
+    }
+
+    /// Whether handovers lead from the `earlier` reign to this reign of this board.
+    fn inherits(
+        &self,
+        board: BoardIndex,
+        (generation, term): (u32, u64),
+        earlier: (u32, u64),
+    ) -> bool {
+        let heir = |term| self.heirs.get(&(generation, term));
+        earlier.0 == generation
+            && earlier.1 < term
+            && (earlier.1..term).all(|term| heir(term).is_some())
+            && heir(term - 1) == self.nodes.get(&board)
+    }
+
+    /// Says what is wrong with a table that a board writes, if it is an heir.
+    fn write(&mut self, seen: &Observation<'_>, table: &Table) -> Option<String> {
+        let before = self.tables.insert(seen.board, table.clone())?;
+        let reign = (table.version.generation.0, table.version.term.0);
+        let binds = |(earlier, (_, end)): &(&(u32, u64), &(BoardIndex, Nanos))| {
+            *end > seen.at && self.inherits(seen.board, reign, **earlier)
+        };
+        let (_, (board, end)) = self.claims.iter().rev().find(binds)?;
+        let is_taken = |row: &&Row| {
+            !row.released && before.row(&row.instance()).is_some_and(|it| it.active != row.active)
+        };
+        let what = match table.rows.iter().find(is_taken) {
+            Some(row) => format!("agrees to a takeover of {}", row.instance()),
+            None if table.incoming.is_some() => "changes the voters".to_owned(),
+            None => return None,
+        };
+        Some(format!("{what}, although leases of master n{board} may run until {}", Seconds(*end)))
+    }
+
+    fn breaks(&mut self, seen: &Observation<'_>) -> Option<String> {
+        match seen.what {
+            What::Belief(Some(belief)) => return self.claim(seen, belief),
+            What::Boot(boot) => _ = self.nodes.insert(seen.board, boot.node),
+            What::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
+                self.heirs.insert((vote.last.generation.0, vote.last.term.0), *to);
+            }
+            What::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
+                return self.write(seen, table);
+            }
+            _ => {}
+        }
+        None
     }
 }
 
@@ -54,12 +122,11 @@ impl Invariant for ReignsApart {
     }
 
     fn wants(&self) -> u16 {
-        kind::BELIEF
+        kind::BELIEF | kind::LIFE | kind::SENT | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let What::Belief(Some(belief)) = seen.what else { return };
-        if let Some(text) = self.claim(seen, belief) {
+        if let Some(text) = self.breaks(seen) {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });
         }

@@ -205,6 +205,7 @@ impl World {
             Effect::Reply { reply: Reply::Status(view), .. } => {
                 self.board(board).status = Some(view);
             }
+            Effect::Reply { op, reply: Reply::Instances(_) } => self.shutdown_answered(board, op),
             Effect::Reply { op, reply } => self.order_answered(op, &reply),
             Effect::Event(event) => self.event(board, &event),
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {

@@ -44,7 +44,7 @@ impl World {
                 }
             }
             ServiceEvent::Acknowledged { instance, .. } => {
-                self.records.entry(instance.to_string()).or_default().commits += 1;
+                self.records.entry(instance.to_string()).or_default().note_commit(now);
             }
             ServiceEvent::Forgiven { instance, from } => {
                 let record = self.records.entry(instance.to_string()).or_default();

@@ -17,6 +17,7 @@ use hedgerow_core::state::specs::SpecHash;
 use super::World;
 use super::task::Task;
 use crate::board::Wake;
+use crate::expect::Expect;
 use crate::faults::Fault;
 use crate::host::{Capturing, Folder, Run, Shim};
 use crate::observe::What;
@@ -146,7 +147,8 @@ impl World {
         };
         self.report(board, instance, report);
         if commits && !self.is_program(instance) {
-            self.later(now + COMMIT_GAP_MIN, Task::Commit(board, instance.clone(), serial));
+            let gap = self.busy_gap(instance).unwrap_or(COMMIT_GAP_MIN);
+            self.later(now + gap, Task::Commit(board, instance.clone(), serial));
         }
     }
 
@@ -412,10 +414,10 @@ impl World {
     /// A client asks to keep all its writes so far, and asks again some time later.
     pub(super) fn client_commits(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         let now = self.now;
-        let ticket = self.tickets + 1;
+        let (ticket, busy_gap) = (self.tickets + 1, self.busy_gap(instance));
         let state = self.board(board);
         let is_there = state.node.is_some();
-        let gap = state.host.draws.between(COMMIT_GAP_MIN, COMMIT_GAP_MAX);
+        let gap = busy_gap.unwrap_or(state.host.draws.between(COMMIT_GAP_MIN, COMMIT_GAP_MAX));
         let Some(shim) = state.host.shim(instance, serial) else { return };
         let Some(run) = &mut shim.run else { return };
         let asks = is_there && !run.frozen && run.asked.len() < COMMITS_MAX;
@@ -428,6 +430,12 @@ impl World {
         if asks {
             self.report(board, instance, Report::Commit { ticket });
         }
+    }
+
+    /// The time between two commits, if a scenario measures the pauses between their acknowledgements.
+    fn busy_gap(&self, instance: &Instance) -> Option<Nanos> {
+        let measures = |(_, expect): &(_, Expect)| matches!(expect, Expect::CommitsEvery { service, .. } if **service == *instance.service);
+        self.plan.expects.iter().any(measures).then_some(BUSY_GAP)
     }
 
     /// The agent answers a commit.
@@ -464,5 +472,7 @@ const STOP_GRACE: Nanos = 5 * SECOND;
 /// The shortest time between two commits of one client.
 const COMMIT_GAP_MIN: Nanos = 100 * MILLI;
 const COMMIT_GAP_MAX: Nanos = 900 * MILLI;
+/// The same for a client that writes all the time.
+const BUSY_GAP: Nanos = 20 * MILLI;
 /// The most commits of one client that wait.
 const COMMITS_MAX: usize = 3;

@@ -77,6 +77,7 @@ impl World {
                 self.switch_on(*node);
                 was_off
             }
+            Fault::Shutdown { node, agent_only, .. } => self.shut_down(*node, number, *agent_only),
             Fault::Join { node } => self.join(*node),
             Fault::JoinStorm { nodes } => {
                 let new: Vec<bool> = nodes.iter().map(|node| self.join(*node)).collect();
@@ -125,6 +126,24 @@ impl World {
         let body = Blob::try_from(body).expect("four bytes are not too many");
         let op = OpId(PUBLISH_OPS + u64::from(number));
         self.wake(node, Wake::Command(op, Command::Publish { topic, body }));
+    }
+
+    /// A process is asked to end. It does so when its node has answered.
+    fn shut_down(&mut self, node: BoardIndex, number: u32, agent_only: bool) -> bool {
+        let move_within = (!agent_only).then_some(MOVE_WITHIN);
+        let op = OpId(SHUTDOWN_OPS + u64::from(number));
+        self.wake(node, Wake::Command(op, Command::Withdraw { move_within }));
+        self.runs(node)
+    }
+
+    /// Ends the process of a board, if this is the answer that its shutdown waits for.
+    pub(super) fn shutdown_answered(&mut self, board: BoardIndex, op: OpId) {
+        let number = op.0.checked_sub(SHUTDOWN_OPS).and_then(|it| usize::try_from(it).ok());
+        let fault = number.and_then(|number| self.plan.schedule.get(number));
+        if let Some(Fault::Shutdown { ms, .. }) = fault.map(|timed| &timed.fault) {
+            let process = self.boards[usize::from(board)].process;
+            self.later(self.now, Task::Fail(board, process, "it was shut down", ms * MILLI));
+        }
     }
 
     /// A running process stops, or will soon end.
@@ -379,5 +398,9 @@ const BLAMED_MAX: usize = 1000;
 const RUN_LONG_ENOUGH: u64 = 15 * crate::time::SECOND;
 /// The number of the leave command.
 const LEAVE_OP: u64 = 1 << 47;
+/// Numbers of shutdowns start here.
+const SHUTDOWN_OPS: u64 = 1 << 45;
+/// How long a shutdown waits for services to move, as in an application.
+const MOVE_WITHIN: core::time::Duration = core::time::Duration::from_secs(10);
 /// Numbers of publications start here.
 const PUBLISH_OPS: u64 = 1 << 46;

@@ -98,6 +98,27 @@ impl Site {
         }
     }
 
+    /// Starts a board again, and waits as the manual says: until that board shows the engine as `ready`.
+    pub(crate) fn back(&mut self, number: usize, port: u16) {
+        self.up(number, port, &[]);
+        let begun = Instant::now();
+        while self.door.ask_board(number, "/v1/instances").unwrap_or_default()[0]["ready"] != true {
+            assert!(begun.elapsed() < PATIENCE, "board {number} does not show `ready`");
+            sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// The board that is master at this moment.
+    pub(crate) fn master(&self) -> Option<usize> {
+        let status = |number| self.door.ask_board(number, "/v1/status").unwrap_or_default();
+        (0..self.boards.len()).find(|number| status(*number)["master"]["reigns"] == true)
+    }
+
+    /// What a board has logged since its last start.
+    pub(crate) fn log(&self, number: usize) -> String {
+        fs::read_to_string(self.door.folder.join(format!("board-{number}.log"))).expect("a log")
+    }
+
     /// The process id of a board.
     pub(crate) fn process(&self, number: usize) -> Option<u32> {
         self.boards[number].as_ref().map(Child::id)
@@ -150,12 +171,19 @@ impl Door {
 
     /// Asks the boards in turn over their control sockets, as `hedgerow` does.
     fn ask(&self, path: &str) -> Option<Value> {
-        (0..self.count).find_map(|number| {
-            let socket = self.folder.join(format!("board-{number}/api.sock"));
-            let stream = UnixStream::connect(socket).ok()?;
-            stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
-            serde_json::from_str(&get(stream, path)?).ok()
-        })
+        (0..self.count).find_map(|number| self.ask_board(number, path))
+    }
+
+    /// The engine, as this board sees it.
+    pub(crate) fn engine(&self, number: usize) -> Value {
+        self.ask_board(number, "/v1/instances").expect("a board that runs")[0].take()
+    }
+
+    fn ask_board(&self, number: usize, path: &str) -> Option<Value> {
+        let socket = self.folder.join(format!("board-{number}/api.sock"));
+        let stream = UnixStream::connect(socket).ok()?;
+        stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
+        serde_json::from_str(&get(stream, path)?).ok()
     }
 }
 

@@ -13,13 +13,15 @@ mod floating;
 mod large;
 mod memory;
 mod peers;
+mod rolling;
 
 use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 10] = [
+const MEASUREMENTS: [(&str, fn()); 11] = [
     ("floating", floating::beside_keepalived),
+    ("rolling", rolling::agents),
     ("stacks-blog", large::blog),
     ("stacks-sensors", large::sensors),
     ("image-once", large::the_registry_sends_an_image_once_for_three_boards),

@@ -38,6 +38,7 @@ mod publish;
 mod reach;
 mod releases;
 mod remote;
+mod rolling;
 mod rollout;
 mod secrets;
 mod services;

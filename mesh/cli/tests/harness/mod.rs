@@ -12,4 +12,5 @@ pub(crate) mod network;
 pub(crate) mod publisher;
 #[path = "../../../tests/mesh/raw.rs"]
 pub(crate) mod raw;
+pub(crate) mod rolling;
 pub(crate) mod site;

@@ -668,6 +668,13 @@ pub enum Command {
     Revoke(Signed<Revocation>),
     /// List the states of a service, also those that other boards have.
     States(Name),
+    /// Give the roles of this board to other boards, because it is about to stop. Answered when it may stop, with
+    /// the instances that should have moved and have not.
+    Withdraw {
+        /// How long its services may take to move. None: only the agent stops, so this board stays their active
+        /// or standby.
+        move_within: Option<Duration>,
+    },
 }
 
 /// The answer to a [`Command`].
@@ -683,7 +690,7 @@ pub enum Reply<W = String> {
     Why(WhyView<W>),
     /// To `Revocations`: `ticket ID` or `node ID`.
     Revocations(Vec<String>),
-    /// To `Instances`.
+    /// To `Instances` and `Withdraw`.
     Instances(Vec<InstanceView<W>>),
     /// To `Resolve`.
     Resolved(ResolvedView),

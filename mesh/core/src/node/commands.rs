@@ -37,6 +37,9 @@ impl Node {
                 parts.failover.resign_all(&mut ctx);
                 Reply::Done
             }
+            Command::Withdraw { move_within } if self.phase == Phase::Running => {
+                return self.begin_to_withdraw(now, op, move_within, out);
+            }
             Command::States(service) if self.phase == Phase::Running => {
                 return self.list_states(now, op, service, out);
             }
@@ -50,6 +53,7 @@ impl Node {
             }
             Command::Leave { .. }
             | Command::HandOver
+            | Command::Withdraw { .. }
             | Command::States(_)
             | Command::Publish { .. }
             | Command::Revoke(_)

@@ -196,6 +196,7 @@ impl Node {
             out.push(Effect::Disconnect { peer });
         }
         self.phase = Phase::Left;
+        self.end_withdrawal(now, out);
         out.push(Effect::Event(Event::Left));
         out.push(Effect::Reply { op: command, reply: Reply::Done });
     }

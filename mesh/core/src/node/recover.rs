@@ -135,6 +135,7 @@ impl Node {
             ops: Ops::default(),
             bootstrap_at: now,
             departure: super::departure::Departure::default(),
+            withdrawal: None,
             questions: Default::default(),
             called_at: now,
             stalls: Default::default(),

@@ -146,7 +146,8 @@ impl Node {
             endpoints: endpoints.map(|e| format!("{}={}", e.name, e.address)).collect(),
             starts: here.map(|assignment| assignment.starts),
             lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
-            ready: self.is_ready(row),
+            // A row from the journal says nothing about other boards.
+            ready: told && self.is_ready(row),
             unable: row.able == Some(false),
             fill: row.fill.as_ref().filter(|_| state != Phase::Down).map(|fill| self.name_of(fill)),
             copy_age_ms: self

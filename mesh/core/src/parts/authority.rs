@@ -13,6 +13,8 @@
 //! - `reign`: the master's heartbeats, its lease, and how a table becomes chosen.
 //! - [`changes`]: changes that other parts ask for. All that wait go into the next version of the table.
 //! - `departure`: whether a board may leave. The boards that stay must be able to decide without it.
+//! - `withdrawal`: whether a board can stop for a while without costing the master its lease.
+//! - `succession`: a master hands its role to another voter.
 //! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
 //! - [`rank`]: the order in which boards ask for votes.
 //! - `recovery`: an operator says that a majority of the voters is gone for good.
@@ -27,7 +29,9 @@ mod govern;
 pub mod rank;
 mod recovery;
 mod reign;
+mod succession;
 mod voter;
+mod withdrawal;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +40,13 @@ use rand_chacha::rand_core::Rng;
 
 use self::changes::Moving;
 use self::reign::Reign;
+use self::succession::Succession;
 use super::call_context::CallContext;
 #[doc(hidden)]
 pub use super::ops::DurableVote as Stored;
 use super::ops::{DurableVote, Purpose};
 use crate::base::bounded::List;
-use crate::base::id::{NodeId, Term};
+use crate::base::id::{Incarnation, NodeId, Term};
 use crate::base::machine::{Time, Timeout};
 use crate::base::promises::{Preset, Promise, promised};
 use crate::interface::io::Event;
@@ -107,6 +112,9 @@ pub struct Authority {
     /// Changes in the version in flight, and which row each changes.
     in_flight: Vec<(u64, Option<Moving>)>,
     verdicts: Vec<(u64, Verdict)>,
+    succession: Succession,
+    /// Members that have said that they stop: in which incarnation, and until when that counts.
+    withdrawn: BTreeMap<NodeId, (Incarnation, Time)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -161,6 +169,8 @@ impl Authority {
             waiting: Vec::new(),
             in_flight: Vec::new(),
             verdicts: Vec::new(),
+            succession: Succession::default(),
+            withdrawn: BTreeMap::new(),
         }
     }
 

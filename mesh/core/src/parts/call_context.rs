@@ -120,6 +120,11 @@ impl CallContext<'_> {
         self.event(Event::Misbehaved { node, what: what.into() });
     }
 
+    /// The newest incarnation of a member that is known here.
+    pub(crate) fn life_of(&self, node: &NodeId) -> Option<crate::base::id::Incarnation> {
+        self.members.get(node).map(|member| member.incarnation())
+    }
+
     pub(crate) fn name_of(&self, node: &NodeId) -> String {
         self.members.get(node).map_or_else(|| node.short(), |m| m.record.name.to_string())
     }

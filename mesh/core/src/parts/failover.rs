@@ -182,8 +182,11 @@ pub struct AuthoritySnapshot {
     pub electorate: Vec<NodeId>,
     /// Rows that are about to change; true if the epoch changes too.
     pub changing: BTreeMap<Instance, bool>,
-    /// Boards that a member has lost contact with: no new instance is placed there.
+    /// Boards that a member has lost contact with, or that are about to stop: no new instance is placed there.
     pub suspected: BTreeSet<NodeId>,
+    /// Whether any active may still run on a lease of an earlier master. No instance is taken from its active
+    /// then (rule `heir-inherits-promises`).
+    pub inherits: bool,
 }
 
 impl AuthoritySnapshot {

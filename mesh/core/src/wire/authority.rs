@@ -1,8 +1,8 @@
-//! Messages of the election, the master's heartbeat, and departure.
+//! Messages of the election, the master's heartbeat, departure and withdrawal.
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{Signature, Term};
+use crate::base::id::{Incarnation, Signature, Term};
 use crate::state::table::{Generation, Table, Version};
 
 /// A candidate asks whether the receiver would vote for it. The question changes nothing at the receiver.
@@ -118,4 +118,34 @@ pub enum Word {
     Wait,
     /// No: without this board there is no majority, and no other board can take its place as a voter.
     Needed,
+}
+
+/// A master has stepped down, and gives the receiver its vote for the next term. The vote is durable before it
+/// leaves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Handover {
+    /// The term in which the receiver is to be master.
+    pub term: Term,
+    /// The sender's last table. It is chosen.
+    pub last: Version,
+    /// How long leases of the sender and of earlier masters may still run, milliseconds.
+    pub binds_ms: u32,
+}
+
+/// A board tells the voters that it is about to stop. It repeats this until it stops.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Withdraw {
+    /// When it was sent, in nanoseconds on the sender's clock. The receiver only sends it back.
+    pub sent: u64,
+    /// The sender's incarnation. With a higher one, the board is back.
+    pub life: Incarnation,
+}
+
+/// The master's answer to [`Withdraw`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Withdrawal {
+    /// `sent` of the question.
+    pub sent: u64,
+    /// `Go`: the other voters confirm the lease. `Wait`: they will soon. `Needed`: waiting does not help.
+    pub word: Word,
 }

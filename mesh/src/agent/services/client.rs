@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
-use hedgerow_core::interface::io::{Command, InstanceView, Reply};
+use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use tokio::sync::oneshot;
 
@@ -13,13 +13,6 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::copies::efforts::Efforts;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
-
-/// How often a change is looked for that nothing announces.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How long a master may take to find another standby.
-const FOUND_MAX: Duration = Duration::from_secs(2);
-/// How long the new standby may take to get the state.
-const REPLACED_MAX: Duration = Duration::from_secs(6);
 
 /// The way from a [`Client`] to the services.
 #[derive(Clone, Debug)]
@@ -37,63 +30,12 @@ impl Client {
         &self.services.updates
     }
 
-    /// Hands over every service that runs here and has a standby. Returns false if that took longer than
-    /// `within`, or if no other board is up. The services that are left are taken over when their leases end.
+    /// Gives all roles of this board to other boards, because it is about to stop: that of the master, and those of active
+    /// and standby. Returns false if a service that has a standby has not moved `within` that time, or if no other board is
+    /// up. The services that are left are taken over when their leases end.
     pub async fn hand_over(&self, within: Duration) -> bool {
-        // A standby that is missing or not ready may be replaced meanwhile by one that is ready.
-        let leaves = |view: &InstanceView| {
-            let wanted = !matches!(view.state, "stopping" | "stopped" | "removing");
-            view.lease_ms.is_some() && view.standby.is_some() && wanted
-        };
-        let all_gone = async {
-            while let Ok(Reply::Instances(all)) = self.ask(Command::Instances).await {
-                if !all.iter().any(leaves) {
-                    return true;
-                }
-                if self.is_alone().await {
-                    return false;
-                }
-                // Repeated, since a handover that is impossible now may soon be possible.
-                let _ = self.ask(Command::HandOver).await;
-                tokio::time::sleep(LOOK_AGAIN).await;
-            }
-            true
-        };
-        tokio::time::timeout(within, all_gone).await.unwrap_or(false)
-    }
-
-    /// Waits until other boards are the standbys in place of this one, which is called `name` and starts nothing more. Does
-    /// not wait for services that no other board can protect.
-    pub(crate) async fn be_replaced(&self, name: &str) {
-        let began = tokio::time::Instant::now();
-        let needs = |view: &InstanceView| {
-            let wanted = !matches!(view.state, "stopping" | "stopped" | "removing");
-            // The master has found another board, or may still find one.
-            let hopes = view.fill.is_some() || began.elapsed() < FOUND_MAX;
-            wanted && view.standby.as_deref() == Some(name) && hopes
-        };
-        while let Ok(Reply::Instances(all)) = self.ask(Command::Instances).await
-            && all.iter().any(needs)
-            && self.others_up().await > 1
-            && began.elapsed() < REPLACED_MAX
-        {
-            // Makes this board tell the master that it starts nothing more.
-            let _ = self.ask(Command::HandOver).await;
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-    }
-
-    /// How many other boards are up.
-    async fn others_up(&self) -> usize {
-        match self.ask(Command::Nodes).await {
-            Ok(Reply::Nodes(all)) => all.iter().filter(|it| !it.me && it.state == "up").count(),
-            _ => 0,
-        }
-    }
-
-    /// Whether no other board is up.
-    async fn is_alone(&self) -> bool {
-        self.others_up().await == 0
+        let reply = self.ask(Command::Withdraw { move_within: Some(within) }).await;
+        !matches!(reply, Ok(Reply::Instances(unmoved)) if !unmoved.is_empty())
     }
 
     /// Takes in the container image in an archive or a folder of this board, so that all boards can get it from here. Returns

@@ -15,10 +15,11 @@ use crate::wire::authority::{PreVote, PreVoteOk, Vote, VoteOk};
 impl Authority {
     /// Whether this node may ask for votes now.
     pub(super) fn may_ask_for_votes(&self, ctx: &CallContext<'_>) -> bool {
-        let me = ctx.me.id();
-        self.table.electorate().contains(&me)
-            && ctx.me.record().board.durable
-            && !self.is_bound(ctx)
+        self.may_be_master(ctx) && !self.is_bound(ctx)
+    }
+
+    pub(super) fn may_be_master(&self, ctx: &CallContext<'_>) -> bool {
+        self.table.electorate().contains(&ctx.me.id()) && ctx.me.record().board.durable
     }
 
     pub(super) fn ask_for_votes(&mut self, ctx: &mut CallContext<'_>) {
@@ -76,20 +77,26 @@ impl Authority {
             return;
         }
         self.term.0 += 1;
+        self.stand(ctx, BTreeSet::new());
+        self.send_to_electorate(ctx, Vote { term: self.term, last: self.durable });
+    }
+
+    /// Becomes a candidate in the present term, with these votes of other boards.
+    pub(super) fn stand(&mut self, ctx: &mut CallContext<'_>, votes: BTreeSet<NodeId>) {
         self.vote = Some(ctx.me.id());
-        self.role = Role::Candidate(BTreeSet::new());
+        self.role = Role::Candidate(votes);
         self.schedule_retry(ctx);
         // Also makes the length of this node's own future lease durable, so that it stays silent for that
         // long after a restart.
         let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
         self.persist_term(ctx, lease_ms);
-        self.send_to_electorate(ctx, Vote { term: self.term, last: self.durable });
     }
 
     fn count_votes(&mut self, ctx: &mut CallContext<'_>) {
         let Role::Candidate(votes) = &self.role else { return };
         // The votes may have been on their way for long, so this node checks its own promise again.
-        if !self.table.is_majority(|node| votes.contains(node)) || self.promise.binds(ctx.now) {
+        let is_held = self.promise.binds(ctx.now) && !self.is_heir();
+        if !self.table.is_majority(|node| votes.contains(node)) || is_held {
             return;
         }
         let me = ctx.me.id();

@@ -30,9 +30,13 @@ impl Authority {
         }
         self.note_drained_or_leaving(ctx);
         if self.should_step_down(ctx) {
-            return self.step_down(ctx, "this board is to decide no more, and another can");
+            if !self.hand_over(ctx) {
+                self.step_down(ctx, "this board is to decide no more, and another can");
+            }
+            return;
         }
-        if self.forget_departed(ctx) {
+        // New voters have promised earlier masters nothing, and could elect a master that inherits nothing.
+        if self.forget_departed(ctx) || self.inherits(ctx.now) {
             return;
         }
         let wanted = self.wanted_voters(ctx);

@@ -38,6 +38,11 @@ impl Rank {
             node: member.record.node,
         }
     }
+
+    /// The part of the rank that says how well other boards reach this one.
+    pub(super) fn path(&self) -> (u16, Reverse<bool>) {
+        (self.link_cost, self.reachable)
+    }
 }
 
 /// The place of `node` among the voters; the board at place 0 asks for votes first.

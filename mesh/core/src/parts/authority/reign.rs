@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::{Authority, Role};
-use crate::base::id::{NodeId, Signature};
+use crate::base::id::{Incarnation, NodeId, Signature};
 use crate::base::machine::Time;
 use crate::base::promises::lease_end;
 use crate::interface::io::Event;
@@ -26,6 +26,8 @@ const LINK_ERRAND: Duration = Duration::from_secs(30);
 pub(super) struct Reign {
     me: NodeId,
     since: Time,
+    /// When the last regular heartbeat was sent, and when the next one is due.
+    last: Time,
     next: Time,
     /// A new master that has no lease by this time steps down.
     deadline: Time,
@@ -44,7 +46,9 @@ pub(super) struct Reign {
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Peer {
     /// When the newest heartbeat that it answered was sent.
-    acked: Option<Time>,
+    pub(super) acked: Option<Time>,
+    /// Its incarnation at that answer.
+    pub(super) life: Option<Incarnation>,
     /// When its last answer came.
     pub(super) heard: Option<Time>,
     /// The newest table that is durable on that board.
@@ -75,6 +79,7 @@ impl Reign {
         Self {
             me,
             since: now,
+            last: now,
             next: now,
             deadline: now + lease * 2,
             issued: now,
@@ -91,6 +96,11 @@ impl Reign {
 
     pub(super) fn next_at(&self) -> Time {
         self.next
+    }
+
+    /// Sends the next heartbeat at most this long after the last one.
+    pub(super) fn hasten(&mut self, pause: Duration) {
+        self.next = self.next.min(self.last + pause);
     }
 
     pub(super) fn issued(&self) -> Time {
@@ -151,7 +161,7 @@ impl Authority {
         if ctx.now < reign.next {
             return;
         }
-        reign.next = ctx.now + self.preset.heartbeat;
+        (reign.last, reign.next) = (ctx.now, ctx.now + self.preset.heartbeat);
         self.want_specs(ctx);
         self.govern(ctx);
         // These changes may wait because the master had no lease when the version before was chosen.
@@ -178,6 +188,7 @@ impl Authority {
         peer.durable = peer.durable.max(ok.durable);
         if ok.sent != 0 {
             peer.acked = peer.acked.max(Some(Time(ok.sent)));
+            peer.life = ctx.life_of(&from);
         }
         self.note_issued(ctx);
         self.count_acks(ctx);
@@ -305,7 +316,7 @@ impl Authority {
         }
     }
 
-    fn note_issued(&mut self, ctx: &CallContext<'_>) {
+    pub(super) fn note_issued(&mut self, ctx: &CallContext<'_>) {
         let lease = self.preset.lease;
         let Role::Leader(reign) = &mut self.role else { return };
         if let Some(end) = reign.lease_end(&self.table, ctx.now, lease) {

@@ -150,6 +150,8 @@ impl Authority {
         let Some(candidate) = stored.vote.filter(|vote| Some(*vote) == self.vote) else { return };
         if candidate == ctx.me.id() {
             self.on_own_vote(ctx);
+        } else if self.has_handed_over() {
+            self.tell_heir(ctx, candidate);
         } else if !self.is_bound(ctx) {
             ctx.send(candidate, VoteOk { term: self.term, granted: true });
         }

@@ -131,6 +131,18 @@ impl Failover {
         }
     }
 
+    /// This board is about to stop. It tells the master that it cannot start the instance, so that another board
+    /// takes its place. That is no fault, so there is no event.
+    pub(crate) fn stand_aside(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(ability) = self.abilities.get_mut(instance) else { return };
+        let unable = Some(Err(Text::capped("this board is about to stop")));
+        if ability.able != unable {
+            (ability.able, ability.check_at) = (unable, ctx.now + CHECK_INTERVAL);
+        }
+        // The master drops a claim while the row is changing.
+        ability.look_at = ctx.now;
+    }
+
     /// Why this board could not start an instance that it stands by for. `None` if it could, or if that is
     /// unknown.
     pub(crate) fn unable(&self, instance: &Instance) -> Option<&str> {

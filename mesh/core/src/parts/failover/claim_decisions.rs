@@ -48,12 +48,14 @@ impl Failover {
         let epoch = row.next_epoch(generation);
         let next = Row { epoch, fill: None, released: false, able: None, ..row.clone() };
         let changed = match claim.claim {
+            // The board repeats its claim.
+            Claimed::Take { .. } | Claimed::Recover(_) if snapshot.inherits => None,
             Claimed::Take { from: base } => {
                 self.judge_take(ctx, snapshot, &row, (from, base), next)
             }
             Claimed::Recover(base) => self.judge_recovery(from, next, base),
             Claimed::Stopped => {
-                let over = from == row.active || self.is_unbound(ctx, &row, from);
+                let over = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
                 if row.removing && over {
                     self.change(&row, None);
                 }
@@ -101,11 +103,17 @@ impl Failover {
     /// Whether nothing of an instance can run any more, whatever its active says: `by` is its standby and
     /// says that it has promised nothing, and no promise binds this master. Without a standby, the master
     /// decides alone.
-    fn is_unbound(&self, ctx: &CallContext<'_>, row: &Row, by: NodeId) -> bool {
+    fn is_unbound(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        by: NodeId,
+    ) -> bool {
         let granted = self.granted.get(&row.instance());
         let binds = granted.is_some_and(|granted| granted.promise.binds(ctx.now));
         let silent = ctx.now < self.silent_until;
-        row.standby.unwrap_or(ctx.me.id()) == by && !binds && !silent
+        row.standby.unwrap_or(ctx.me.id()) == by && !binds && !silent && !snapshot.inherits
     }
 
     /// The master's vote about a takeover. The claim itself is the vote of the standby.
@@ -243,7 +251,7 @@ impl Failover {
         }
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
         let Some(newest) = ctx.directory.newest() else { return };
-        let over = |row: &&Row| row.removing && self.is_unbound(ctx, row, ctx.me.id());
+        let over = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
         let over: Vec<Row> = newest.table.rows.iter().filter(over).cloned().collect();
         let lacking: Vec<Row> = newest
             .table
@@ -317,6 +325,8 @@ impl Failover {
         if able {
             // A failed start still counts, although the program is there.
             of.retain(|node, rest| *node != from || rest.why == PassOverReason::Failed);
+        } else if snapshot.suspected.contains(&from) {
+            // It is about to stop. When it is back, it is as good as any other board.
         } else if rest
             .is_none_or(|rest| rest.until <= ctx.now || rest.why == PassOverReason::Silent)
         {

@@ -130,10 +130,6 @@ impl Failover {
             // An error means that no other board could run it now, or that it is being moved already.
             let _ = self.begin_handover(ctx, &instance);
         }
-        // Its program may say now that it starts nothing more. Then the master looks for other standbys.
-        for ability in self.abilities.values_mut() {
-            ability.check_soon(ctx.now);
-        }
     }
 
     /// The last state is complete here, or could not be captured.
@@ -239,6 +235,7 @@ impl Failover {
                     // still bind.
                     let former_until = assignment.lease.forget(&former);
                     assignment.former_until = assignment.former_until.max(former_until);
+                    assignment.lease.renew_at = ctx.now;
                 }
                 assignment.claim_at = ctx.now;
                 self.tell_copies(instance);

@@ -1,0 +1,136 @@
+//! Three agents that restart one after the other, while a client writes to `hedgerow kv`.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::board::{Board, PATIENCE, get, until};
+
+/// The pause of the client after each write.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Three voters, and a store whose writes are acknowledged when the standby has them.
+pub(crate) struct Trio {
+    pub(crate) boards: Vec<Board>,
+    preset: &'static str,
+    /// Where each board listens.
+    listen: Vec<String>,
+    /// Where the store listens. It never moves.
+    store: String,
+    /// The keys up to this number were acknowledged.
+    written: u64,
+}
+
+impl Trio {
+    pub(crate) fn new(preset: &'static str) -> Self {
+        let boards: Vec<Board> = (0..3).map(|_| Board::new()).collect();
+        let listen = vec!["/ip4/127.0.0.1/udp/0/quic-v1".to_owned(); 3];
+        let mut trio = Self { boards, preset, listen, store: String::new(), written: 0 };
+        trio.boards[0].json(&["init", "home"]);
+        for at in 0..3 {
+            if at > 0 {
+                trio.boards[at].joins(&trio.boards[0].ticket());
+            }
+            trio.up(at);
+            let nodes = trio.boards[at].nodes();
+            let me = nodes.as_array().unwrap().iter().find(|node| node["me"] == true).unwrap();
+            me["addresses"][0].as_str().unwrap().clone_into(&mut trio.listen[at]);
+        }
+        until("three boards vote", || trio.master(0)["voters_up"] == 3);
+        let (file, program) =
+            (trio.boards[0].home.with_file_name("kv.toml"), &trio.boards[0].program);
+        let text = format!(
+            "name = \"kv\"\nstate = \"state\"\nport = [{{ name = \"http\" }}]\n\
+             replicate = {{ commit = \"standby\" }}\n\
+             command = [{program:?}, \"kv\", \"--data\", \"state\", \"--port\", \"${{PORT_HTTP}}\", \
+             \"--commit\", \"standby\"]\n"
+        );
+        fs::write(&file, text).unwrap();
+        trio.boards[0].json(&["run", file.to_str().unwrap()]);
+        trio.until_ready(0);
+        let found: Value =
+            serde_json::from_str(&get(&trio.boards[0].home, "/v1/resolve/kv").unwrap()).unwrap();
+        found["endpoints"]["http"].as_str().unwrap().clone_into(&mut trio.store);
+        until("the store answers", || http(&trio.store, "GET", "/healthz").is_some());
+        trio
+    }
+
+    /// What this board says about the master.
+    pub(crate) fn master(&self, at: usize) -> Value {
+        self.boards[at].status().unwrap()["master"].take()
+    }
+
+    /// Ends an agent as systemd does. Returns in the moment when it has ended.
+    pub(crate) fn stop(&mut self, at: usize) {
+        self.boards[at].signal(Signal::TERM);
+        assert!(self.boards[at].daemon.take().unwrap().wait().unwrap().success());
+    }
+
+    /// Starts an agent, and waits as the manual says.
+    pub(crate) fn start(&mut self, at: usize) {
+        self.up(at);
+        self.until_ready(at);
+    }
+
+    fn up(&mut self, at: usize) {
+        let (name, listen) = (format!("board-{at}"), &self.listen[at]);
+        let words =
+            ["up", "--name", &name, "--no-mdns", "--listen", listen, "--preset", self.preset];
+        let command = self.boards[at].command(&words);
+        self.boards[at].up_as(command);
+    }
+
+    fn until_ready(&self, at: usize) {
+        until("the store is ready", || {
+            let store = &self.boards[at].ps()[0];
+            store["ready"] == true && store["current"] == true
+        });
+    }
+
+    /// Writes from before `work` until after it. Returns the longest time without an acknowledgement.
+    pub(crate) fn gap_during(&mut self, work: impl FnOnce(&mut Self) + Send) -> Duration {
+        let (store, mut written) = (self.store.clone(), self.written);
+        let (mut gap, mut last) = (Duration::ZERO, Instant::now());
+        scope(|scope| {
+            let working = scope.spawn(|| work(self));
+            let mut is_done = false;
+            while !is_done {
+                let has_ended = working.is_finished();
+                if http(&store, "PUT", &format!("/k/{}", written + 1)).is_some() {
+                    (written, gap) = (written + 1, gap.max(last.elapsed()));
+                    (last, is_done) = (Instant::now(), has_ended);
+                }
+                assert!(last.elapsed() < PATIENCE, "no write was acknowledged for {PATIENCE:?}");
+                sleep(PAUSE);
+            }
+        });
+        self.written = written;
+        gap
+    }
+
+    /// The epoch and the process id of the store. Panics if it lacks an acknowledged write.
+    pub(crate) fn instance(&self) -> (Value, Value) {
+        let said: Value =
+            serde_json::from_str(&http(&self.store, "GET", "/epoch").unwrap()).unwrap();
+        assert_eq!(said["keys"], self.written, "acknowledged writes are lost");
+        (said["epoch"].clone(), said["pid"].clone())
+    }
+}
+
+/// The body of the answer to a request without a body. None if the request has failed.
+fn http(address: &str, method: &str, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream
+        .write_all(format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n").as_bytes())
+        .ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    head.split(' ').nth(1)?.starts_with('2').then(|| body.to_owned())
+}

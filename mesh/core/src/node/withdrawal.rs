@@ -1,0 +1,226 @@
+//! Withdrawal: a board gives its roles to other boards before it stops. It stays a member.
+//!
+//! ```text
+//! master ──▶ active ──▶ standby ──▶ voter ──▶ the command is answered
+//!    └──── only the agent stops ──────▲
+//! ```
+//!
+//! The role of the master comes first: a service that moves must not wait for a new master. The vote comes last,
+//! since every other step needs it. Each step has a time limit, and is left out if no other board can take the
+//! role. So a withdrawal never fails. At worst the board stops as in a crash.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::{Node, Parts};
+use crate::base::id::{NodeId, OpId};
+use crate::base::machine::{Time, Timeout};
+use crate::base::promises::promised;
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, Reply};
+use crate::interface::reason::CommandError;
+use crate::parts::failover::active::Run;
+use crate::policy::placement::choose_standby;
+use crate::service::order::Instance;
+use crate::state::table::Row;
+use crate::wire::WIRE_HANDS_OVER;
+use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
+
+/// The time between two looks at the progress, and between two questions to the master.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a master may take to find another standby.
+const FOUND_MAX: Duration = Duration::from_secs(2);
+/// How long the new standby may take to get the state.
+const REPLACED_MAX: Duration = Duration::from_secs(6);
+
+/// A withdrawal under way.
+#[derive(Debug)]
+pub(super) struct Withdrawal {
+    command: OpId,
+    /// How long the services may take to move. None: they stay.
+    move_within: Option<Duration>,
+    began: Time,
+    step: Step,
+    step_began: Time,
+    look_at: Time,
+    /// When this board sent the newest question that a master has answered with more than "wait".
+    cleared: Option<Time>,
+}
+
+/// The role that is being given up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Master,
+    Active,
+    Standby,
+    Voter,
+}
+
+impl Node {
+    pub(super) fn begin_to_withdraw(
+        &mut self,
+        now: Time,
+        command: OpId,
+        move_within: Option<Duration>,
+        out: &mut Effects,
+    ) {
+        if self.withdrawal.is_some() {
+            let reply = CommandError::LeavingAlready.into();
+            return out.push(Effect::Reply { op: command, reply });
+        }
+        self.withdrawal = Some(Withdrawal {
+            command,
+            move_within,
+            began: now,
+            step: Step::Master,
+            step_began: now,
+            look_at: now,
+            cleared: None,
+        });
+    }
+
+    pub(super) fn withdrawal_timeout(&self) -> Option<Timeout> {
+        self.withdrawal.as_ref().map(|way| Timeout { at: way.look_at, reason: "withdrawal" })
+    }
+
+    /// Takes the withdrawal as far as possible now.
+    pub(super) fn run_withdrawal(&mut self, now: Time, out: &mut Effects) {
+        self.ask_to_withdraw(now, out);
+        let Some(mut way) = self.withdrawal.take() else { return };
+        way.look_at = now + LOOK_AGAIN;
+        while !self.waits(now, &way, out) {
+            way.step_began = now;
+            way.step = match way.step {
+                Step::Master if way.move_within.is_some() => Step::Active,
+                Step::Active => Step::Standby,
+                Step::Master | Step::Standby => Step::Voter,
+                Step::Voter => return self.answer_withdrawal(now, &way, out),
+            };
+        }
+        self.withdrawal = Some(way);
+    }
+
+    /// This board has left the mesh, so it has no roles any more.
+    pub(super) fn end_withdrawal(&mut self, now: Time, out: &mut Effects) {
+        if let Some(way) = self.withdrawal.take() {
+            self.answer_withdrawal(now, &way, out);
+        }
+    }
+
+    /// Handles the master's answer.
+    pub(super) fn on_withdrawal(&mut self, now: Time, answer: Answer) {
+        let sent = Time(answer.sent);
+        if let Some(way) = self.withdrawal.as_mut().filter(|way| (way.began..=now).contains(&sent))
+        {
+            way.cleared = (answer.word != Word::Wait).then_some(sent);
+        }
+    }
+
+    /// Does the work of the present step. Returns whether the step goes on.
+    fn waits(&mut self, now: Time, way: &Withdrawal, out: &mut Effects) -> bool {
+        let preset = self.me.config().preset;
+        let lasted = now.since(way.step_began);
+        // By then a voter that restarted just before has ended its silence, and has answered.
+        let hopes_for_voters = now.since(way.began) < promised(preset.lease) + preset.heartbeat * 2;
+        match way.step {
+            Step::Master => {
+                let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+                hopes_for_voters && authority.give_way(&mut ctx)
+            }
+            Step::Active => {
+                let in_time = way.move_within.is_some_and(|within| lasted < within);
+                in_time && self.move_services(now, out)
+            }
+            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, lasted, out),
+            Step::Voter => {
+                let cleared = way.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
+                hopes_for_voters && !cleared && self.has_master_to_ask(now)
+            }
+        }
+    }
+
+    /// Hands services over. Returns whether one is left that may still move.
+    fn move_services(&mut self, now: Time, out: &mut Effects) -> bool {
+        let (me, gone) = (self.me.id(), self.snapshot(now).suspected);
+        let is_alone = self.members.up().all(|(node, _)| *node == me || gone.contains(node));
+        if is_alone || self.unmoved().next().is_none() {
+            return false;
+        }
+        // Repeated, since a handover that is impossible now may soon be possible.
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+        failover.resign_all(&mut ctx);
+        true
+    }
+
+    /// The instances of this board that have a standby. One that is not ready may still become so, or be replaced.
+    fn unmoved(&self) -> impl Iterator<Item = &Instance> {
+        let is_told = self.directory.newest().is_some();
+        self.failover.assignments().filter_map(move |(instance, here)| {
+            let is_known = is_told || here.run == Run::Running;
+            (is_known && here.row.standby.is_some() && !here.row.retiring).then_some(instance)
+        })
+    }
+
+    /// Has other boards take the place of this one as standby. Returns whether that may still happen.
+    fn be_replaced(&mut self, now: Time, lasted: Duration, out: &mut Effects) -> bool {
+        let (me, gone) = (self.me.id(), self.snapshot(now).suspected);
+        let Some(newest) = self.directory.newest() else { return false };
+        let is_mine = |row: &&Row| [row.standby, row.fill].contains(&Some(me)) && !row.retiring;
+        let rows = newest.table.rows.iter().filter(is_mine);
+        let rows: Vec<Row> =
+            rows.filter(|row| self.can_do_without_me(row, &gone)).cloned().collect();
+        let (Parts { failover, .. }, ctx) = self.ctx(now, out);
+        for row in &rows {
+            failover.stand_aside(&ctx, &row.instance());
+        }
+        rows.iter().any(|row| lasted < FOUND_MAX || row.fill.is_some_and(|fill| fill != me))
+    }
+
+    /// Whether another board stands by for that row, is being filled, or could be.
+    fn can_do_without_me(&self, row: &Row, gone: &BTreeSet<NodeId>) -> bool {
+        let stays = |node: NodeId| {
+            node != self.me.id() && self.members.is_up(&node) && !gone.contains(&node)
+        };
+        let (Some(spec), Some(newest)) = (self.specs.get(&row.spec), self.directory.newest())
+        else {
+            return false;
+        };
+        [row.standby, row.fill].into_iter().flatten().any(stays)
+            || choose_standby(row, spec, &self.members, &newest.table, &newest.master, gone).is_ok()
+    }
+
+    /// Whether this board votes, and reaches a master that can say whether the vote is needed.
+    fn has_master_to_ask(&self, now: Time) -> bool {
+        let snapshot = self.snapshot(now);
+        let answers = |master: &NodeId| self.links.is_usable(master) && self.understands(master);
+        snapshot.electorate.contains(&self.me.id()) && snapshot.master.as_ref().is_some_and(answers)
+    }
+
+    fn understands(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some_and(|it| it.record.board.wire.1 >= WIRE_HANDS_OVER)
+    }
+
+    /// Tells every board that may be master, which can include this one.
+    fn ask_to_withdraw(&mut self, now: Time, out: &mut Effects) {
+        let withdraw = Withdraw { sent: now.0, life: self.me.record().incarnation };
+        let mut masters = self.snapshot(now).masters();
+        masters.retain(|master| self.understands(master));
+        let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+        for master in masters {
+            if master == ctx.me.id() {
+                authority.on_withdraw(&mut ctx, master, withdraw);
+            } else {
+                ctx.links.want_until(master, now + FOUND_MAX, now);
+                ctx.send(master, withdraw);
+            }
+        }
+    }
+
+    fn answer_withdrawal(&self, now: Time, way: &Withdrawal, out: &mut Effects) {
+        let unmoved = self.unmoved().filter(|_| way.move_within.is_some());
+        let unmoved: BTreeSet<String> = unmoved.map(Instance::to_string).collect();
+        let mut views = self.instances(now);
+        views.retain(|view| unmoved.contains(&view.instance));
+        out.push(Effect::Reply { op: way.command, reply: Reply::Instances(views) });
+    }
+}

@@ -1,0 +1,139 @@
+//! Succession: a master hands its role to another voter, the heir (rule `heir-inherits-promises`).
+//!
+//! ```text
+//! master  steps down, writes its vote for the next term ──Handover──▶
+//! heir                          writes its own vote: two of three ──App──▶ reigns
+//! ```
+//!
+//! An election must wait until the lease of the last master is over, because the new master knows nothing of the
+//! leases that were granted under it. The heir need not wait: the vote of the master says how long these may
+//! run, and the heir takes no service away from its active during that time. The voters stay bound towards all
+//! other candidates. So if the heir fails, the next election is as late as after a crash.
+//!
+//! Raft has a transfer of leadership too (Ongaro's thesis, section 3.10).
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::rank::Rank;
+use super::{Authority, Role};
+use crate::base::id::{NodeId, Term};
+use crate::base::machine::Time;
+use crate::base::promises::promised;
+use crate::parts::call_context::CallContext;
+use crate::state::table::Version;
+use crate::wire::WIRE_HANDS_OVER;
+use crate::wire::authority::{Handover, Word};
+
+/// What this board gave to an heir, or got as one.
+#[derive(Default, Debug)]
+pub(super) struct Succession {
+    /// The term for which this board has voted for an heir, and its last table as master.
+    given: Option<(Term, Version)>,
+    /// The term for which this board is the heir.
+    taken: Option<Term>,
+    /// Until then, leases that earlier masters granted may run.
+    inherited_until: Time,
+}
+
+impl Authority {
+    /// This board is about to stop. If it is master, it hands its role over as soon as it can. Returns whether
+    /// there is a reason to call again.
+    pub(crate) fn give_way(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let Role::Leader(_) = &self.role else {
+            return self.has_handed_over() && ctx.directory.version().term < self.term;
+        };
+        let has_hope = self.judge_withdrawal(ctx, &ctx.me.id()) != Word::Needed
+            && self.table.voters.iter().any(|node| self.could_inherit(ctx, node));
+        if has_hope && self.waiting.is_empty() {
+            self.hand_over(ctx);
+        }
+        has_hope
+    }
+
+    /// Steps down in favour of an heir. Returns false, and does nothing, if no voter could reign at once.
+    pub(super) fn hand_over(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let Some(heir) = self.heir(ctx) else { return false };
+        self.note_issued(ctx);
+        self.step_down(ctx, &format!("it hands its role over to {}", ctx.name_of(&heir)));
+        self.term.0 += 1;
+        self.vote = Some(heir);
+        self.succession.given = Some((self.term, self.table.version));
+        self.persist_term(ctx, 0);
+        true
+    }
+
+    /// The voter that can reign at once. As in an election, the best path counts first. Then comes a board that
+    /// is no standby, since a standby on the master's board would have to move.
+    fn heir(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
+        let Role::Leader(reign) = &self.role else { return None };
+        self.reign(ctx.now)?;
+        if self.committed != self.table.version || self.table.incoming.is_some() {
+            return None;
+        }
+        let me = ctx.me.id();
+        let is_ready = |node: &&NodeId| {
+            self.could_inherit(ctx, node)
+                && self.supports(ctx, node)
+                && reign.peer(node).durable >= self.table.version
+                && self.table.is_majority(|voter| *voter == me || voter == *node)
+        };
+        let order = |node: &NodeId| {
+            let rank = Rank::of(ctx.members.get(node)?);
+            let stands_by = self.table.rows.iter().filter(|row| row.standby == Some(*node));
+            Some((rank.path(), stands_by.count(), rank, *node))
+        };
+        self.table.voters.iter().filter(is_ready).filter_map(order).min().map(|(.., node)| node)
+    }
+
+    /// Whether that board may become master in this way.
+    fn could_inherit(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        let board = ctx.members.get(node).map(|member| &member.record.board);
+        *node != ctx.me.id()
+            && board.is_some_and(|board| board.durable && board.wire.1 >= WIRE_HANDS_OVER)
+            && !self.table.is_draining_or_leaving(node)
+            && !self.withdraws(ctx, node)
+    }
+
+    /// Whether this board has voted for an heir in the present term.
+    pub fn has_handed_over(&self) -> bool {
+        self.succession.given.is_some_and(|(term, _)| term == self.term)
+    }
+
+    /// The vote for the heir is durable, and may leave.
+    pub(super) fn tell_heir(&self, ctx: &mut CallContext<'_>, heir: NodeId) {
+        let Some((term, last)) = self.succession.given else { return };
+        // The promise covers this board's leases as master, and those that it inherited itself.
+        let binds_ms = self.promise.until().since(ctx.now).as_nanos().div_ceil(1_000_000);
+        let binds_ms = u32::try_from(binds_ms).unwrap_or(u32::MAX);
+        ctx.send(heir, Handover { term, last, binds_ms });
+    }
+
+    /// The master has stepped down, and votes for this board.
+    pub(crate) fn on_handover(&mut self, ctx: &mut CallContext<'_>, from: NodeId, vote: Handover) {
+        let follows = self.master == Some(from) && self.term.0.checked_add(1) == Some(vote.term.0);
+        let is_current = self.durable == vote.last && self.table.version == vote.last;
+        // A forgotten promise may be one to another master (rule `restart-silence`).
+        let may = self.may_be_master(ctx) && ctx.now >= self.silent_until;
+        if !follows || !is_current || !may {
+            return;
+        }
+        let until = ctx.now + promised(Duration::from_millis(u64::from(vote.binds_ms)));
+        self.succession.inherited_until = self.succession.inherited_until.max(until);
+        self.promise.hold_until(until);
+        self.enter_term(ctx, vote.term);
+        self.succession.taken = Some(vote.term);
+        self.stand(ctx, BTreeSet::from([from]));
+    }
+
+    /// Whether this board is the heir in the present term. Its promise to the last master does not keep it from
+    /// winning then.
+    pub(super) fn is_heir(&self) -> bool {
+        self.succession.taken == Some(self.term)
+    }
+
+    /// Whether an active may still run on a lease of an earlier master.
+    pub(crate) fn inherits(&self, now: Time) -> bool {
+        now < self.succession.inherited_until
+    }
+}

@@ -1,0 +1,78 @@
+//! Withdrawal: whether a board can stop for a while without costing the master its lease (rule
+//! `stop-after-silence`).
+//!
+//! A voter that has just restarted confirms no lease yet. If the next voter stopped during that silence, the
+//! master would lose its majority. So a board asks before it stops. The answer is advice: unlike a departure,
+//! it changes no table, and the board stops in any case after some time.
+
+use core::time::Duration;
+
+use super::{Authority, Role};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::parts::call_context::CallContext;
+use crate::state::members::Members;
+use crate::wire::authority::{Withdraw, Withdrawal, Word};
+
+/// A board that has said that it stops counts as stopped for this long, unless it restarts earlier.
+const WITHDRAWN_FOR: Duration = Duration::from_secs(30);
+/// While a board withdraws, the master sends so many heartbeats in the time of one. The board waits for the
+/// voters' answers, and for fresh leases of actives that replace it as their standby.
+const HASTE: u32 = 8;
+
+impl Authority {
+    /// A board is about to stop. It may be this one.
+    pub(crate) fn on_withdraw(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        withdraw: Withdraw,
+    ) {
+        // Every voter notes it, since it may be master in a moment.
+        self.withdrawn.retain(|_, (_, until)| ctx.now < *until);
+        self.withdrawn.insert(from, (withdraw.life, ctx.now + WITHDRAWN_FOR));
+        let Role::Leader(reign) = &mut self.role else { return };
+        reign.hasten(self.preset.heartbeat / HASTE);
+        let word = self.judge_withdrawal(ctx, &from);
+        ctx.send(from, Withdrawal { sent: withdraw.sent, word });
+    }
+
+    /// Whether this master, or its heir, keeps a lease without that board.
+    pub(super) fn judge_withdrawal(&self, ctx: &CallContext<'_>, node: &NodeId) -> Word {
+        let me = ctx.me.id();
+        let has_majority = |counts: &dyn Fn(&NodeId) -> bool| {
+            let stays = |voter: &NodeId| !self.withdraws(ctx, voter) && counts(voter);
+            self.table.is_majority(|voter| voter != node && (*voter == me || stays(voter)))
+        };
+        if !self.table.electorate().contains(node) || has_majority(&|it| self.supports(ctx, it)) {
+            Word::Go
+        } else if has_majority(&|it| ctx.links.is_usable(it) && ctx.members.is_up(it)) {
+            Word::Wait
+        } else {
+            Word::Needed
+        }
+    }
+
+    /// Whether the present process of that voter has confirmed this master's lease lately.
+    pub(super) fn supports(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        let Role::Leader(reign) = &self.role else { return false };
+        let (peer, recent) = (reign.peer(node), ctx.now - self.preset.heartbeat * 2);
+        peer.acked > Some(recent) && peer.life == ctx.life_of(node) && ctx.links.is_usable(node)
+    }
+
+    /// Whether that board has said that it stops, and has not restarted since.
+    pub(super) fn withdraws(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        self.withdrawn(ctx.members, ctx.now).any(|withdrawn| withdrawn == *node)
+    }
+
+    /// All such boards. They get no new role.
+    pub(crate) fn withdrawn<'a>(
+        &'a self,
+        members: &'a Members,
+        now: Time,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        self.withdrawn.iter().filter_map(move |(node, (life, until))| {
+            (now < *until && members.get(node)?.incarnation() <= *life).then_some(*node)
+        })
+    }
+}
