@@ -82,6 +82,20 @@ pub fn read(
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
 ) -> Result<Compose, ComposeError> {
+    read_again(path, environment, options, &Containers::default())
+}
+
+/// As [`read`], for a service that has the containers `before`. A mounted path stays in the volume that has its data, also if a
+/// folder above it is mounted or is not mounted any more.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_again(
+    path: &Path,
+    environment: &dyn Fn(&str) -> Option<String>,
+    options: &Options,
+    before: &Containers,
+) -> Result<Compose, ComposeError> {
     let whole = Place::whole(path);
     let mut warnings = Warnings::default();
     let absolute = std::path::absolute(path)
@@ -108,7 +122,7 @@ pub fn read(
     for (key, service) in &services {
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
     }
-    let mut volumes = Volumes::find(folder, options, &file, &binds, &mut warnings)?;
+    let mut volumes = Volumes::find(folder, options, &file, (&binds, before), &mut warnings)?;
     let mut ports = Vec::new();
     let mut containers = Vec::new();
     for ((key, node), (name, binds)) in services.iter().zip(&binds) {
@@ -126,6 +140,7 @@ pub fn read(
             let (target, read_only) = (bind.target.clone(), bind.read_only);
             container.mounts.push(Mount { target, source, read_only });
         }
+        volumes.mount_inner(binds, &mut container.mounts, &mut warnings);
         containers.push(container);
     }
     let containers = Containers { containers, ..Containers::default() };

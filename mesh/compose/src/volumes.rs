@@ -1,9 +1,9 @@
 //! Decides for each mount whether its content is state, and in which volume it is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::service::containers::Source;
+use hedgerow_core::service::containers::{Containers, Mount, Source};
 
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin};
@@ -52,7 +52,7 @@ impl<'a> Volumes<'a> {
         folder: &'a Path,
         options: &'a Options,
         file: &Node,
-        binds: &[(String, Vec<Bind>)],
+        (binds, before): (&[(String, Vec<Bind>)], &Containers),
         warnings: &mut Warnings,
     ) -> Result<Self, ComposeError> {
         let mut all = Self { folder, options, names: BTreeMap::new(), roots: BTreeMap::new() };
@@ -82,18 +82,80 @@ impl<'a> Volumes<'a> {
         }
         // A folder comes before all that is in it. What is in it becomes a part of its volume.
         paths.sort_by_key(|(path, _)| *path);
-        for (path, at) in paths {
-            if all.root_of(path).is_none() {
-                let short = path.strip_prefix(folder).unwrap_or(path);
-                let name = match short.as_os_str().is_empty() {
-                    true => "folder".to_owned(),
-                    false => volume_name(&short.to_string_lossy()),
-                };
-                all.claim(at, &name, format!("the path {}", path.display()))?;
-                all.roots.insert(path.clone(), name);
-            }
+        let unnamed = binds.iter().flat_map(|(service, binds)| {
+            let unnamed = binds.iter().filter(|bind| matches!(bind.from, Origin::Unnamed));
+            unnamed.map(move |bind| volume_name(&format!("{service}{}", bind.target)))
+        });
+        let taken: BTreeSet<String> = all.names.keys().cloned().chain(unnamed).collect();
+        for (path, at) in &paths {
+            let is_free = |up: &&Path| {
+                let name = all.name_of(up);
+                let is_rival = |other: &Path| other != *up && all.name_of(other) == name;
+                !taken.contains(&name) && !paths.iter().any(|(other, _)| is_rival(other))
+            };
+            let kept = path.ancestors().filter(|up| all.was_root(up, path, before)).find(is_free);
+            let root = match (kept, all.root_of(path)) {
+                (Some(kept), Some((root, _))) if !root.starts_with(kept) => kept,
+                (_, Some(_)) => continue,
+                (kept, None) => kept.unwrap_or(path),
+            };
+            let name = all.name_of(root);
+            all.claim(at, &name, format!("the path {}", root.display()))?;
+            all.roots.insert(root.to_owned(), name);
         }
         Ok(all)
+    }
+
+    /// Adds a mount for each volume that lies in a mounted folder, so that the container sees one tree there. `mounts` are those
+    /// of `binds`, in their order.
+    pub(crate) fn mount_inner(
+        &self,
+        binds: &[Bind],
+        mounts: &mut Vec<Mount>,
+        warnings: &mut Warnings,
+    ) {
+        for (bind, outer) in binds.iter().zip(mounts.clone()) {
+            let Origin::Path(path) = &bind.from else { continue };
+            for (root, name) in self.roots.iter().filter(|_| outer.source.volume().is_some()) {
+                let Some(part) = root.strip_prefix(path).ok().filter(|_| root != path) else {
+                    continue;
+                };
+                let target = Path::new(&bind.target).join(part);
+                let is_nearer =
+                    |it: &Path| target.starts_with(it) && !Path::new(&bind.target).starts_with(it);
+                if binds.iter().any(|other| is_nearer(Path::new(&other.target))) {
+                    continue;
+                }
+                // A read-only volume needs the folder to mount on.
+                if outer.read_only && !root.exists() {
+                    let (root, target) = (root.display(), target.display());
+                    warnings.add(&bind.at, format_args!("{target} lacks the files of the volume `{name}`: create the folder {root}"));
+                    continue;
+                }
+                let (target, source) =
+                    (target.display().to_string(), Source::Volume(inside(root, name, root)));
+                mounts.push(Mount { target, source, ..outer.clone() });
+            }
+        }
+    }
+
+    /// The name of the volume that a folder or file becomes.
+    fn name_of(&self, root: &Path) -> String {
+        volume_name(&root.strip_prefix(self.folder).unwrap_or(root).to_string_lossy())
+    }
+
+    /// Whether `up` is a volume of the containers `before`, and has the data of `path`.
+    fn was_root(&self, up: &Path, path: &Path, before: &Containers) -> bool {
+        let name = self.name_of(up);
+        let is_state = up.starts_with(self.folder)
+            || !path.starts_with(self.folder)
+                && self.options.state.iter().any(|it| up.starts_with(it));
+        let mut mounts = before.containers.iter().flat_map(|container| &container.mounts);
+        is_state
+            && match up == path {
+                true => mounts.any(|mount| mount.source.volume() == Some(&name)),
+                false => before.can_write(&name),
+            }
     }
 
     /// What the container mounts.
