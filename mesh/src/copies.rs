@@ -13,6 +13,7 @@
 //! Nothing here decides about the worth of a state: which one a start uses, which boards must hold it before
 //! a commit is answered, or when it is deleted. See [`hedgerow_core::parts::copies`].
 
+pub(crate) mod aside;
 pub(crate) mod capture;
 pub(crate) mod efforts;
 pub(crate) mod emptied;
@@ -46,6 +47,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
 use self::efforts::Efforts;
 use self::fetch::{FetchError, Fetcher, Job};
+use self::folder::left::Superseded;
 use self::messages::WireError;
 use self::serve::Server;
 use self::store_worker::{StoreWorker, StoreWorkers};
@@ -135,7 +137,7 @@ impl Copies {
     pub(crate) fn keep_aside(&self, instance: &Instance, folder: PathBuf, epoch: Epoch) {
         let of = instance.clone();
         let job = move |_: &mut StoreWorker| {
-            if let Err(error) = folder::note_split(&folder, epoch) {
+            if let Err(error) = Superseded::Split.note(&folder, epoch) {
                 tracing::error!(instance = %of, %error, "what it wrote in isolation may be lost");
             }
         };

@@ -20,6 +20,8 @@ mod everywhere;
 mod file;
 mod images;
 mod imports;
+mod left_behind;
+mod leftovers;
 mod lifecycle;
 mod operator;
 mod run;
@@ -33,9 +35,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
+use hedgerow_core::trust::remote::DataTask;
 use tokio::time::sleep;
 
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
@@ -48,6 +52,7 @@ pub use self::run::{ImageService, Run, Source, Started};
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
 pub use crate::board::tickets::TicketEntry;
+pub use crate::runtime::data::Leftover;
 
 /// The time between two questions about an instance.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
@@ -90,6 +95,9 @@ pub trait Board: Debug + Send + Sync {
         logins: Logins,
         progress: Box<dyn Fn(u64, u64) + Send>,
     ) -> Answer<'_, ()>;
+
+    /// Lets this board carry out a task about its data, or an `other` board in the name of an operator. The answer is JSON.
+    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>>;
 }
 
 /// What happens during an order. At most one step is open at a time.

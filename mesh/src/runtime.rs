@@ -8,6 +8,7 @@ mod backend;
 mod checks;
 #[cfg(feature = "containers")]
 mod containers;
+pub(crate) mod data;
 mod drills;
 mod error;
 pub(crate) mod everywhere;

@@ -131,6 +131,9 @@ pub(crate) enum Command {
         /// A path outside of the compose file's folder that each board has for itself.
         #[arg(long, value_name = "PATH")]
         local: Vec<PathBuf>,
+        /// Go on although a volume with data is dropped, or an edited file is overwritten. That data is kept until `prune`.
+        #[arg(long)]
+        set_aside: bool,
         #[command(flatten)]
         choices: crate::service::Choices,
         #[command(flatten)]
@@ -141,7 +144,7 @@ pub(crate) enum Command {
         /// The service.
         name: ShortName,
     },
-    /// Stop a service and remove it from the mesh.
+    /// Stop a service and remove it from the mesh. Its data is set aside.
     Rm {
         /// The service.
         name: ShortName,
@@ -149,6 +152,8 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
+    /// Remove data that was set aside, and unused images. It lists them first, and asks.
+    Prune(crate::prune::PruneArgs),
     /// Move a service to its standby, without losing data.
     Failover {
         /// The service.

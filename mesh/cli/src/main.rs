@@ -28,6 +28,7 @@ mod names;
 mod output;
 #[cfg(test)]
 mod package;
+mod prune;
 #[cfg(test)]
 mod reference;
 mod remote;
@@ -100,12 +101,13 @@ fn run(context: &Context, command: Command) -> Outcome {
             client(see::ping(context, &node, count, interval.0))
         }
         Command::Events { follow } => client(see::events(context, follow)),
-        Command::Run { file, state, local, choices, image } => {
+        Command::Run { file, state, local, set_aside, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, file, (options, choices), image))
+            client(service::run(context, file, (options, choices, set_aside), image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),
+        Command::Prune(args) => client(prune::prune(context, args)),
         Command::Failover { name } => client(service::failover(context, &name)),
         Command::Checkpoint { name } => client(upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),

@@ -34,7 +34,13 @@ pub(crate) async fn status(context: &Context, board: Option<&str>) -> Outcome {
         Some(board) => crate::remote::status(context, board).await?,
         None => context.client().get("/v1/status").await?,
     };
-    context.show(&status, tables::status)
+    context.show(&status, |status| {
+        let mut text = tables::status(status);
+        if let Some(line) = crate::prune::reminder(context).filter(|_| board.is_none()) {
+            text = format!("{}\n\n{line}", text.trim_end());
+        }
+        text
+    })
 }
 
 /// Lists the members.

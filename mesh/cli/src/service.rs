@@ -30,7 +30,7 @@ use crate::text;
 pub(crate) async fn run(
     context: &Context,
     file: Option<PathBuf>,
-    (options, choices): (Options, Choices),
+    (options, choices, set_aside): (Options, Choices, bool),
     image: ImageArgs,
 ) -> Outcome {
     let ImageArgs { image, name, volumes, imports, ports, env, command } = image;
@@ -42,6 +42,7 @@ pub(crate) async fn run(
         Source::Image(service)
     }));
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
+    run.set_aside = set_aside;
     let started = context.orders().run(&run).await;
     if let Err(Error::NotRunning { instance: Some(instance), .. }) = &started {
         context.show(&**instance, for_people)?;
@@ -96,7 +97,8 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
         return stops_everywhere(context, "removed", &name);
     }
     let sentence = format!(
-        "{name} is removed. Its files stay in services/{name} in the data folders of its boards, but a new service of this name begins empty."
+        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside: `{}` lists it.",
+        context.command(&format!("prune --dry-run {name}"))
     );
     done(context, "removed", &name, &sentence)
 }

@@ -30,4 +30,6 @@ mod supervisor;
 mod texts;
 mod user;
 
+pub use root::LAYERS;
 pub use supervisor::main;
+pub use texts::NOTES as TEXT_NOTES;

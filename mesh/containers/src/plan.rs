@@ -107,6 +107,12 @@ impl Plan {
 }
 
 impl Planned {
+    /// The volumes that the container mounts, also those that only its image asks for.
+    pub fn volumes(&self) -> Vec<String> {
+        let mounts = super::root::mounts(self);
+        mounts.iter().filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
+    }
+
     /// The program and its arguments.
     pub(super) fn argv(&self) -> Vec<String> {
         let entrypoint = self.container.entrypoint.as_ref();

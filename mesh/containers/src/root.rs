@@ -17,7 +17,7 @@ use super::plan::Planned;
 use super::user::open_in;
 
 /// The folder of what containers write beside their volumes, in the state.
-const LAYERS: &str = ".hedgerow-layers";
+pub const LAYERS: &str = ".hedgerow-layers";
 
 /// Makes the mounts of this thread, and of all that it starts, invisible to the rest of the board.
 pub(super) fn hide_mounts() -> io::Result<()> {

@@ -10,7 +10,7 @@ use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_sys::files::write_durably;
 
 /// The texts of the earlier orders.
-const NOTES: &str = ".hedgerow-files.json";
+pub const NOTES: &str = ".hedgerow-files.json";
 
 type Texts = BTreeMap<String, String>;
 

@@ -159,7 +159,15 @@ impl Store {
     /// # Errors
     /// The folder cannot be read or written.
     pub fn keep_only(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {
-        self.folder.keep_only(digests, quota)
+        self.folder.keep_only(digests, quota, true)
+    }
+
+    /// What [`Store::keep_only`] would remove.
+    ///
+    /// # Errors
+    /// The folder cannot be read.
+    pub fn others_than(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {
+        self.folder.keep_only(digests, quota, false)
     }
 }
 
@@ -246,7 +254,12 @@ impl Folder {
         Recipe::read(digest.hex(), digest, read).ok()
     }
 
-    fn keep_only(&self, digests: &[&str], quota: u64) -> Result<Removed, ImageError> {
+    fn keep_only(
+        &self,
+        digests: &[&str],
+        quota: u64,
+        removes: bool,
+    ) -> Result<Removed, ImageError> {
         let mut roots = HashSet::new();
         // An image from a file has no registry, so the next standby needs its parts from here.
         let mut needed = HashSet::new();
@@ -270,9 +283,11 @@ impl Folder {
                     bytes += size;
                     continue;
                 }
-                let old = self.temporary();
-                fs::rename(root.path(), &old.0)?;
-                trash.push(old);
+                if removes {
+                    let old = self.temporary();
+                    fs::rename(root.path(), &old.0)?;
+                    trash.push(old);
+                }
                 removed.images += 1;
                 removed.bytes += size;
             }
@@ -284,7 +299,9 @@ impl Folder {
                     break;
                 }
                 if !needed.contains(&digest) && !busy(&digest) {
-                    fs::remove_file(path)?;
+                    if removes {
+                        fs::remove_file(path)?;
+                    }
                     bytes -= file.len();
                     removed.bytes += file.len();
                 }

@@ -173,6 +173,7 @@ impl Driver {
                     self.planner.on_moved(&self.node);
                 }
                 self.planner.plan(&self.node);
+                self.services.watch(&self.node);
                 return;
             }
             self.record(now, None);

@@ -82,6 +82,8 @@ impl Services {
 
     pub(super) fn on_stream(&mut self, _: SwarmEvent) {}
 
+    pub(super) fn watch(&mut self, _: &Node) {}
+
     pub(super) fn tidy(&self, _: &Node) {}
 
     pub(super) fn everywhere_ports(&self) -> Vec<PublishedView> {

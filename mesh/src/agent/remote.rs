@@ -11,6 +11,8 @@
 //! The operator's agent only passes the bytes on: it signs nothing. The target's core
 //! [judges](hedgerow_core::trust::remote) the request.
 
+#[cfg(feature = "orders")]
+mod ask;
 mod channel;
 #[cfg(feature = "net")]
 mod logs;

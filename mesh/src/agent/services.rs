@@ -3,9 +3,11 @@
 //! A program without the feature `net` has `no_services.rs` in the place of this module.
 
 mod client;
+mod data;
 mod findings;
 #[cfg(feature = "orders")]
 mod orders;
+mod sweep;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,8 @@ use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::client::Handle;
+use self::data::Look;
+use self::sweep::Sweeper;
 use super::Settings;
 use super::error::StartError;
 use crate::board::home::HomeLock;
@@ -29,6 +33,9 @@ use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::runtime::hosts::Hosts;
 use crate::runtime::{Reported, Start, Workloads};
 use crate::updates::{self, Program, Updates};
+
+/// Questions about data that wait for the driver.
+const LOOKS_MAX: usize = 16;
 
 /// The stores of this board.
 pub(super) type Stores = StoreWorkers;
@@ -49,6 +56,8 @@ pub(super) struct Services {
     copies: Copies,
     copied: mpsc::Receiver<Input>,
     updates: Updates,
+    sweeper: Sweeper,
+    looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     _names: Option<Names>,
 }
 
@@ -57,6 +66,7 @@ pub(super) struct Services {
 pub(super) enum News {
     Input(Input),
     Updates(updates::Call),
+    Look(Look),
 }
 
 impl Services {
@@ -74,10 +84,12 @@ impl Services {
         let program = installed.map(|installed| Program { installed });
         let updates = Updates::start((home, lock), identity, program, &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;
+        let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
+        let looks = mpsc::channel(LOOKS_MAX);
         let (copies, copied) = Copies::new(stores);
         let names =
             settings.mdns.then(|| names::start(publish::hosts_of(&settings.listen), places));
-        Ok(Self { workloads, reported, copies, copied, updates, _names: names })
+        Ok(Self { workloads, reported, copies, copied, updates, sweeper, looks, _names: names })
     }
 
     pub(super) fn handle(&self) -> Handle {
@@ -86,6 +98,7 @@ impl Services {
             efforts: self.copies.efforts(),
             images: self.workloads.images().as_ref().map(Arc::downgrade),
             updates: self.updates.handle.clone(),
+            looks: self.looks.0.clone(),
         }
     }
 
@@ -104,6 +117,7 @@ impl Services {
             }
             Some(outcome) = self.copied.recv() => News::Input(outcome),
             Some(call) = self.updates.call() => News::Updates(call),
+            Some(look) = self.looks.1.recv() => News::Look(look),
             else => std::future::pending().await,
         }
     }
@@ -113,6 +127,10 @@ impl Services {
         match news {
             News::Input(input) => (Some(input), false),
             News::Updates(call) => (None, call.answer(node, swarm)),
+            News::Look(look) => {
+                look(self, node);
+                (None, false)
+            }
         }
     }
 
@@ -133,6 +151,7 @@ impl Services {
         node: &Node,
         swarm: &Swarm,
     ) -> Option<Input> {
+        self.sweeper.before(&effect, node);
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
                 let (digest, spec) = (spec.digest(), node.decrypt(&instance, &spec));
@@ -207,8 +226,14 @@ impl Services {
         }
     }
 
-    /// Removes the images that no service needs. Called now and then.
+    /// Sets the data of removed services aside. Called after each round of inputs.
+    pub(super) fn watch(&mut self, node: &Node) {
+        self.sweeper.watch(node);
+    }
+
+    /// Removes the images that no service needs, and sets aside what had to wait. Called now and then.
     pub(super) fn tidy(&self, node: &Node) {
+        self.sweeper.go_on(node);
         if let Some(containers) = node.containers() {
             self.workloads.tidy(containers);
         }

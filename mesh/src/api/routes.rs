@@ -17,6 +17,7 @@
 //! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
 //! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
 //! | POST | `/v1/pull` | downloads an image; one JSON line for each step |
+//! | POST | `/v1/data` | lists or removes data that is set aside, or describes that of a service: the body is a `DataTask` as JSON |
 //! | GET, POST | `/v1/updates` | the rollouts; the body of a POST is an `updates::Request` as JSON |
 //! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
 //! once; the daemon stops |
@@ -79,6 +80,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(6);
 const LEAVE: &str = "/v1/leave";
 const IMAGE: &str = "/v1/image";
 const FILES: &str = "/v1/files";
+const DATA: &str = "/v1/data";
 const UPDATES: &str = "/v1/updates";
 /// The largest request about updates, bytes: all metadata, quoted as JSON.
 const UPDATE_BYTES_MAX: usize = 3 * hedgerow_updates::METADATA_BYTES_MAX;
@@ -118,6 +120,7 @@ pub(super) fn router(
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
         .route(UPDATES, get(rollouts).post(update).layer(DefaultBodyLimit::max(UPDATE_BYTES_MAX)))
+        .route(DATA, post(data).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
         .route(LEAVE, post(leave))
         .route("/v1/remote/{node}", post(remote))
         .route("/v1/revoke", post(revoke))
@@ -133,7 +136,7 @@ async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
         path if path.starts_with("/v1/remote/") => REACHED_WAIT,
         LEAVE => LEFT_WAIT,
-        IMAGE | FILES | UPDATES => IMPORTED_WAIT,
+        IMAGE | FILES | DATA | UPDATES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
     };
     timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
@@ -230,6 +233,20 @@ async fn update(
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
     }
     ask_updater(&board, request).await
+}
+
+async fn data(
+    State(board): State<Board>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    if board.for_services {
+        let message = "a service may not list or remove data: run `hedgerow prune` yourself";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    let task = serde_json::from_slice(&whole(body, CONTAINERS_BYTES_MAX)?)
+        .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
+    let json = board.node.data(task).await.map_err(crate::agent::AskError::from)?;
+    answer(&serde_json::from_slice::<Value>(&json).map_err(|_| Problem::bug())?)
 }
 
 async fn ask_updater(board: &Board, request: updates::Request) -> Result<Response, Problem> {

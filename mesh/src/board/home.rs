@@ -9,6 +9,7 @@
 //! | `tickets.log` | tickets made here, without their secrets |
 //! | `api.sock` | the control socket |
 //! | `services/`, `copies/`, `hosted/`, `run/` | states, and the logs of services |
+//! | `set-aside/` | data that no service uses any more |
 //!
 //! Only the user of the node may read it: [`Home::open`] takes the rights of other users away.
 //!
@@ -47,8 +48,10 @@ pub(crate) const RUN: &str = "run";
 pub(crate) const LIVE: &str = "live";
 /// The folder of the updater.
 pub(crate) const UPDATES: &str = "updates";
+/// The folder with data that no service uses, and that only an operator removes.
+pub(crate) const SET_ASIDE: &str = "set-aside";
 /// The folders of the node. Services must not see them, except for their own part.
-pub(crate) const FOLDERS: [&str; 6] = [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES];
+pub(crate) const FOLDERS: [&str; 7] = [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES, SET_ASIDE];
 /// The files of the node and of the `hedgerow` program.
 const FILES: [&str; 9] = [
     "identity.key",

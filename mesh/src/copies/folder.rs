@@ -14,6 +14,7 @@
 #[cfg(feature = "containers")]
 pub(crate) mod again;
 mod identity;
+pub(crate) mod left;
 mod seen;
 
 use std::fs::{self, File};
@@ -30,15 +31,12 @@ use hedgerow_sys::files::write_durably;
 pub(crate) use self::identity::forget_disk;
 use self::identity::{Fit, StateFolder, is_empty};
 pub(crate) use self::seen::{can_hold, fault};
+use super::aside::Why;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
 /// The mark's name in the service's folder.
 const MARK: &str = ".hedgerow-epoch";
-/// The end of the name of a folder that a removed service left.
-const FORMER: &str = "~former";
-/// The note that the folder holds writes that were made in isolation.
-const SPLIT: &str = ".hedgerow-split";
 /// No valid mark is longer.
 const MARK_BYTES_MAX: usize = 512;
 
@@ -76,16 +74,6 @@ pub(crate) enum FolderError {
         /// What the system said.
         source: io::Error,
     },
-    /// The service file names another folder than the one that its state is in.
-    #[error(
-        "its state is in the folder `{old}`, and its service file now says `{new}`: change that back"
-    )]
-    Renamed {
-        /// Where the state is.
-        old: String,
-        /// What the service file says.
-        new: String,
-    },
     /// The folder is not the one in which the service ran.
     #[error("{0}")]
     Missing(String),
@@ -95,21 +83,13 @@ pub(crate) enum FolderError {
     /// The folder is a link to this path, whose parent is missing.
     #[error("its state folder is a link to {}, and its disk is missing", .0.display())]
     BrokenLink(PathBuf),
-    /// A disk is mounted on the folder, so its files cannot be renamed.
-    #[error(
-        "{folder} has files of {whose}, and they cannot be set aside because a disk is mounted there: copy what you \
-         need to another place, and empty that folder. Or remove {note} {otherwise}",
-        folder = folder.display(), note = note.display()
-    )]
-    Occupied {
-        /// Where the files are.
-        folder: PathBuf,
-        /// The service that wrote them.
-        whose: &'static str,
-        /// The file that says so …
-        note: PathBuf,
-        /// … and what happens without it.
-        otherwise: &'static str,
+    /// Files that must not be lost are in the way.
+    #[error("the files in {} cannot be set aside: {source}", path.display())]
+    SetAside {
+        /// The state folder.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
     },
     /// The state is not in the store, or cannot be read.
     #[error(transparent)]
@@ -142,10 +122,14 @@ pub(crate) fn begin(
     }
     worker.unlink_if_dangling(&link)?;
     settle(&link).map_err(|source| FolderError::Io { path: link.clone(), source })?;
-    let found = StateFolder::find(service, state)?;
-    if let Some(mark) = begun.filter(|mark| mark.state != state) {
-        return Err(FolderError::Renamed { old: mark.state.clone(), new: state.to_owned() });
+    if let Some(moved) = mark.as_ref().filter(|mark| mark.state != state) {
+        left::change_folder(worker, service, &moved.state)?;
+        if begun.is_some() {
+            make_empty(worker, service, state)?;
+            return finish(service, state, epoch);
+        }
     }
+    let found = StateFolder::find(service, state)?;
     if !matches!(begin, Begin::Empty { .. }) {
         match found.fit() {
             Fit::Missing(why) | Fit::New(why)
@@ -161,7 +145,7 @@ pub(crate) fn begin(
             Fit::Empty(_) | Fit::New(_) | Fit::Same => {}
         }
     }
-    keep_split(worker, &link, &found, epoch)?;
+    worker.set_superseded_aside(epoch)?;
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
     let lost_power = begun.is_some_and(Mark::lost_power);
@@ -176,29 +160,33 @@ pub(crate) fn begin(
         }
         (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
         (Begin::From(id), false, _) => {
+            left::before_replacing(worker, (service, state), (mark.as_ref(), epoch), id)?;
+            let found = StateFolder::find(service, state)?;
+            let folder = found.path();
             let above = folder.parent().unwrap_or(service);
             if above.starts_with(service) {
                 make(service, above)?;
             }
             put_in_place(worker, id, &link, folder)?;
         }
-        (Begin::Empty { anew: true }, false, true) if mark.is_some() => {
-            // A removed service of that name left this folder. The new service must not find it, but it must
-            // not be deleted without an order.
-            let (whose, otherwise) = ("a removed service of that name", "to begin with them");
-            let note = service.join(MARK);
-            let occupied = |folder| FolderError::Occupied { folder, whose, note, otherwise };
-            match set_aside(worker, &link, &found, FORMER, occupied) {
-                // The service waits for the operator. On another board it would begin with older files.
-                Err(error @ FolderError::Occupied { .. }) => {
-                    return Ok(Begun::Missing(error.to_string()));
-                }
-                done => done?,
+        (Begin::Empty { anew }, begun, _) => {
+            if anew && !begun && mark.is_some() && !is_empty(folder) {
+                // This board has missed that a service of this name was removed.
+                let why = Why::new("removed", "the files of a removed service");
+                left::set_aside(worker, service, state, why)?;
             }
             make_empty(worker, service, state)?;
+            worker.since = Some(epoch);
         }
-        (Begin::Empty { .. }, _, _) => make_empty(worker, service, state)?,
     }
+    if worker.since.take_if(|since| *since == epoch).is_some() {
+        left::note_since(StateFolder::find(service, state)?.path(), epoch);
+    }
+    finish(service, state, epoch)
+}
+
+/// Marks a folder that is ready for `epoch`.
+fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderError> {
     StateFolder::find(service, state)?.keep()?;
     Mark { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
     Ok(Begun::Ready)
@@ -216,6 +204,15 @@ pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError
     }
     found.keep()?;
     Ok(found.path().to_owned())
+}
+
+/// Whether the folder in which the service ran has no files. It fails if that folder is missing.
+pub(crate) fn is_empty_in_use(service: &Path, mark: &Mark) -> Result<bool, FolderError> {
+    let found = StateFolder::find(service, &mark.state)?;
+    match found.fit() {
+        Fit::Same if found.device.is_some() => Ok(is_empty(found.path())),
+        _ => Err(FolderError::Unreachable("its state folder is missing".to_owned())),
+    }
 }
 
 /// Whether the newest state in the store has files.
@@ -296,67 +293,6 @@ impl FolderError {
             _ => false,
         }
     }
-}
-
-/// Notes that the content of the state folder was written under `epoch` without a lease. It is set aside
-/// before the service starts under another epoch, since it may still run until then.
-pub(crate) fn note_split(service: &Path, epoch: Epoch) -> io::Result<()> {
-    write_durably(&service.join(SPLIT), format!("{}\n", epoch.0).as_bytes())
-}
-
-/// Sets the state aside if it was written without a lease and another epoch begins.
-fn keep_split(
-    worker: &mut StoreWorker,
-    link: &Path,
-    found: &StateFolder,
-    epoch: Epoch,
-) -> Result<(), FolderError> {
-    let service = found.service();
-    let note = service.join(SPLIT);
-    let failed = |source| FolderError::Io { path: note.clone(), source };
-    let Ok(text) = fs::read_to_string(&note) else { return Ok(()) };
-    let of = text.trim();
-    if of == epoch.0.to_string() {
-        return Ok(());
-    }
-    let (whose, otherwise) = ("this service that it wrote in isolation", "to lose them");
-    let occupied = |folder| FolderError::Occupied { folder, whose, note: note.clone(), otherwise };
-    if found.path().is_dir() {
-        set_aside(worker, link, found, &format!("~split-{of}"), occupied)?;
-    }
-    fs::remove_file(&note).map_err(failed)
-}
-
-/// Renames a folder, and replaces one that was set aside under that name earlier. A mount point cannot be renamed,
-/// so it must be empty.
-fn set_aside(
-    worker: &mut StoreWorker,
-    link: &Path,
-    found: &StateFolder,
-    suffix: &str,
-    occupied: impl FnOnce(PathBuf) -> FolderError,
-) -> Result<(), FolderError> {
-    let folder = found.path();
-    if worker.set_live_aside(link, &with_suffix(link, suffix))? {
-        return Ok(());
-    }
-    if found.place.is_fixed() {
-        return if is_empty(folder) { Ok(()) } else { Err(occupied(folder.to_owned())) };
-    }
-    let aside = with_suffix(folder, suffix);
-    let failed = |source| FolderError::Io { path: aside.clone(), source };
-    match fs::remove_dir_all(&aside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
-    tracing::warn!(aside = %aside.display(), "what lay in a state folder was set aside");
-    fs::rename(folder, &aside).map_err(failed)
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
 }
 
 /// Makes `folder` and its name durable. It is somewhere in `service`, or where a link leads to.

@@ -34,6 +34,7 @@ use hedgerow_replication::btrfs::{
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CkptId, SealedManifest, Store, place};
+use hedgerow_sys::beneath::Folder;
 
 pub(super) use self::worker::LongFill;
 use super::folder::{Mark, forget_disk};
@@ -41,8 +42,6 @@ use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;
 
 const IMAGE: &str = ".hedgerow-image";
-/// An image that could not be mounted.
-const BROKEN_IMAGE: &str = ".hedgerow-image~broken";
 const FOLDER: &str = ".hedgerow-snapshots";
 /// A link that is about to get its place; then what was there.
 const NEXT_LINK: &str = ".hedgerow-link";
@@ -107,7 +106,7 @@ pub(crate) fn engine_of(spec: &ServiceSpec) -> Engine {
 }
 
 /// Whether this path, or the target of a link, is in a folder with snapshots.
-pub(super) fn leads_here(path: &Path) -> bool {
+pub(crate) fn leads_here(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == FOLDER)
 }
 
@@ -270,19 +269,6 @@ impl StateSnapshots {
         discard(&next)
     }
 
-    /// Renames the folder in which the service writes, and lets `aside` lead to it.
-    fn set_aside(&mut self, link: &Path, aside: &Path) -> Result<(), NoSnapshot> {
-        let live = self.all.live();
-        let name = aside.file_name().unwrap_or_default();
-        let kept = live.with_file_name(name);
-        remove(aside).and_then(|()| remove(&kept)).map_err(failed(aside))?;
-        forget_disk(&self.service).map_err(failed(&self.service))?;
-        let target = fs::read_link(link).map_err(failed(link))?.with_file_name(name);
-        symlink(target, aside).map_err(failed(aside))?;
-        fs::rename(&live, &kept).map_err(failed(&kept))?;
-        fs::remove_file(link).map_err(failed(link))
-    }
-
     /// Removes the snapshots, and the folder of the service unless `link` leads there. Returns whether nothing is left:
     /// a folder that was set aside stays.
     fn remove(&mut self, link: Option<&Path>) -> Result<bool, NoSnapshot> {
@@ -315,6 +301,18 @@ pub(crate) fn told(service: &Path) -> Option<String> {
         let why = support(service).err().map(|why| format!(", and can make no snapshots: {why}"));
         format!("this board holds its state in an ordinary folder{}", why.unwrap_or_default())
     })
+}
+
+/// The folder with the subvolumes of a service, if it has one.
+pub(super) fn open_image(service: &Path) -> Option<Folder> {
+    Folder::open(service).and_then(|service| service.folder(FOLDER)).ok()
+}
+
+/// Where a service has its snapshots, if it has some, and the size of their image.
+pub(crate) fn place_and_bytes(service: &Path) -> Option<(PathBuf, u64)> {
+    let folder = Folder::open(service).ok()?;
+    let image = folder.status(IMAGE).ok().map(|image| (service.join(IMAGE), image.len));
+    image.or_else(|| folder.has(FOLDER).then(|| (service.join(FOLDER), 0)))
 }
 
 /// Unmounts the images of all services in the folder `services`. No service may run there.

@@ -102,6 +102,10 @@ pub(crate) struct StoreWorker {
     pub(crate) engine: Engine,
     /// Whether the service has begun here since it last left this board.
     pub(crate) has_begun: bool,
+    /// A folder that is prepared for this epoch does not continue the folders of other boards.
+    pub(super) since: Option<Epoch>,
+    /// The epoch of the folder that was set aside when the service was removed.
+    pub(super) retired: Option<Epoch>,
     pub(super) snapshots: Option<StateSnapshots>,
     pub(super) long_fill: Option<LongFill>,
     /// When the next snapshot of an arriving state is due.
@@ -193,6 +197,8 @@ impl StoreWorkers {
             service: self.services.join(instance.to_string()),
             engine: Engine::Auto,
             has_begun: false,
+            since: None,
+            retired: None,
             snapshots: None,
             long_fill: None,
             fill_next: None,
@@ -348,6 +354,7 @@ impl StoreWorker {
             return Ok(());
         }
         (self.previous, self.weight, self.has_begun) = (None, None, false);
+        self.empty_image();
         if let Err(error) = self.remove_snapshots() {
             tracing::warn!(instance = %self.instance, %error, "the snapshots of a service stay");
         }
@@ -483,7 +490,7 @@ fn instance_of(name: &str) -> Option<Instance> {
 }
 
 /// Whether the disk with this folder has less room than that. False if that cannot be found out.
-fn has_less(folder: &Path, bytes: u64) -> bool {
+pub(super) fn has_less(folder: &Path, bytes: u64) -> bool {
     statvfs(folder).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < bytes)
 }
 

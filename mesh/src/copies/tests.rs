@@ -1,5 +1,6 @@
 //! Two boards, each with real stores and a real swarm on the loopback interface.
 
+mod aside;
 mod bulk;
 mod captures;
 mod deltas;
@@ -50,6 +51,13 @@ impl Home {
     fn state(&self) -> PathBuf {
         self.service().join("state")
     }
+}
+
+/// The file `orders` in each folder that is set aside for this reason, oldest first.
+fn set_aside(home: &Home, reason: &str) -> Vec<String> {
+    let all = crate::copies::aside::entries(&home.0);
+    let all = all.iter().filter(|entry| entry.note.why.reason == reason);
+    all.map(|entry| fs::read_to_string(entry.path().join("orders")).unwrap()).collect()
 }
 
 fn shop() -> Instance {

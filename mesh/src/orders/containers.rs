@@ -33,6 +33,11 @@ pub(super) async fn from_compose(
 ) -> Result<ServiceSpec> {
     let variable = |name: &str| std::env::var(name).ok();
     let mut compose = hedgerow_compose::read(path, &variable, options)?;
+    if let Some(view) = orders.find(&compose.name).await?
+        && let Some(present) = orders.present(view).await?
+    {
+        compose = hedgerow_compose::read_again(path, &variable, options, &present.containers)?;
+    }
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }

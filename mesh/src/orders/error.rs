@@ -41,6 +41,20 @@ pub enum Error {
          this file. To replace the service, add `name: {name}`"
     )]
     NameTaken { name: String, other: PathBuf },
+    /// The order would leave data behind, or overwrite it.
+    #[error(
+        "this order would take data from {name}, so nothing was changed. {parts}. Or add `--set-aside`: the service then goes \
+         on without that data, and its board keeps it until you prune it"
+    )]
+    LeavesData { name: String, parts: String },
+    /// A compose project has got another name, and would begin empty.
+    #[error(
+        "this project runs as the service {former}, which has data in {volumes}. As {name} it would begin empty, so nothing was \
+         changed. To keep the data, write `name: {former}` in the file. To run both, set the variable \
+         COMPOSE_PROJECT_NAME={name} for this command. Or add `--set-aside`: {former} is then removed, and its board keeps the \
+         data until you prune it"
+    )]
+    Renamed { name: String, former: String, volumes: String },
     /// An operation on a file failed.
     #[error("cannot {what} {path}: {source}")]
     File { what: &'static str, path: PathBuf, source: io::Error },
@@ -109,6 +123,7 @@ impl Error {
             Self::Containers(_) => "containers",
             Self::Secrets(_) => "secrets",
             Self::NameTaken { .. } => "name-taken",
+            Self::LeavesData { .. } | Self::Renamed { .. } => "leaves-data",
             Self::Home(HomeError::Locked(_)) => "locked",
             Self::Home(HomeError::RottenKey(_)) => "rotten-key",
             Self::Home(HomeError::LostKey(_)) => "lost-key",

@@ -81,6 +81,12 @@ fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<
     Some(texts)
 }
 
+/// The compose file from which this board has run a service last.
+pub(super) fn origin(orders: &Orders, name: &str) -> Option<PathBuf> {
+    let bytes = fs::read(orders.home.join(ORIGINS).join(name)).ok()?;
+    Some(OsString::from_vec(bytes).into())
+}
+
 /// Notes the file from which a service comes. A file without `name` is named like its folder, so two files can mean one service
 /// by accident.
 ///
@@ -93,7 +99,7 @@ pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) 
     let note = origins.join(name);
     if orders.find(name).await?.is_some()
         && !compose.is_named
-        && let Ok(other) = fs::read(&note).map(|bytes| PathBuf::from(OsString::from_vec(bytes)))
+        && let Some(other) = origin(orders, name)
         && other != file
         && other.exists()
     {

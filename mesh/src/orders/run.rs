@@ -34,6 +34,10 @@ pub struct Run {
     pub imports: Vec<String>,
     /// What to do with paths outside of the folder of a compose file.
     pub compose: Options,
+    /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
+    pub set_aside: bool,
+    /// Whether a signed release gives the order. It never removes another service.
+    pub(crate) is_release: bool,
 }
 
 /// The description of a service.
@@ -84,6 +88,8 @@ impl Run {
             choices: Choices::default(),
             imports: Vec::new(),
             compose: Options::default(),
+            set_aside: false,
+            is_release: false,
         }
     }
 }
@@ -94,7 +100,7 @@ impl Orders {
     /// # Errors
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
-        let Run { source, choices, imports, compose } = run;
+        let Run { source, choices, imports, compose, .. } = run;
         let memory = choices.keep_memory();
         let (mut secrets, mut file) = (Secrets::default(), None);
         let spec = match source {
@@ -121,8 +127,10 @@ impl Orders {
                 spec
             }
         };
-        let spec = secrets.encrypt(self, choices.apply(spec)?, file).await?;
-        self.order_and_wait(spec).await
+        let spec = choices.apply(spec)?;
+        let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
+        let checked = self.check_data(&spec, run).await?;
+        checked.finish(self, self.order_and_wait(encrypted).await).await
     }
 
     async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {

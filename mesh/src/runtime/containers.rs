@@ -2,6 +2,7 @@
 
 mod fallback;
 pub(super) mod images;
+pub(super) mod left;
 mod parts;
 mod pause;
 
@@ -46,13 +47,15 @@ impl Backend for Oci {
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
         let mut fallback = None;
+        // A drill works on a copy.
+        let has_data = matches!(state, State::Chosen { .. });
         if self.fitting(job)?.memory {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
         }
         state.prepare(job, None, thread.launch())?;
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
-        let plan = || self.images.command(&job.spec, &job.folder, &job.swarm);
+        let plan = || self.images.command(&job.spec, &job.folder, &job.swarm, has_data);
         let what = self.shims.describe(job, run, plan()?)?;
         loop {
             fallback::note_start(&job.folder, run);

@@ -69,6 +69,10 @@ pub(super) enum OciError {
     Seed { name: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
+    #[error("data that the new version would overwrite cannot be set aside: {0}")]
+    SetAside(#[source] io::Error),
+    #[error(transparent)]
+    Folder(#[from] FolderError),
     #[error("its old memory: {0}")]
     OldMemory(#[source] io::Error),
     #[error(transparent)]

@@ -197,7 +197,7 @@ impl Everywhere {
     }
 
     /// The containers whose images are needed.
-    pub(super) fn containers(&self) -> Vec<String> {
+    pub(crate) fn containers(&self) -> Vec<String> {
         let wish = self.wish.borrow();
         let specs = wish.services.values().flat_map(|it| it.spare.iter().chain([&it.spec]));
         specs.map(|spec| spec.later.containers.to_string()).filter(|it| !it.is_empty()).collect()

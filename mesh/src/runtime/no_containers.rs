@@ -28,6 +28,10 @@ impl Images {
         match *self {}
     }
 
+    pub(crate) fn unused(&self, _: &[String], _: bool, _: bool) -> Result<u64, Infallible> {
+        match *self {}
+    }
+
     pub(crate) fn pack(&self, _: &Path) -> Result<Seed, Infallible> {
         match *self {}
     }

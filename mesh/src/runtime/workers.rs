@@ -220,6 +220,11 @@ impl Workers {
         }
     }
 
+    /// Whether an instance runs, or is being started or stopped.
+    pub(crate) fn has(&self, instance: &Instance) -> bool {
+        self.all().contains_key(instance)
+    }
+
     /// The thread of an instance that may be running.
     pub(super) fn launched(&self, instance: &Instance) -> Option<Worker> {
         self.all().get(instance).filter(|it| it.shared.launched.load(Ordering::Acquire)).cloned()

@@ -26,10 +26,11 @@ impl Job<'_> {
         self.order("its service file", async move |orders| orders.describe(&file, &to).await)
     }
 
-    /// Does what `hedgerow run --update move FILE` does.
+    /// Does what `hedgerow run --update move --set-aside FILE` does.
     pub(super) fn run_service(&self, file: PathBuf) -> Result<(), StepError> {
         let mut run = Run::new(Source::File(file));
         run.choices.update = Some(UpdateBy::Move);
+        (run.set_aside, run.is_release) = (true, true);
         self.order("hedgerow run", async move |orders| orders.run(&run).await.map(drop))
     }
 

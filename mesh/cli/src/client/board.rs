@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use hedgerow::control::schema::{Imported, Pull, Pulled, Status, Version};
+use hedgerow::net::remote::Channel;
 use hedgerow::net::updates::Request;
-use hedgerow::orders::{Answer, Board, Error};
+use hedgerow::orders::{Answer, Board, Error, Operator};
 use hedgerow_core::base::codec;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
+use hedgerow_core::trust::remote::{DataTask, Task};
 use serde::de::DeserializeOwned;
 
 use super::Client;
@@ -92,6 +95,26 @@ impl Board for Client {
                 progress(last.bytes, last.of);
             }
             last.error.map_or(Ok(()), |why| Err(Error::Download(why)))
+        })
+    }
+
+    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>> {
+        Box::pin(async move {
+            if let Some((target, operator)) = other {
+                let channel = Channel::new(self.upgrade(&format!("/v1/remote/{target}")).await?);
+                return channel
+                    .ask(target, operator, Task::Data(task))
+                    .await
+                    .map_err(Error::Refused);
+            }
+            let garbled = |error: serde_json::Error| Error::Failed(error.to_string());
+            let body = serde_json::to_vec(&task).map_err(garbled)?;
+            match self.ask_long::<serde_json::Value>("/v1/data", body, IMPORT_WAIT).await {
+                Err(failure) if failure.code == "no-such-path" => {
+                    Err(Error::UpdateFirst { cannot: "list data that is set aside" })
+                }
+                answer => serde_json::to_vec(&answer?).map_err(garbled),
+            }
         })
     }
 }

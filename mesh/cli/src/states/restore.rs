@@ -82,10 +82,10 @@ pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> 
     context.show(&done, |done| {
         let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
         let sentence = format!(
-            "{0} starts again from state {1}{of}. The state that it had until now is kept: `{2}` lists it.",
+            "{0} starts again from state {1}{of}. The files that it had until now are set aside: `{2}` lists them.",
             done.object,
             done.state,
-            context.command(&format!("states {}", done.object))
+            context.command(&format!("prune --dry-run {}", done.object))
         );
         text::wrap(&sentence, 2)
     })

@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Node;
-use crate::base::id::NodeId;
+use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
 use crate::interface::io::{InstanceView, PublishedView, Reply, ResolvedView};
 use crate::interface::reason::{
@@ -17,7 +17,7 @@ use crate::policy::placement::choose_standby;
 use crate::service::exit::ExitKind;
 use crate::service::order::{Instance, Serving};
 use crate::service::spec::{Publish, ServiceSpec};
-use crate::state::table::Row;
+use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
 use crate::trust::record::Name;
 use crate::trust::ticket::host_in;
@@ -413,6 +413,19 @@ impl Node {
     /// Whether this instance was taken over from a board that has failed. Then its newest writes may be lost in any case.
     pub fn was_taken_over(&self, instance: &Instance) -> bool {
         self.rows().get(instance).is_some_and(|row| !row.released && row.previous.0 != 0)
+    }
+
+    /// The epoch and the older state with which an operator lets an instance begin on this node (`restore`, `recover`).
+    pub fn goes_back(&self, instance: &Instance) -> Option<(Epoch, CheckpointId)> {
+        let row = &self.failover.assignments().find(|(it, _)| *it == instance)?.1.row;
+        let by_hand = row.previous == Epoch::default() && !row.is_first();
+        (by_hand && !self.failover.is_reverted(instance)).then_some((row.epoch, row.base))
+    }
+
+    /// The present specification of an instance without its secrets, and its epoch. Voters and its boards know them.
+    pub fn ordered(&self, instance: &Instance) -> Option<(&ServiceSpec, Epoch)> {
+        let row = self.directory.newest()?.table.row(instance)?;
+        Some((self.specs.get(&row.spec)?, row.epoch))
     }
 
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.

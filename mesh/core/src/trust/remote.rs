@@ -16,6 +16,8 @@ use crate::service::spec::service_name;
 pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The most words of a command line.
 pub const WORDS_MAX: usize = 256;
+/// The most items that one task removes.
+pub const PRUNED_MAX: usize = 100;
 
 /// A random number that the target has drawn for one request.
 pub type Challenge = [u8; 32];
@@ -30,6 +32,26 @@ pub enum Task {
     Logs(#[serde(deserialize_with = "service_name")] Name),
     /// Run this program with these arguments.
     Exec(List<Text<REQUEST_BYTES_MAX>, WORDS_MAX>),
+    /// Tell about data, or remove it. The answer is JSON.
+    Data(DataTask),
+}
+
+/// A task about the data on one board.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataTask {
+    /// Tell where a service has its data.
+    Look {
+        /// The service.
+        #[serde(deserialize_with = "service_name")]
+        service: Name,
+        /// The volumes, and the texts in volumes, whose content matters.
+        paths: List<Text<4096>, 4096>,
+    },
+    /// List what no service needs.
+    List,
+    /// Remove the items of that list that have these ids.
+    Prune(List<Text<128>, PRUNED_MAX>),
 }
 
 /// What the operator signs.
@@ -64,9 +86,9 @@ pub struct SignedRequest {
 pub enum Access {
     /// None.
     Off,
-    /// Status and logs.
+    /// Status, logs and lists of data.
     Read,
-    /// Also programs.
+    /// Also programs, and the removal of data that is set aside.
     All,
 }
 
@@ -75,7 +97,8 @@ impl Access {
     pub fn allows(self, task: &Task) -> bool {
         match task {
             Task::Status | Task::Logs(_) => self != Self::Off,
-            Task::Exec(_) => self == Self::All,
+            Task::Data(DataTask::Look { .. } | DataTask::List) => self != Self::Off,
+            Task::Exec(_) | Task::Data(DataTask::Prune(_)) => self == Self::All,
         }
     }
 }

@@ -27,6 +27,11 @@ pub(super) async fn run(task: Task, client: &Client, channel: &Channel) -> Resul
         }
         #[cfg(feature = "net")]
         Task::Logs(service) => super::logs::send(&client.home, &service, channel).await.map(|()| 0),
+        #[cfg(feature = "net")]
+        Task::Data(task) => {
+            let answer = client.data(task).await.map_err(failed)?;
+            send_all(&answer[..], Frame::Output, channel).await.map(|()| 0)
+        }
         Task::Exec(words) => {
             let words: Vec<&str> = words.iter().map(|word| &**word).collect();
             exec(start(&words, &client.home).await?, channel).await

@@ -22,6 +22,7 @@ pub(in crate::agent) struct Handle {
     /// They are closed when the node stops. None if this program is built without containers.
     pub(super) images: Option<Weak<Images>>,
     pub(super) updates: crate::updates::Handle,
+    pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
 }
 
 impl Client {
@@ -70,7 +71,7 @@ impl Client {
         self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
     }
 
-    async fn with_images<T: Send + 'static, E: ToString>(
+    pub(super) async fn with_images<T: Send + 'static, E: ToString>(
         &self,
         work: impl FnOnce(&Images) -> Result<T, E> + Send + 'static,
     ) -> Result<T, String> {

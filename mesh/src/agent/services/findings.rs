@@ -51,6 +51,9 @@ impl Client {
                 findings.extend(self.seen_here(it, &locked_out));
             }
             findings.extend(Home::at(&self.home).engine_of_state(name));
+            findings.extend((Home::at(&self.home).set_aside(Some(name)) > 0).then(|| {
+                format!("some of its data is set aside on this board: `hedgerow prune --dry-run {name}` lists it")
+            }));
         }
         Ok(findings)
     }

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 
 use futures::FutureExt as _;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, Reply, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
+use hedgerow_core::trust::remote::{DataTask, Task};
 use hedgerow_core::wire::WIRE_VERSION;
 
+use crate::agent::remote::Channel;
 use crate::agent::{AskError, Client};
-use crate::orders::{Answer, Board, Error};
+use crate::orders::{Answer, Board, Error, Operator};
 use crate::updates::Request;
 
 impl Board for Client {
@@ -60,6 +63,19 @@ impl Board for Client {
     ) -> Answer<'_, ()> {
         let pulled = Client::pull_image(self, image, logins, progress);
         async { pulled.await.map_err(Error::Download) }.boxed()
+    }
+
+    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>> {
+        Box::pin(async move {
+            let Some((target, operator)) = other else {
+                return Ok(Client::data(self, task).await.map_err(AskError::from)?);
+            };
+            let stream = self.open_remote(target).await.map_err(refused("unreachable"))?;
+            Channel::new(stream)
+                .ask(target, operator, Task::Data(task))
+                .await
+                .map_err(Error::Refused)
+        })
     }
 }
 

@@ -25,11 +25,10 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use serde::{Deserialize, Serialize};
 
 use super::FolderError;
+use crate::copies::aside::LOST_AND_FOUND;
 
 /// The name of the note in the service's folder.
 const NOTE: &str = ".hedgerow-disk";
-/// The folder that a file system has at its top.
-const LOST_AND_FOUND: &str = "lost+found";
 
 /// What is known about the folder in which the service ran last.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,7 +54,7 @@ pub(crate) struct StateFolder {
     service: PathBuf,
     note: Option<Note>,
     /// Its device, if the folder is there.
-    device: Option<u64>,
+    pub(super) device: Option<u64>,
 }
 
 /// Whether a folder is the one that the note describes.
@@ -89,10 +88,6 @@ impl StateFolder {
 
     pub(crate) fn path(&self) -> &Path {
         self.place.folder()
-    }
-
-    pub(crate) fn service(&self) -> &Path {
-        &self.service
     }
 
     /// Whether the service ran in this folder last.

@@ -14,13 +14,15 @@ use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::place::{self, Place, mount_below};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest, Store};
+use hedgerow_sys::beneath::Folder;
 
+use super::super::aside::{Aside, Why};
 use super::super::capture::state_bytes;
 use super::super::folder::{Mark, forget_disk};
 use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, named};
 use super::{
-    BROKEN_IMAGE, FOLDER, IMAGE, NoSnapshot, StateSnapshots, engine_of, failed, is_own_link,
-    new_bytes, remove, unmount_service,
+    FOLDER, IMAGE, NoSnapshot, StateSnapshots, engine_of, failed, is_own_link, new_bytes, remove,
+    unmount_service,
 };
 
 /// A state is large from this size on, bytes …
@@ -247,20 +249,19 @@ impl StoreWorker {
         }
     }
 
-    /// Does without an image that cannot be used. It is kept under another name.
+    /// Does without an image that cannot be used. It is set aside.
     pub(in crate::copies) fn abandon_snapshots(&mut self, link: &Path) -> Result<(), NoSnapshot> {
         if is_own_link(link) {
             self.unlink(link)?;
         }
-        let [file, kept, folder] =
-            [IMAGE, BROKEN_IMAGE, FOLDER].map(|name| self.service.join(name));
+        let [file, folder] = [IMAGE, FOLDER].map(|name| self.service.join(name));
         if file.exists() {
             Image::close(&file, &folder)?;
-            fs::rename(&file, &kept).map_err(failed(&file))?;
-            tracing::warn!(
-                "the image is kept as {}: remove it if you do not need it",
-                kept.display()
-            );
+            let why = Why::new("damaged", "a btrfs image that could not be mounted");
+            let service = Folder::open(&self.service).map_err(failed(&file))?;
+            Aside::of(&self.service)
+                .take((&service, Path::new(IMAGE)), || service.try_clone(), why)
+                .map_err(failed(&file))?;
         }
         Ok(())
     }
@@ -301,16 +302,18 @@ impl StoreWorker {
         }
     }
 
-    /// Sets the folder of the service aside, if it is a subvolume. Returns whether it was.
-    pub(in crate::copies) fn set_live_aside(
-        &mut self,
-        link: &Path,
-        aside: &Path,
-    ) -> Result<bool, NoSnapshot> {
-        match self.snapshots()?.filter(|snapshots| snapshots.is_at(link)) {
-            Some(snapshots) => snapshots.set_aside(link, aside).map(|()| true),
-            None => Ok(false),
-        }
+    /// Mounts the image, so that data in it can be removed. Returns why that failed, for users.
+    pub(crate) fn mount_image(&mut self) -> Option<String> {
+        self.snapshots().err().map(|error| error.to_string())
+    }
+
+    /// Unmounts and deletes the image of a removed service, unless data is in it. Returns why that failed, for users.
+    pub(crate) fn remove_image(&mut self) -> Option<String> {
+        let error = self.remove_snapshots().err()?;
+        // An image that cannot be mounted is still in the way.
+        let [file, folder] = [IMAGE, FOLDER].map(|name| self.service.join(name));
+        let is_unused = self.snapshots.is_none() && !self.has_begun;
+        (!is_unused || Image::remove(&file, &folder).is_err()).then(|| error.to_string())
     }
 
     /// The state from which the next snapshot is made. The store must keep it.

@@ -3,7 +3,7 @@
 use super::*;
 
 /// A store with a state of epoch 3 whose file says `old`, and a folder that has newer content.
-async fn moved_on(home: &Home) -> (StoreWorkers, Queue) {
+pub(super) async fn moved_on(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, queue) = stores(home);
     assert_eq!(begin(&queue, &home.service(), 3, ANEW).await, Begun::Ready);
     fs::write(home.state().join("orders"), "old").unwrap();
@@ -93,13 +93,13 @@ async fn a_missing_state_leaves_the_folder_and_its_mark_unchanged() {
 }
 
 #[tokio::test]
-async fn a_state_folder_that_was_renamed_in_the_service_file_is_not_taken_for_a_lost_one() {
+async fn a_state_folder_that_was_renamed_in_the_service_file_is_set_aside() {
     let home = Home::new();
     let (_shelves, queue) = moved_on(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| folder::begin(worker, &service, "data", Epoch(3), GO_ON));
-    let error = begun.await.unwrap_err().to_string();
-    assert!(error.contains("`state`") && error.contains("`data`"), "{error}");
+    assert_eq!(begun.await.unwrap(), Begun::Ready);
+    assert_eq!(set_aside(&home, "state-folder"), ["newer"]);
 }
 
 #[tokio::test]
@@ -146,13 +146,12 @@ async fn the_folder_of_a_removed_service_is_set_aside_for_a_new_one_of_that_name
     let handed_on = Begin::Empty { anew: false };
     assert_eq!(begin(&queue, &home.service(), 8, handed_on).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same service, which never ran: brought along");
-    for (epoch, content) in [(9, "newer"), (10, "of nine")] {
+    for epoch in [9, 10] {
         assert_eq!(begin(&queue, &home.service(), epoch, ANEW).await, Begun::Ready);
         assert_eq!(fs::read_dir(home.state()).unwrap().count(), 0);
-        let former = fs::read_to_string(home.service().join("state~former/orders"));
-        assert_eq!(former.unwrap(), content);
         fs::write(home.state().join("orders"), "of nine").unwrap();
     }
+    assert_eq!(set_aside(&home, "removed"), ["newer", "of nine"]);
 }
 
 #[tokio::test]
@@ -185,24 +184,23 @@ async fn after_a_power_cut_a_service_that_commits_goes_on_from_the_store() {
 async fn a_state_that_was_written_in_isolation_is_kept_when_another_epoch_begins() {
     let home = Home::new();
     let (_shelves, queue) = moved_on(&home).await;
-    folder::note_split(&home.service(), Epoch(3)).unwrap();
+    folder::left::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
     assert_eq!(begin(&queue, &home.service(), 3, GO_ON).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same epoch goes on");
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
-    let kept = fs::read_to_string(home.service().join("state~split-3/orders")).unwrap();
-    assert_eq!(kept, "newer");
     fs::write(home.state().join("orders"), "newest").unwrap();
     assert_eq!(begin(&queue, &home.service(), 6, Begin::From(id(3, 1))).await, Begun::Ready);
-    assert!(!home.service().join("state~split-5").exists(), "that was a planned move");
+    assert_eq!(set_aside(&home, "split"), ["newer"]);
+    assert_eq!(crate::copies::aside::entries(&home.0).len(), 1, "then came a planned move");
 }
 
 /// Another disk with the state folder, which is a link. It is deleted after the test.
-struct Disk(PathBuf);
+pub(super) struct Disk(pub(super) PathBuf);
 
 impl Disk {
     /// None, with a message, if this machine has no other disk that everybody may use.
-    fn behind_a_link(home: &Home) -> Option<Self> {
+    pub(super) fn behind_a_link(home: &Home) -> Option<Self> {
         use std::os::unix::fs::{MetadataExt, symlink};
         let name = home.0.file_name().unwrap();
         let disk = Self(Path::new("/dev/shm").join(name));

@@ -16,7 +16,7 @@ use rustix::thread::UnshareFlags;
 use super::*;
 
 /// A data folder whose image is unmounted after the test.
-struct Board(Home);
+pub(super) struct Board(Home);
 
 impl Deref for Board {
     type Target = Home;
@@ -34,7 +34,7 @@ impl Drop for Board {
 
 /// A data folder in which images can be mounted. Only this test and its threads see them, so they are gone when it is
 /// killed. None, with a message, if this board mounts nothing.
-fn with_mounts() -> Option<Board> {
+pub(super) fn with_mounts() -> Option<Board> {
     let home = Home::new();
     if let Err(why) = support(&home.0) {
         // Nothing can be installed that gives a container a right, or a kernel btrfs.
@@ -76,7 +76,7 @@ async fn filled(queue: &Queue, engine: Engine) {
 }
 
 /// A standby with the state 3.1, which has a large file that says `old`, and with a snapshot of that.
-async fn standby(home: &Home) -> (StoreWorkers, Queue) {
+pub(super) async fn standby(home: &Home) -> (StoreWorkers, Queue) {
     let (store_workers, queue) = stores(home);
     let active = Home::new();
     fs::create_dir_all(active.state()).unwrap();
@@ -147,14 +147,13 @@ async fn what_a_subvolume_holds_is_set_aside_like_a_folder() {
     let (_shelves, queue) = standby(&home).await;
     assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
     fs::write(home.state().join("orders"), "alone").unwrap();
-    folder::note_split(&home.service(), Epoch(4)).unwrap();
+    folder::left::Superseded::Split.note(&home.service(), Epoch(4)).unwrap();
     assert_eq!(begin(&queue, &home.service(), 6, Begin::From(id(3, 1))).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
-    let aside = |name: &str| fs::read_to_string(home.service().join(name).join("orders")).unwrap();
-    assert_eq!(aside("state~split-4"), "alone");
+    assert_eq!(set_aside(&home, "split"), ["alone"]);
     assert_eq!(begin(&queue, &home.service(), 9, ANEW).await, Begun::Ready);
     assert_eq!(fs::read_dir(home.state()).unwrap().count(), 0);
-    assert_eq!(aside("state~former"), "old");
+    assert_eq!(set_aside(&home, "removed"), ["old"]);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
 
-mod seeds;
+pub(super) mod seeds;
 
 use std::fs::File;
 use std::io;
@@ -22,6 +22,7 @@ use hedgerow_shim::view::RUNS_CONTAINERS;
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
 
+use super::left::Volumes;
 use super::parts::fetch::{Seeker, Wanted};
 use super::parts::{self, Found};
 use crate::board::home::IMAGES;
@@ -160,7 +161,7 @@ impl Images {
     }
 
     /// Gets the images of a service, and writes down how its containers are to be run. Returns the command for its shim. Blocks
-    /// for as long as that takes.
+    /// for as long as that takes. With `has_data`, it sets aside what the containers leave behind.
     ///
     /// # Errors
     /// This board cannot run them, for users.
@@ -169,13 +170,11 @@ impl Images {
         spec: &ServiceSpec,
         folder: &Path,
         swarm: &Swarm,
+        has_data: bool,
     ) -> Result<Vec<String>, OciError> {
         let containers = Containers::parse(&spec.later.containers)?;
         let images = self.get(&containers, swarm)?;
         let store = self.store()?;
-        seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
-            Others(&self.seeker, swarm, packer)
-        })?;
         let planned = containers.in_order().into_iter().map(|container| {
             let image = images.iter().find(|image| image.digest == container.image.digest)?;
             // Docker stops no container for its check, so many images have one that fails with other settings.
@@ -194,6 +193,15 @@ impl Images {
             memory: containers.memory,
             disk: containers.disk,
         };
+        let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
+        let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
+        let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
+        seeds::fill(&containers, &folder.join(VOLUMES), &store, |packer| {
+            Others(&self.seeker, swarm, packer)
+        })?;
+        if let Some(Err(source)) = volumes.map(|it| it.note_filled(&containers, &new)) {
+            return Err(OciError::Write { path: folder.join(VOLUMES), source });
+        }
         plan.save(folder)
             .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
@@ -208,11 +216,8 @@ impl Images {
         *tidied = Instant::now();
         let this = self.clone();
         let tidy = move || {
-            let parsed = containers.iter().map(|text| Containers::parse(text));
-            // A description that cannot be read may need any image.
-            let Ok(all) = parsed.collect::<Result<Vec<_>, _>>() else { return };
-            let all = all.iter().flat_map(|containers| &containers.containers);
-            let digests: Vec<&str> = all.map(|container| &*container.image.digest).collect();
+            let Some(digests) = digests_of(&containers) else { return };
+            let digests: Vec<&str> = digests.iter().map(String::as_str).collect();
             let removed =
                 this.store().and_then(|store| store.keep_only(&digests, IMAGES_BYTES_MAX));
             match removed {
@@ -229,6 +234,26 @@ impl Images {
         };
         // Without a thread, the next time will do.
         let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(tidy);
+    }
+
+    /// The bytes of the unpacked images that none of these containers needs, and with `also_parts` of their downloads. They are
+    /// removed if `remove` is set. Blocks.
+    pub(crate) fn unused(
+        &self,
+        containers: &[String],
+        also_parts: bool,
+        remove: bool,
+    ) -> Result<u64, ImageError> {
+        let Some(digests) = digests_of(containers).filter(|_| self.folder.exists()) else {
+            return Ok(0);
+        };
+        let digests: Vec<&str> = digests.iter().map(String::as_str).collect();
+        let (store, quota) = (self.store()?, if also_parts { 0 } else { u64::MAX });
+        let unused = match remove {
+            true => store.keep_only(&digests, quota),
+            false => store.others_than(&digests, quota),
+        };
+        Ok(unused?.bytes)
     }
 
     /// Gets the images of these containers. Blocks.
@@ -260,6 +285,13 @@ impl Images {
         };
         containers.containers.iter().map(one).collect()
     }
+}
+
+/// The digests of the images of these containers. None if a description cannot be read: it may need any image.
+fn digests_of(containers: &[String]) -> Option<Vec<String>> {
+    let all =
+        containers.iter().map(|text| Containers::parse(text).ok()).collect::<Option<Vec<_>>>()?;
+    Some(all.into_iter().flat_map(|all| all.containers).map(|it| it.image.digest).collect())
 }
 
 fn defaults(config: &ImageConfiguration) -> Defaults {

@@ -117,6 +117,11 @@ impl Failover {
         self.assignments.get(instance).is_some_and(|it| matches!(it.trial, Trial::Open(_)))
     }
 
+    /// Whether the present epoch of this instance follows a trial that has failed.
+    pub(crate) fn is_reverted(&self, instance: &Instance) -> bool {
+        self.assignments.get(instance).is_some_and(|it| matches!(it.trial, Trial::Reverted(_)))
+    }
+
     /// Whether an order that no row names may be needed again.
     pub(crate) fn may_revert(&self) -> bool {
         self.assignments.values().any(|it| it.trial.is_pending())

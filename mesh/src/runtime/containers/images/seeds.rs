@@ -17,9 +17,9 @@ use hedgerow_sys::files::write_durably;
 use crate::runtime::error::OciError;
 
 /// The folder of the notes, beside the volumes. No volume has a name that begins with a dot.
-const NOTES: &str = ".hedgerow-seeds";
+pub(in crate::runtime::containers) const NOTES: &str = ".hedgerow-seeds";
 /// The note of a volume into which a container could write at some time. All other notes are the digest of the files.
-const WRITABLE: &str = "writable";
+pub(in crate::runtime::containers) const WRITABLE: &str = "writable";
 
 /// Fills the volumes that are new, and the read-only volumes whose files have changed. No container may run. Blocks.
 pub(super) fn fill<B: Blobs>(

@@ -1,0 +1,188 @@
+//! `prune`: lists what no service needs on the boards, asks, and removes it.
+
+use std::io::{self, IsTerminal as _};
+
+use futures::{StreamExt as _, stream};
+use hedgerow::control::schema::NodeView;
+use hedgerow::net::Home;
+use hedgerow::orders::{Leftover, Orders};
+use indicatif::HumanBytes;
+use serde::Serialize;
+
+use crate::context::{Context, print};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::names::{Lifetime, ShortName};
+use crate::{text, which};
+
+/// How many boards are asked at the same time.
+const BOARDS_AT_ONCE: usize = 8;
+
+/// The options of `prune`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct PruneArgs {
+    /// Only the data of this service, and no images.
+    name: Option<ShortName>,
+    /// Only data that was set aside longer ago, such as 24h or 30d, and no images.
+    #[arg(long, value_name = "TIME")]
+    older_than: Option<Lifetime>,
+    /// Only on this board [default: all boards, or this one if it has no operator's key].
+    #[arg(long)]
+    board: Option<String>,
+    /// List it, and remove nothing.
+    #[arg(long, short = 'n', conflicts_with = "yes")]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(long, short, visible_alias = "force", visible_short_alias = 'f')]
+    yes: bool,
+}
+
+/// `hedgerow prune`.
+#[derive(Serialize)]
+struct Pruned {
+    /// `listed` or `pruned`.
+    done: &'static str,
+    /// What was listed or removed.
+    items: Vec<Item>,
+    /// The size of all that.
+    bytes: u64,
+    /// The boards that were not asked, or did not answer.
+    skipped: Vec<Skipped>,
+}
+
+#[derive(Serialize)]
+struct Item {
+    board: String,
+    #[serde(flatten)]
+    left: Leftover,
+    /// The place of its board among those that were asked.
+    #[serde(skip)]
+    asked: usize,
+}
+
+#[derive(Serialize)]
+struct Skipped {
+    board: String,
+    why: String,
+}
+
+/// Lists the leftovers, and removes them if the user agrees.
+///
+/// # Errors
+/// The named board does not answer, the user was not asked, or something cannot be removed.
+pub(crate) async fn prune(context: &Context, args: PruneArgs) -> Outcome {
+    let orders = context.orders();
+    let boards: Vec<NodeView> = match &args.board {
+        Some(board) => vec![which::board(context, board).await?],
+        None => context.client().get("/v1/nodes").await?,
+    };
+    let mut found = list(&orders, &boards, &args).await?;
+    if args.dry_run || found.items.is_empty() {
+        found.done = if args.dry_run { "listed" } else { "pruned" };
+        return context.show(&found, for_people);
+    }
+    if !context.json {
+        print(&for_people(&found))?;
+    }
+    if !args.yes && !agrees(context)? {
+        return print("Nothing was removed.");
+    }
+    let mut faults = Vec::new();
+    for (asked, board) in boards.iter().enumerate() {
+        let here = found.items.iter().filter(|it| it.asked == asked);
+        let ids: Vec<&str> = here.map(|it| &*it.left.id).collect();
+        let stay = orders.prune(board, &ids).await.unwrap_or_else(|error| {
+            ids.iter().map(|id| ((*id).to_owned(), error.to_string())).collect()
+        });
+        found.items.retain(|it| it.asked != asked || stay.iter().all(|(id, _)| *id != it.left.id));
+        faults.extend(stay.iter().map(|(_, why)| format!("{}: {why}", board.name)));
+    }
+    (found.done, found.bytes) = ("pruned", bytes_of(&found.items));
+    context.show(&found, |it| format!("Removed {}.", HumanBytes(it.bytes)))?;
+    faults.dedup();
+    match faults.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::failed(format!("not all was removed. {}", faults.join(". ")))),
+    }
+}
+
+/// The line of `status` about data that is set aside on this board.
+pub(crate) fn reminder(context: &Context) -> Option<String> {
+    let list = context.command("prune --dry-run");
+    (Home::at(&context.home).set_aside(None) > 0)
+        .then(|| text::wrap(&format!("Data is set aside on this board: `{list}` lists it."), 2))
+}
+
+async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome<Pruned> {
+    let is_chosen = |it: &Leftover| {
+        let is_old = |limit: Lifetime| matches!(limit, Lifetime::Seconds(s) if it.age >= Some(s));
+        args.name.as_ref().is_none_or(|name| it.service == Some(name.to_string()))
+            && args.older_than.is_none_or(is_old)
+    };
+    let members = boards.iter().enumerate().filter(|(_, board)| board.state != "left");
+    let answers = stream::iter(members).map(async |(asked, board)| {
+        let is_asked = board.state != "down" || args.board.is_some();
+        (asked, board, if is_asked { Some(orders.leftovers(board).await) } else { None })
+    });
+    let mut answers = answers.buffered(BOARDS_AT_ONCE);
+    let (mut items, mut skipped) = (Vec::new(), Vec::new());
+    while let Some((asked, NodeView { name, me, .. }, answer)) = answers.next().await {
+        let why = match answer {
+            Some(Ok(all)) => {
+                let chosen = all.into_iter().filter(is_chosen);
+                items.extend(chosen.map(|left| Item { board: name.clone(), left, asked }));
+                continue;
+            }
+            Some(Err(error)) if *me || args.board.is_some() => return Err(error.into()),
+            Some(Err(error)) if error.code() == "no-operator" => {
+                "this board has no operator's key".to_owned()
+            }
+            Some(Err(error)) => error.to_string(),
+            None => "it is down".to_owned(),
+        };
+        skipped.push(Skipped { board: name.clone(), why });
+    }
+    Ok(Pruned { done: "listed", bytes: bytes_of(&items), items, skipped })
+}
+
+fn agrees(context: &Context) -> Outcome<bool> {
+    let unasked = || {
+        let message = "nothing was removed: add --yes to remove it without a question, or --dry-run to list it";
+        Failure::new(Exit::Usage, "not-confirmed", message)
+    };
+    if context.json {
+        return Err(unasked());
+    }
+    eprint!("Remove this for good? [y/N] ");
+    let mut line = String::new();
+    let read = io::stdin().read_line(&mut line).unwrap_or(0);
+    if !io::stdin().is_terminal() || read == 0 {
+        eprintln!();
+    }
+    match read {
+        0 => Err(unasked()),
+        _ => Ok(matches!(&*line.trim().to_lowercase(), "y" | "yes")),
+    }
+}
+
+fn bytes_of(items: &[Item]) -> u64 {
+    items.iter().fold(0, |sum, it| sum.saturating_add(it.left.bytes))
+}
+
+fn for_people(found: &Pruned) -> String {
+    let mut lines = Vec::new();
+    for Item { board, left, .. } in &found.items {
+        let of = left.service.as_ref().map(|name| format!("{name} ")).unwrap_or_default();
+        let at = left.at.map(|at| format!(", {} UTC", text::date(at))).unwrap_or_default();
+        lines.push(text::wrap(&format!("{of}on {board}{at}, {}", HumanBytes(left.bytes)), 2));
+        lines.push(text::wrap(&format!("  {}", left.about), 2));
+        // A path is never broken, so that it can be copied.
+        lines.push(format!("  {}", left.path));
+    }
+    lines.push(match found.items.is_empty() {
+        true => "There is nothing to remove.".to_owned(),
+        false => format!("Together {}.", HumanBytes(found.bytes)),
+    });
+    let skipped = found.skipped.iter().map(|it| format!("Without {}: {}.", it.board, it.why));
+    lines.extend(skipped.map(|line| text::wrap(&line, 2)));
+    lines.join("\n")
+}

@@ -1,0 +1,197 @@
+//! Carries out a [`DataTask`]: for the control socket, and for an operator on another board.
+
+use std::path::Path;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::DataTask;
+use serde::Serialize;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::Services;
+use super::sweep::Sweep;
+use crate::agent::Client;
+use crate::agent::error::Gone;
+use crate::board::home::{IMAGES, SERVICES};
+use crate::copies::aside::{self, Entry};
+use crate::copies::folder::Mark;
+use crate::copies::snapshots;
+use crate::copies::store_worker::StoreWorker;
+use crate::runtime::data::{Leftover, NotPruned, ServiceData};
+
+/// How long a list waits for data that is being set aside.
+const SWEEP_WAIT: Duration = Duration::from_secs(10);
+/// The start of the id of a mount. No name of a service has a colon.
+const MOUNT: &str = "mount:";
+/// The id of the images that no service needs.
+const UNUSED_IMAGES: &str = ":images";
+
+/// Work that needs the driver's data.
+pub(in crate::agent) type Look = Box<dyn FnOnce(&Services, &Node) + Send>;
+
+impl Client {
+    /// Carries out a task, and returns the answer as JSON.
+    pub(crate) async fn data(&self, task: DataTask) -> Result<Vec<u8>, Gone> {
+        fn texts<const MAX: usize>(all: &[Text<MAX>]) -> Vec<String> {
+            all.iter().map(ToString::to_string).collect()
+        }
+        Ok(match task {
+            DataTask::Look { service, paths } => json(&self.look_at(service, texts(&paths)).await?),
+            DataTask::List => json(&self.leftovers().await?),
+            DataTask::Prune(ids) => json(&self.prune(texts(&ids)).await?),
+        })
+    }
+
+    async fn look_at(&self, service: Name, paths: Vec<String>) -> Result<ServiceData, Gone> {
+        let folder = self.home.join(SERVICES).join(&*service);
+        let instance = Instance { service, ordinal: 0 };
+        let known =
+            self.look(move |_, node| node.ordered(&instance).map(|(it, at)| (it.clone(), at)));
+        let known = known.await?;
+        on_thread(move || ServiceData::look(&folder, known, &paths)).await
+    }
+
+    async fn leftovers(&self) -> Result<Vec<Leftover>, Gone> {
+        if let Some(sweep) = self.sweep().await? {
+            // What takes longer is in the next list.
+            let _ = timeout(SWEEP_WAIT, on_thread(move || sweep.run())).await;
+        }
+        let (home, sweep) = (self.home.clone(), self.sweep().await?);
+        let mut all = on_thread(move || {
+            let entries = aside::entries(&home);
+            let mounts = sweep.iter().flat_map(|sweep| mounts(sweep, &entries));
+            entries.iter().map(|it| Leftover::of(it, it.bytes())).chain(mounts).collect::<Vec<_>>()
+        })
+        .await?;
+        let bytes = self.unused_images(false).await?.unwrap_or(0);
+        if bytes > 0 {
+            let (about, path) = ("images that no service here needs", self.home.join(IMAGES));
+            all.push(undated(UNUSED_IMAGES.to_owned(), None, ("images", about), &path, bytes));
+        }
+        Ok(all)
+    }
+
+    async fn prune(&self, ids: Vec<String>) -> Result<NotPruned, Gone> {
+        let (home, sweep) = (self.home.clone(), self.sweep().await?);
+        let has_images = ids.iter().any(|id| id == UNUSED_IMAGES);
+        let mut failed = on_thread(move || remove(&home, sweep.as_ref(), &ids)).await?;
+        if has_images && let Err(why) = self.unused_images(true).await? {
+            failed.insert(UNUSED_IMAGES.to_owned(), why);
+        }
+        Ok(failed)
+    }
+
+    /// The bytes of the images that no service needs. They are removed if `remove` is set.
+    async fn unused_images(&self, remove: bool) -> Result<Result<u64, String>, Gone> {
+        // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
+        let is_settled = |it: &InstanceView| {
+            let runs =
+                it.state == "running" && it.current && it.update.as_ref().is_none_or(is_over);
+            it.state == "stopped" || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
+        };
+        let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));
+        let needed = self.look(|services, node| {
+            Some([node.containers()?, services.workloads.everywhere.containers()].concat())
+        });
+        let (Some(needed), Some(_)) = (needed.await?, &self.services.images) else {
+            return Ok(Ok(0));
+        };
+        Ok(self.with_images(move |images| images.unused(&needed, also_parts, remove)).await)
+    }
+
+    async fn sweep(&self) -> Result<Option<Sweep>, Gone> {
+        self.look(|services, node| services.sweeper.sweep(node)).await
+    }
+
+    async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
+    ) -> Result<T, Gone> {
+        let (answer, answered) = oneshot::channel();
+        let look: Look = Box::new(move |services, node| drop(answer.send(look(services, node))));
+        self.services.looks.send(look).await.map_err(|_| Gone)?;
+        answered.await.map_err(|_| Gone)
+    }
+}
+
+fn is_over(update: &hedgerow_core::service::order::Update) -> bool {
+    *update != hedgerow_core::service::order::Update::OnTrial
+}
+
+/// The snapshots and btrfs images of removed services, unless they hold data that is listed by itself.
+fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
+    let left = removed(sweep).filter_map(|instance| {
+        let (path, bytes) = snapshots::place_and_bytes(&sweep.folder(&instance))?;
+        let name = instance.to_string();
+        let about = ("mount", "the btrfs image and the mount of a removed service");
+        let holds_data = |it: &Entry| it.note.service == name && snapshots::leads_here(&it.path());
+        (!entries.iter().any(holds_data))
+            .then(|| undated(format!("{MOUNT}{name}"), Some(name.clone()), about, &path, bytes))
+    });
+    left.collect()
+}
+
+/// The removed services whose folders have no state.
+fn removed(sweep: &Sweep) -> impl Iterator<Item = Instance> {
+    let gone = sweep.folders().into_iter().filter(|it| !sweep.epochs.contains_key(it));
+    gone.filter(|it| Mark::read(&sweep.folder(it)).is_ok_and(|mark| mark.is_none()))
+}
+
+/// Removes the data and the mounts with these ids. An id that names nothing counts as removed. Blocks.
+fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
+    let mut failed = NotPruned::new();
+    let mut chosen = aside::entries(home);
+    chosen.retain(|entry| ids.contains(&entry.id));
+    let in_image = |entry: &&Entry| snapshots::leads_here(&entry.path());
+    let on_store = |service: &str, job: fn(&mut StoreWorker) -> Option<String>| {
+        let instance = Instance { service: Name::capped(service), ordinal: 0 };
+        let done = sweep?.stores.of(&instance).and_then(|queue| queue.wait(job));
+        done.unwrap_or_else(|error| Some(error.to_string()))
+    };
+    for entry in &chosen {
+        let fault =
+            in_image(&entry).then(|| on_store(&entry.note.service, StoreWorker::mount_image));
+        let fault = fault.flatten().or_else(|| {
+            let (error, path) = (entry.remove().err()?, entry.path());
+            Some(format!("{}: {error}; if it is on another disk, mount that", path.display()))
+        });
+        failed.extend(fault.map(|why| (entry.id.clone(), why)));
+    }
+    for name in sweep.into_iter().flat_map(removed).map(|instance| instance.to_string()) {
+        let id = format!("{MOUNT}{name}");
+        if ids.contains(&id) || chosen.iter().filter(in_image).any(|it| it.note.service == name) {
+            failed.extend(on_store(&name, StoreWorker::remove_image).map(|why| (id, why)));
+        }
+    }
+    failed
+}
+
+fn undated(
+    id: String,
+    service: Option<String>,
+    (reason, about): (&str, &str),
+    path: &Path,
+    bytes: u64,
+) -> Leftover {
+    let (reason, about, path) = (reason.to_owned(), about.to_owned(), path.display().to_string());
+    Leftover { id, service, at: None, age: None, reason, about, path, bytes }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all keys are texts")
+}
+
+/// A runtime that stops would wait for a blocking task, and a disk can take long.
+async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Gone> {
+    let (done, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("hedgerow-data".to_owned());
+    thread.spawn(move || drop(done.send(work()))).map_err(|_| Gone)?;
+    result.await.map_err(|_| Gone)
+}

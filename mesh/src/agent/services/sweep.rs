@@ -1,0 +1,213 @@
+//! Sets the folders of this board aside that the table has no use for. The node has no effect for that: it knows no folders.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::interface::io::Effect;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::is_service_name;
+use hedgerow_core::state::table::{Table, Version};
+use hedgerow_core::trust::record::Name;
+use hedgerow_sys::beneath::Folder;
+
+use crate::board::home::{COPIES, SERVICES};
+use crate::copies::aside::Aside;
+use crate::copies::folder::left::{Superseded, adopt_earlier};
+use crate::copies::folder::{FolderError, Mark};
+use crate::copies::store_worker::{StoreWorker, StoreWorkers};
+use crate::runtime::Workers;
+
+/// The driver's part.
+pub(super) struct Sweeper {
+    home: PathBuf,
+    stores: StoreWorkers,
+    workers: Workers,
+    /// The table that was looked at last, and its services.
+    seen: Option<(Version, Vec<Instance>)>,
+    /// The board that has the files of each service. A removed service stays here while this board has its store.
+    actives: BTreeMap<Instance, NodeId>,
+    /// Whether a folder waits for its service to end, or for its disk.
+    is_due: Arc<AtomicBool>,
+}
+
+/// One look at all folders.
+pub(super) struct Sweep {
+    pub(super) home: PathBuf,
+    pub(super) stores: StoreWorkers,
+    workers: Workers,
+    /// The epoch of each service.
+    pub(super) epochs: BTreeMap<Instance, Epoch>,
+    last: Epoch,
+    is_due: Arc<AtomicBool>,
+}
+
+impl Sweeper {
+    pub(super) fn new(home: &Path, stores: StoreWorkers, workers: Workers) -> Self {
+        let (home, actives, is_due) = (home.to_owned(), BTreeMap::new(), Arc::default());
+        Self { home, stores, workers, seen: None, actives, is_due }
+    }
+
+    /// Sweeps at the first table, and when a service was removed.
+    pub(super) fn watch(&mut self, node: &Node) {
+        let Some(table) = table_of(node) else { return };
+        if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
+            return;
+        }
+        for row in &table.rows {
+            match row.lost {
+                true => self.actives.remove(&row.instance()),
+                false => self.actives.insert(row.instance(), row.active),
+            };
+        }
+        self.actives.retain(|it, _| table.row(it).is_some() || self.stores.known(it).is_some());
+        let services = table.rows.iter().map(|row| row.instance()).collect();
+        let before = self.seen.replace((table.version, services));
+        if before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none())) {
+            self.start(node);
+        }
+    }
+
+    /// Sweeps if a folder had to wait. Call it now and then.
+    pub(super) fn go_on(&self, node: &Node) {
+        if self.is_due.swap(false, Ordering::Relaxed) {
+            self.start(node);
+        }
+    }
+
+    /// Call it before an effect is carried out: it may replace a folder, or delete a store.
+    pub(super) fn before(&self, effect: &Effect, node: &Node) {
+        match effect {
+            Effect::Start { instance, .. } | Effect::Stop { instance, .. } => {
+                self.before_change(instance, node);
+            }
+            Effect::Keep { instance, states } if states.is_empty() => {
+                self.before_forgetting(instance, node);
+            }
+            Effect::KeepAside { .. } => self.expect_note(),
+            _ => {}
+        }
+    }
+
+    fn expect_note(&self) {
+        self.is_due.store(true, Ordering::Relaxed);
+    }
+
+    fn before_change(&self, instance: &Instance, node: &Node) {
+        let Some((epoch, base)) = node.goes_back(instance) else { return };
+        self.expect_note();
+        self.put(instance, move |worker| worker.go_back(epoch, base));
+    }
+
+    fn before_forgetting(&self, instance: &Instance, node: &Node) {
+        if table_of(node).is_some_and(|table| table.row(instance).is_none()) {
+            let active = self.actives.get(instance);
+            let is_elsewhere =
+                active.is_some_and(|it| *it != node.id() && node.members().is_up(it));
+            self.put(instance, move |worker| worker.retire_store(is_elsewhere));
+        }
+    }
+
+    /// None until a master has told this board which services there are.
+    pub(super) fn sweep(&self, node: &Node) -> Option<Sweep> {
+        let table = table_of(node)?;
+        Some(Sweep {
+            home: self.home.clone(),
+            stores: self.stores.clone(),
+            workers: self.workers.clone(),
+            epochs: table.rows.iter().map(|row| (row.instance(), row.epoch)).collect(),
+            // Each new epoch is a new table, and a new service begins above the number of its table.
+            last: Epoch(table.version.generation.first_epoch().0 + table.version.number),
+            is_due: self.is_due.clone(),
+        })
+    }
+
+    fn start(&self, node: &Node) {
+        let Some(sweep) = self.sweep(node) else { return };
+        let thread = std::thread::Builder::new().name("hedgerow-sweep".to_owned());
+        if thread.spawn(move || sweep.run()).is_err() {
+            self.expect_note();
+        }
+    }
+
+    fn put(
+        &self,
+        instance: &Instance,
+        job: impl FnOnce(&mut StoreWorker) -> Result<(), FolderError> + Send + 'static,
+    ) {
+        let of = instance.clone();
+        let job = move |worker: &mut StoreWorker| {
+            if let Err(error) = job(worker) {
+                tracing::error!(instance = %of, %error, "its data cannot be set aside");
+            }
+        };
+        if !self.stores.of(instance).is_ok_and(|queue| queue.put(job)) {
+            tracing::error!(%instance, "the disk does not keep up: its data cannot be set aside");
+        }
+    }
+}
+
+impl Sweep {
+    /// Blocks until all that can be set aside now is listed.
+    pub(super) fn run(&self) {
+        let stores = Folder::open(self.home.join(COPIES));
+        for instance in self.folders() {
+            let folder = self.folder(&instance);
+            let (epoch, last) = (self.epochs.get(&instance).copied(), self.last);
+            let is_due = match epoch {
+                Some(epoch) => Superseded::is_due(&folder, epoch),
+                None => Mark::read(&folder).is_ok_and(|it| it.is_some_and(|it| it.epoch <= last)),
+            };
+            adopt_earlier(&folder);
+            if let Ok(stores) = &stores {
+                let _ = Aside::of(&folder).adopt(stores, &format!("{instance}.0~"));
+            }
+            if is_due && !self.set_aside(&instance, epoch) {
+                self.is_due.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns false if it must be tried again.
+    fn set_aside(&self, instance: &Instance, epoch: Option<Epoch>) -> bool {
+        let (workers, of, last) = (self.workers.clone(), instance.clone(), self.last);
+        // A start prepares its folder on the same thread.
+        let job = move |worker: &mut StoreWorker| {
+            if workers.has(&of) {
+                return false;
+            }
+            let done = match epoch {
+                Some(epoch) => worker.set_superseded_aside(epoch),
+                None => worker.retire(last),
+            };
+            done.inspect_err(|error| tracing::debug!(instance = %of, %error, "its files stay"))
+                .is_ok()
+        };
+        self.stores.of(instance).and_then(|queue| queue.wait(job)).unwrap_or(false)
+    }
+
+    /// The services that have a folder or a damaged store here.
+    pub(super) fn folders(&self) -> Vec<Instance> {
+        let names = |folder| {
+            let names = Folder::open(self.home.join(folder)).and_then(|folder| folder.list());
+            names.into_iter().flatten().filter_map(|name| name.ok()?.into_string().ok())
+        };
+        let damaged = names(COPIES).filter_map(|it| Some(it.split_once(".0~")?.0.to_owned()));
+        let names = names(SERVICES).chain(damaged).filter(|name| is_service_name(name));
+        let names = names.filter_map(|name| Name::try_from(&*name).ok());
+        names.map(|service| Instance { service, ordinal: 0 }).collect()
+    }
+
+    pub(super) fn folder(&self, instance: &Instance) -> PathBuf {
+        self.home.join(SERVICES).join(instance.to_string())
+    }
+}
+
+fn table_of(node: &Node) -> Option<&Table> {
+    node.directory().newest().map(|newest| &newest.table)
+}

@@ -1,0 +1,329 @@
+//! Data that no service uses any more. Hedgerow never deletes it by itself: it keeps it here until an operator prunes it.
+//!
+//! ```text
+//! set-aside/SERVICE.DATE/.note.json   the service, the time, the reason, and where the data is
+//! set-aside/SERVICE.DATE/NAME         the data, under the name that it had
+//! ```
+//!
+//! Data is renamed if that is possible. So data on another disk stays on that disk, and only its note is here. The note is
+//! written first: a crash may leave a note without data, but never data without a note.
+
+#![warn(clippy::disallowed_methods)]
+
+mod earlier;
+pub(crate) mod walk;
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use hedgerow_core::words::plain::date;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::clock::unix_now;
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+
+use crate::board::home::SET_ASIDE;
+
+/// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+/// The name of a note.
+const NOTE: &str = ".note.json";
+/// No valid note is longer.
+const NOTE_BYTES_MAX: u64 = 16 << 10;
+/// The name of a copy that is not whole yet.
+const PART: &str = ".part";
+/// The name of data that had none of its own.
+const FILES: &str = "files";
+const PRIVATE: u32 = 0o700;
+
+/// The data of one service that is set aside on this board.
+#[derive(Clone, Debug)]
+pub(crate) struct Aside {
+    home: PathBuf,
+    service: String,
+}
+
+/// Why data was set aside.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Why {
+    /// A code for programs, kebab-case.
+    pub(crate) reason: String,
+    /// What the data is, for people.
+    pub(crate) about: String,
+}
+
+/// One piece of data that is set aside.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    /// The name of the folder with its note.
+    pub(crate) id: String,
+    pub(crate) note: Note,
+    folder: PathBuf,
+}
+
+/// What is known about an entry.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) service: String,
+    /// Unix seconds.
+    pub(crate) at: u64,
+    #[serde(flatten)]
+    pub(crate) why: Why,
+    /// The name of the data.
+    name: String,
+    /// The folder that holds the data, without links. None: the data is beside the note.
+    outside: Option<PathBuf>,
+}
+
+/// An entry that is being made. It is not listed meanwhile, and it is removed unless it is [kept](Self::keep).
+struct Draft {
+    entry: Entry,
+    folder: Folder,
+    is_kept: bool,
+    _lock: File,
+}
+
+impl Why {
+    pub(crate) fn new(reason: &str, about: impl Into<String>) -> Self {
+        Self { reason: reason.to_owned(), about: about.into() }
+    }
+}
+
+impl Aside {
+    /// For the service with this folder, `HOME/services/NAME`.
+    pub(crate) fn of(service: &Path) -> Self {
+        let home = service.ancestors().nth(2).unwrap_or(service).to_owned();
+        Self { home, service: service.file_name().unwrap_or_default().display().to_string() }
+    }
+
+    /// The entries of this service, oldest first.
+    pub(crate) fn entries(&self) -> Vec<Entry> {
+        let mut all = entries(&self.home);
+        all.retain(|entry| entry.note.service == self.service);
+        all
+    }
+
+    /// Moves `path` out of `from`. If it is on another disk, it goes to the folder that `holder` gives. If that fails too,
+    /// it is copied.
+    pub(crate) fn take(
+        &self,
+        (from, path): (&Folder, &Path),
+        holder: impl FnOnce() -> io::Result<Folder>,
+        why: Why,
+    ) -> io::Result<()> {
+        let name = path.file_name().ok_or(ErrorKind::InvalidInput)?;
+        let from = &from.folder(path.parent().unwrap_or(path))?;
+        let plain = name.to_str().map(|name| name.trim_start_matches('.'));
+        let plain = plain.filter(|name| !name.is_empty()).unwrap_or(FILES);
+        let mut draft = self.draft(plain, why)?;
+        if from.rename(name, &draft.folder, plain).is_ok() {
+            return draft.keep().sync().and_then(|()| from.sync());
+        }
+        if let Ok(holder) = holder()
+            && let Ok(there) = draft.point_to(&holder)
+            && from.rename(name, &holder, there).is_ok()
+        {
+            draft.keep();
+            return holder.sync().and_then(|()| from.sync());
+        }
+        draft.name(plain, None)?;
+        copy(from, &[name.to_owned()], &draft.folder.make_folders(PART, PRIVATE)?)?;
+        draft.folder.rename(Path::new(PART).join(name), &draft.folder, plain)?;
+        draft.folder.remove_tree(PART)?;
+        draft.keep().sync()?;
+        from.remove_tree(name).and_then(|()| from.sync())
+    }
+
+    /// Empties a folder that must stay itself, such as a mount point.
+    pub(crate) fn take_content(&self, from: &Folder, why: Why) -> io::Result<()> {
+        let mut names = from.list()?.collect::<io::Result<Vec<_>>>()?;
+        names.retain(|name| name != LOST_AND_FOUND);
+        let mut draft = self.draft(FILES, why)?;
+        let on_its_disk = from.make_folders(LOST_AND_FOUND, PRIVATE).and_then(|holder| {
+            let there = draft.point_to(&holder)?;
+            holder.make_folders(there, PRIVATE)
+        });
+        if let Ok(into) = on_its_disk {
+            draft.keep();
+            names.iter().try_for_each(|name| from.rename(name, &into, name))?;
+            return into.sync().and_then(|()| from.sync());
+        }
+        draft.name(FILES, None)?;
+        copy(from, &names, &draft.folder.make_folders(PART, PRIVATE)?)?;
+        draft.folder.rename(PART, &draft.folder, FILES)?;
+        draft.keep().sync()?;
+        names.iter().try_for_each(|name| from.remove_tree(name))?;
+        from.sync()
+    }
+
+    /// Makes an entry with the data that `write` puts at the path that it gets. `write` makes it durable.
+    pub(crate) fn write<E: From<io::Error>>(
+        &self,
+        name: &str,
+        why: Why,
+        write: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let name = name.trim_start_matches('.');
+        let name = if name.is_empty() { FILES } else { name };
+        let mut draft = self.draft(name, why)?;
+        write(&draft.entry.path())?;
+        Ok(draft.keep().sync()?)
+    }
+
+    /// Copies the entries that lie in `holder` to their notes, so that `holder` can go.
+    pub(crate) fn bring_from(&self, holder: &Folder) -> io::Result<()> {
+        let place = path_of(holder)?;
+        for mut entry in self.entries() {
+            let name = entry.note.name.clone();
+            if entry.note.outside.as_ref() != Some(&place) || !holder.has(&name) {
+                continue;
+            }
+            let folder = Folder::open(&entry.folder)?;
+            folder.remove_tree(FILES)?;
+            let copied = copy(holder, &[name.clone().into()], &folder.make_folders(PART, PRIVATE)?)
+                .and_then(|()| folder.rename(Path::new(PART).join(&name), &folder, FILES));
+            folder.remove_tree(PART)?;
+            copied?;
+            (entry.note.name, entry.note.outside) = (FILES.to_owned(), None);
+            entry.save(&folder)?;
+            holder.remove_tree(&name)?;
+        }
+        Ok(())
+    }
+
+    fn draft(&self, name: &str, why: Why) -> io::Result<Draft> {
+        self.draft_at(unix_now(), name, why)
+    }
+
+    fn draft_at(&self, at: u64, name: &str, why: Why) -> io::Result<Draft> {
+        let home = Folder::open(&self.home)?;
+        if !home.has(SET_ASIDE) {
+            home.make_folders(SET_ASIDE, PRIVATE).and_then(|_| home.sync())?;
+        }
+        let all = Folder::open(self.home.join(SET_ASIDE))?;
+        let first = format!("{}.{}{:02}", self.service, date(at), at % 60);
+        let first = first.replace(' ', "_").replace(':', "");
+        let (mut id, mut count) = (first.clone(), 1);
+        while let Err(error) = all.create_folder(&id, PRIVATE) {
+            if error.kind() != ErrorKind::AlreadyExists {
+                return Err(error);
+            }
+            count += 1;
+            id = format!("{first}.{count}");
+        }
+        let folder = all.folder(&id)?;
+        let lock = folder.open_itself()?;
+        flock(&lock, FlockOperation::LockExclusive)?;
+        let note =
+            Note { service: self.service.clone(), at, why, name: String::new(), outside: None };
+        let entry = Entry { folder: self.home.join(SET_ASIDE).join(&id), id, note };
+        let mut draft = Draft { entry, folder, is_kept: false, _lock: lock };
+        draft.name(name, None)?;
+        all.sync().map(|()| draft)
+    }
+}
+
+impl Draft {
+    /// Notes where the data is about to be.
+    fn name(&mut self, name: &str, outside: Option<PathBuf>) -> io::Result<()> {
+        (self.entry.note.name, self.entry.note.outside) = (name.to_owned(), outside);
+        self.entry.save(&self.folder)
+    }
+
+    /// Notes that the data is about to be in `holder`, and returns its name there.
+    fn point_to(&mut self, holder: &Folder) -> io::Result<String> {
+        let name = format!("{SET_ASIDE}.{}", self.entry.id);
+        self.name(&name, Some(path_of(holder)?)).map(|()| name)
+    }
+
+    fn keep(&mut self) -> &Folder {
+        self.is_kept = true;
+        let (Note { service, why, .. }, path) = (&self.entry.note, self.entry.path());
+        tracing::warn!("service {service}: set aside as {}: {}", path.display(), why.about);
+        &self.folder
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // What stays is listed, and can be pruned.
+            let _ = self.entry.remove_note();
+        }
+    }
+}
+
+impl Entry {
+    /// Where the data is.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.note.outside.as_ref().unwrap_or(&self.folder).join(&self.note.name)
+    }
+
+    /// The size of its files, as far as they can be read.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.holder().map_or(0, |holder| walk::bytes(&holder, Path::new(&self.note.name)))
+    }
+
+    /// Deletes the data, and then its note. It fails while the disk with the data is missing.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        self.holder()?.remove_tree(&self.note.name)?;
+        self.remove_note()
+    }
+
+    fn remove_note(&self) -> io::Result<()> {
+        Folder::open(self.folder.parent().unwrap_or(&self.folder))?.remove_tree(&self.id)
+    }
+
+    fn holder(&self) -> io::Result<Folder> {
+        match &self.note.outside {
+            // A service may have put a link on the way.
+            Some(path) => Folder::open("/")?.folder(path.strip_prefix("/").unwrap_or(path)),
+            None => Folder::open(&self.folder),
+        }
+    }
+
+    fn save(&self, folder: &Folder) -> io::Result<()> {
+        folder.replace(NOTE, &serde_json::to_vec_pretty(&self.note)?, 0o600)
+    }
+}
+
+/// Everything that is set aside in this data folder, oldest first.
+pub(crate) fn entries(home: &Path) -> Vec<Entry> {
+    let place = home.join(SET_ASIDE);
+    let Ok(all) = Folder::open(&place) else { return Vec::new() };
+    let read = |id: OsString| {
+        let (folder, id) = (all.folder(&id).ok()?, id.into_string().ok()?);
+        let note = serde_json::from_slice(&folder.read(NOTE, NOTE_BYTES_MAX).ok()?).ok()?;
+        flock(folder.open_itself().ok()?, FlockOperation::NonBlockingLockShared).ok()?;
+        Some(Entry { folder: place.join(&id), id, note })
+    };
+    let mut found: Vec<Entry> =
+        all.list().into_iter().flatten().flatten().filter_map(read).collect();
+    found.sort_by(|one, two| (one.note.at, &one.id).cmp(&(two.note.at, &two.id)));
+    found
+}
+
+/// The present path of a folder, without links.
+fn path_of(folder: &Folder) -> io::Result<PathBuf> {
+    #[expect(clippy::disallowed_methods, reason = "the path names a descriptor of this process")]
+    std::fs::read_link(folder.proc_path())
+}
+
+/// Copies these names with all their attributes, durably. No program may change them meanwhile.
+fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Result<()> {
+    const NAMES_AT_ONCE: usize = 256;
+    let (source, target) = (path_of(from)?, path_of(into)?);
+    for names in names.chunks(NAMES_AT_ONCE) {
+        let mut cp = Command::new("cp");
+        cp.args(["-a", "--"]).args(names.iter().map(|name| source.join::<&OsStr>(name)));
+        let done = cp.arg(&target).stdin(Stdio::null()).output()?;
+        if !done.status.success() {
+            let said = String::from_utf8_lossy(&done.stderr);
+            return Err(io::Error::other(said.lines().next().unwrap_or("cp failed").to_owned()));
+        }
+    }
+    Ok(rustix::fs::syncfs(into.open_itself()?)?)
+}

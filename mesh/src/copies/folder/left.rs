@@ -1,0 +1,344 @@
+//! Decides which content of a state folder is [set aside](crate::copies::aside), and when.
+//!
+//! A start may replace a folder only if that is an older version of the state with which the service goes on.
+//!
+//! | the folder is not, because | this board knows it from |
+//! |---|---|
+//! | its service was removed | the table, see [`StoreWorker::retire`] |
+//! | an operator has chosen an older state, or it was written in isolation | a note beside the folder, see [`Superseded`] |
+//! | the service file names another folder, or no service has begun in it | the mark |
+//! | one of these happened while the board was off | the attribute [`SINCE`] of the state |
+
+#![warn(clippy::disallowed_methods)]
+
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::place;
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+
+use super::identity::{Fit, StateFolder, is_empty};
+use super::{FolderError, MARK, Mark, forget_disk, restore_to};
+use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
+use crate::copies::capture::state_bytes;
+use crate::copies::snapshots::{self, is_own_link};
+use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
+
+/// An attribute of the state folder, which travels with its states: the epoch in which the service began empty, or in which
+/// an operator let it begin on another board. A folder of an earlier epoch is no older version of such a state.
+const SINCE: &str = "user.hedgerow.since";
+/// A state is unpacked only if the disk has so much more room, bytes.
+const ROOM_BYTES: u64 = 128 << 20;
+
+/// Why the writes of an epoch are in no later state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Superseded {
+    /// They were made without a lease.
+    Split,
+    /// An operator has chosen an older state.
+    Restored,
+}
+
+/// A state folder, from which parts can be set aside.
+#[cfg(feature = "containers")]
+#[derive(Debug)]
+pub(crate) struct OpenState {
+    pub(crate) folder: Folder,
+    pub(crate) aside: Aside,
+    found: StateFolder,
+    is_subvolume: bool,
+}
+
+impl Superseded {
+    const ALL: [Self; 2] = [Self::Split, Self::Restored];
+
+    /// Notes that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
+    pub(crate) fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
+        Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)
+    }
+
+    /// The epoch in the note, if there is one.
+    fn noted(self, service: &Path) -> Option<Epoch> {
+        let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
+        Some(Epoch(text.trim().parse().unwrap_or(0)))
+    }
+
+    /// Whether the folder of a service waits to be set aside, now that the service has this epoch.
+    pub(crate) fn is_due(service: &Path, epoch: Epoch) -> bool {
+        Self::ALL.iter().any(|it| it.noted(service).is_some_and(|noted| noted < epoch))
+    }
+
+    fn file(self) -> &'static str {
+        match self {
+            Self::Split => ".hedgerow-split",
+            Self::Restored => ".hedgerow-restored",
+        }
+    }
+
+    fn why(self) -> Why {
+        match self {
+            Self::Split => Why::new("split", "the files that the service had in isolation"),
+            Self::Restored => Why::new("restored", "the files that an older state has replaced"),
+        }
+    }
+}
+
+#[cfg(feature = "containers")]
+impl OpenState {
+    pub(crate) fn open(service: &Path, state: &str) -> Result<Self, FolderError> {
+        let found = StateFolder::find(service, state)?;
+        let folder = Folder::open(found.path()).map_err(failed(found.path()))?;
+        let is_subvolume = is_own_link(&service.join(state));
+        Ok(Self { folder, aside: Aside::of(service), found, is_subvolume })
+    }
+
+    /// Sets a file or folder of the state aside.
+    pub(crate) fn take(&self, path: &Path, why: Why) -> io::Result<()> {
+        let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
+            true => self.folder.make_folders(LOST_AND_FOUND, 0o700),
+            false => above(self.found.path()),
+        };
+        self.aside.take((&self.folder, path), holder, why)
+    }
+}
+
+impl StoreWorker {
+    /// An operator lets the service begin `epoch` with the older state `base`. Keeps what this board has of the time after it.
+    pub(crate) fn go_back(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let ran = Mark::read(&service)?.map(|mark| mark.epoch);
+        if ran >= Some(epoch) {
+            return Ok(());
+        }
+        if ran.is_none_or(|ran| ran.0 + 1 != epoch.0) {
+            self.since = Some(epoch);
+        }
+        if let Some(ran) = ran.filter(|ran| *ran >= base.epoch) {
+            Superseded::Restored.note(&service, ran).map_err(failed(&service))?;
+        }
+        let newest = self.complete()?.into_iter().rfind(|id| id.epoch < epoch);
+        match newest.filter(|id| *id > base && Some(id.epoch) > ran) {
+            Some(id) => self.unpack(id, Superseded::Restored.why()),
+            None => Ok(()),
+        }
+    }
+
+    /// Sets the folder aside if it has superseded writes of another epoch than this one. The service must not run.
+    pub(crate) fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        for kind in Superseded::ALL {
+            if kind.noted(&service).is_none_or(|noted| noted == epoch) {
+                continue;
+            }
+            if let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch != epoch) {
+                set_aside(self, &service, &mark.state, kind.why())?;
+            }
+            forget(&service, kind.file())?;
+        }
+        Ok(())
+    }
+
+    /// Sets the folder of a removed service aside. `last` is the highest epoch that the service can have had: a later one
+    /// belongs to a new service of that name. The service must not run.
+    pub(crate) fn retire(&mut self, last: Epoch) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch <= last) else {
+            return Ok(());
+        };
+        if self.snapshots().is_err() {
+            self.abandon_snapshots(&service.join(&mark.state))?;
+        }
+        let about = format!("the files of the removed service, of epoch {}", mark.epoch.0);
+        if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
+            self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
+        }
+        for file in Superseded::ALL.map(Superseded::file).into_iter().chain([MARK]) {
+            forget(&service, file)?;
+        }
+        self.empty_image();
+        self.free_snapshots();
+        Ok(())
+    }
+
+    /// The store of a removed service is about to be deleted. Keeps the states in it that may be nowhere else.
+    /// `is_elsewhere`: another board that is up ran the service last.
+    pub(crate) fn retire_store(&mut self, is_elsewhere: bool) -> Result<(), FolderError> {
+        if is_elsewhere {
+            return Ok(());
+        }
+        let has_files = |mark: &Mark| !is_empty(&self.service.join(&mark.state));
+        let ran = Mark::read(&self.service)?.filter(has_files).map(|mark| mark.epoch);
+        let (ran, all) = (ran.max(self.retired), self.complete()?);
+        let newest = all.last().copied().filter(|id| Some(id.epoch) > ran);
+        let full = self.full_state().filter(|id| all.contains(id));
+        let why = Why::new("removed", "a copy of the removed service");
+        let unpacked =
+            newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()));
+        let Err(error) = unpacked else { return Ok(()) };
+        tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
+        let (store, name) = (self.folder().to_owned(), self.instance.service.clone());
+        let about =
+            format!("the store of the removed service: as copies/{name}.0, `export` reads it");
+        self.store = None;
+        take(&Aside::of(&self.service), &store, Why::new("removed", about)).map_err(failed(&store))
+    }
+
+    /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.
+    pub(crate) fn empty_image(&mut self) {
+        if !self.snapshots().is_ok_and(|found| found.is_some()) {
+            return;
+        }
+        let aside = Aside::of(&self.service);
+        let brought = snapshots::open_image(&self.service).map_or(Ok(()), |image| {
+            aside.adopt(&image, "").and_then(|()| aside.bring_from(&image))
+        });
+        if let Err(error) = brought {
+            tracing::warn!(instance = %self.instance, %error, "data that is set aside stays in its image");
+        }
+    }
+
+    /// Sets a state of the store aside as plain files, unless that was done before.
+    fn unpack(&mut self, id: CheckpointId, mut why: Why) -> Result<(), FolderError> {
+        why.about += &format!(", state {}", ckpt(id));
+        let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
+        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
+        if state.entries.is_empty() || aside.entries().iter().any(|it| it.note.why == why) {
+            return Ok(());
+        }
+        if has_less(&place, state_bytes(&state) + ROOM_BYTES) {
+            return Err(failed(&place)(ErrorKind::StorageFull.into()));
+        }
+        let write = |to: &Path| restore_to(self, id, to).map_err(io::Error::other);
+        aside.write("", why, write).map_err(failed(&place))
+    }
+}
+
+/// Sets aside what a start of `epoch` from the state `id` would replace, unless that is an older version of the state.
+pub(super) fn before_replacing(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    (mark, epoch): (Option<&Mark>, Epoch),
+    id: CheckpointId,
+) -> Result<(), FolderError> {
+    // If the state cannot be read, the start fails and replaces nothing.
+    let Ok(stored) = worker.store()?.manifest(STATES, ckpt(id)) else { return Ok(()) };
+    let since = stored.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
+    let since = since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok());
+    let why = match mark.filter(|mark| mark.state == state) {
+        Some(mark) if (Epoch(since.unwrap_or(0))..=epoch).contains(&mark.epoch) => return Ok(()),
+        Some(_) => "the files that the service had here before it was removed or recovered",
+        None => "the files that were in the state folder when the service moved here",
+    };
+    set_aside(worker, service, state, Why::new("replaced", why)).map(drop)
+}
+
+/// Sets the folder `old` aside, because the service file names another one.
+pub(super) fn change_folder(
+    worker: &mut StoreWorker,
+    service: &Path,
+    old: &str,
+) -> Result<(), FolderError> {
+    let about = format!("the state folder `{old}`, which the service file does not name");
+    set_aside(worker, service, old, Why::new("state-folder", about))?;
+    forget_disk(service).map_err(failed(service))
+}
+
+/// Notes in the state that folders of earlier epochs are no older versions of it.
+pub(super) fn note_since(state: &Path, epoch: Epoch) {
+    let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
+    // Some file systems have no attributes. Then a board must have seen the removal.
+    let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
+}
+
+/// Sets the content of a state folder aside, and returns whether it had any. An operator's link or mount point stays, with an
+/// empty folder.
+pub(super) fn set_aside(
+    worker: &mut StoreWorker,
+    service: &Path,
+    state: &str,
+    why: Why,
+) -> Result<bool, FolderError> {
+    if !Path::new(state).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Ok(false);
+    }
+    let (link, found) = (service.join(state), StateFolder::find(service, state)?);
+    if let Fit::Missing(why) = found.fit() {
+        return Err(FolderError::Missing(why));
+    }
+    let (aside, folder) = (Aside::of(service), found.path());
+    if is_empty(folder) {
+        return Ok(false);
+    }
+    worker.previous = None;
+    let done = if is_own_link(&link) {
+        forget_disk(service)
+            .and_then(|()| take(&aside, folder, why))
+            .and_then(|()| Folder::open(service)?.remove_file(state))
+    } else if found.place.is_fixed() {
+        Folder::open(folder).and_then(|folder| aside.take_content(&folder, why))
+    } else if folder == link {
+        take(&aside, folder, why)
+    } else {
+        take_and_make_anew(&aside, folder, why)
+    };
+    done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
+}
+
+/// Sets a folder aside. On another disk, it stays beside its place.
+fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+    let (above, name) = (above(folder)?, folder.file_name().unwrap_or_default());
+    aside.take((&above, Path::new(name)), || above.try_clone(), why)
+}
+
+/// The new folder gets the mark of the old one. Without it, its disk would count as another one.
+fn take_and_make_anew(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+    let (above, name) = (above(folder)?, folder.file_name().unwrap_or_default());
+    let (old, status) = (above.folder(name)?.open_itself()?, above.status(name)?);
+    let mut mark = [0; 256];
+    let length = fgetxattr(old, place::MARK, mark.as_mut_slice());
+    take(aside, folder, why)?;
+    let new = above.make_folders(name, status.mode)?;
+    // Some disks have no owners.
+    let _ = new.set_owner("", Some(status.uid), Some(status.gid));
+    if let Ok(length) = length {
+        fsetxattr(new.open_itself()?, place::MARK, &mark[..length], XattrFlags::empty())?;
+    }
+    new.sync().and_then(|()| above.sync())
+}
+
+/// Lists what earlier releases have set aside for the service in this folder.
+pub(crate) fn adopt_earlier(service: &Path) {
+    let aside = Aside::of(service);
+    let state = Mark::read(service).ok().flatten();
+    let found = state.and_then(|mark| StateFolder::find(service, &mark.state).ok());
+    let beside = found.map(|found| {
+        let name = found.path().file_name().unwrap_or_default();
+        (above(found.path()), format!("{}~", name.display()))
+    });
+    let image = snapshots::open_image(service).map(|image| (Ok(image), String::new()));
+    let all = [Some((Folder::open(service), String::new())), beside, image];
+    for (holder, start) in all.into_iter().flatten() {
+        if let Ok(Err(error)) = holder.map(|holder| aside.adopt(&holder, &start)) {
+            tracing::warn!(%error, "data in {} cannot be listed", service.display());
+        }
+    }
+}
+
+fn above(folder: &Path) -> io::Result<Folder> {
+    Folder::open(folder.parent().unwrap_or(folder))
+}
+
+fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
+    let folder = Folder::open(service).map_err(failed(service))?;
+    if !folder.has(file) {
+        return Ok(());
+    }
+    folder.remove_tree(file).and_then(|()| folder.sync()).map_err(failed(&service.join(file)))
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+    move |source| FolderError::Io { path: path.to_owned(), source }
+}

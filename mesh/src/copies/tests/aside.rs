@@ -1,0 +1,110 @@
+//! Data that is set aside, on each kind of disk.
+
+use std::os::unix::fs::symlink;
+
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+
+use super::folders::{Disk, moved_on};
+use super::snapshots::{standby, with_mounts};
+use super::*;
+use crate::copies::aside::entries;
+
+/// What a board does when the service was removed.
+async fn removed(queue: &Queue, is_elsewhere: bool) {
+    on(queue, move |worker| {
+        worker.retire(Epoch(100)).unwrap();
+        worker.retire_store(is_elsewhere).unwrap();
+        worker.keep(&[]).unwrap();
+    })
+    .await;
+}
+
+fn prune(home: &Home) {
+    for entry in entries(&home.0) {
+        entry.remove().unwrap();
+        assert!(!entry.path().exists());
+    }
+    assert!(entries(&home.0).is_empty());
+}
+
+#[tokio::test]
+async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state() {
+    for (has_folder, is_elsewhere, kept) in
+        [(true, false, &["newer"][..]), (false, false, &["old"]), (false, true, &[])]
+    {
+        let home = Home::new();
+        let (_shelves, queue) = moved_on(&home).await;
+        if !has_folder {
+            fs::remove_dir_all(home.service()).unwrap();
+        }
+        removed(&queue, is_elsewhere).await;
+        assert_eq!(set_aside(&home, "removed"), kept);
+    }
+}
+
+#[tokio::test]
+async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_comes() {
+    let (home, other) = (Home::new(), Home::new());
+    let (_shelves, queue) = moved_on(&home).await;
+    assert_eq!(begin(&queue, &other.service(), 9, ANEW).await, Begun::Ready);
+    fs::write(other.state().join("orders"), "of the new service").unwrap();
+    captured(&queue, &other.service(), id(9, 1)).await.unwrap();
+    for epoch in [10, 12] {
+        let begun = begin(&queue, &home.service(), epoch, Begin::From(id(9, 1))).await;
+        assert_eq!(begun, Begun::Ready);
+        assert_eq!(set_aside(&home, "replaced"), ["newer"]);
+    }
+}
+
+#[tokio::test]
+async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
+    let linked = Home::new();
+    let Some(disk) = Disk::behind_a_link(&linked) else { return };
+    let Some(mounted) = with_mounts() else { return };
+    fs::create_dir_all(mounted.state()).unwrap();
+    mount("none", mounted.state(), "tmpfs", MountFlags::empty(), None).unwrap();
+    for (home, disk) in [(&linked, disk.0.clone()), (&mounted, mounted.state())] {
+        let (_shelves, queue) = moved_on(home).await;
+        on(&queue, |worker| worker.go_back(Epoch(4), id(3, 1))).await.unwrap();
+        assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
+        removed(&queue, false).await;
+        assert_eq!(begin(&queue, &home.service(), 101, ANEW).await, Begun::Ready);
+        assert!(!home.state().join("orders").exists());
+        assert_eq!([set_aside(home, "restored"), set_aside(home, "removed")], [["newer"], ["old"]]);
+        assert!(entries(&home.0).iter().all(|entry| entry.path().starts_with(&disk)));
+        prune(home);
+    }
+    assert!(linked.state().is_symlink());
+    unmount(mounted.state(), UnmountFlags::DETACH).unwrap();
+}
+
+#[tokio::test]
+async fn a_removed_service_leaves_plain_files_and_no_image() {
+    let Some(home) = with_mounts() else { return };
+    let (_shelves, queue) = standby(&home).await;
+    assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
+    fs::write(home.state().join("orders"), "newer").unwrap();
+    on(&queue, |worker| worker.go_back(Epoch(5), id(3, 1))).await.unwrap();
+    assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
+    removed(&queue, false).await;
+    assert!(!home.service().join(".hedgerow-snapshots").exists());
+    assert_eq!([set_aside(&home, "restored"), set_aside(&home, "removed")], [["newer"], ["old"]]);
+    prune(&home);
+}
+
+#[test]
+fn folders_of_earlier_releases_are_listed_once_and_no_link_is() {
+    let home = Home::new();
+    for name in ["state~former", "state~split-7", "state~mine"] {
+        fs::create_dir_all(home.service().join(name)).unwrap();
+        fs::write(home.service().join(name).join("orders"), name).unwrap();
+    }
+    symlink("state~mine", home.service().join("link~former")).unwrap();
+    for _ in 0..2 {
+        folder::left::adopt_earlier(&home.service());
+        assert_eq!(set_aside(&home, "removed"), ["state~former"]);
+        assert_eq!(set_aside(&home, "split"), ["state~split-7"]);
+    }
+    prune(&home);
+    assert!(home.service().join("state~mine/orders").exists());
+}

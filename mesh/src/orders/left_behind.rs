@@ -1,0 +1,315 @@
+//! Keeps `run` from leaving data behind by accident.
+//!
+//! The board of the service sets such data aside in any case, when the new version starts. This module only asks before. If
+//! that board cannot be asked, any board that has the present order tells which volumes a container could write to.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::interface::io::{InstanceView, NodeView};
+use hedgerow_core::service::containers::{Container, Containers};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::DataTask;
+
+use super::{Error, Orders, Progress, Result, Run, Source, Started, containers, imports};
+use crate::runtime::data::{Files, Ordered, ServiceData, VolumeData};
+
+/// How long a board may take to tell about a service.
+const ANSWER_WAIT: Duration = Duration::from_secs(30);
+
+/// What is left to do when the order was given.
+pub(super) struct Checked {
+    name: String,
+    /// When the order began, if it changes a service with a state.
+    began: Option<Instant>,
+    /// The former name of a renamed project. That service is stopped.
+    former: Option<Name>,
+}
+
+/// A service as it is now.
+pub(super) struct Present {
+    view: InstanceView,
+    order: Ordered,
+    pub(super) containers: Containers,
+    /// The board with its files, if that has answered.
+    files: Option<(NodeView, Files)>,
+}
+
+impl Orders {
+    /// Checks an order before it is given.
+    ///
+    /// # Errors
+    /// It would leave data behind, and [`Run::set_aside`] is not set.
+    pub(super) async fn check_data(&self, spec: &ServiceSpec, run: &Run) -> Result<Checked> {
+        let mut checked = Checked { name: spec.name.to_string(), began: None, former: None };
+        if spec.state.is_none() {
+            return Ok(checked);
+        }
+        let Some(view) = self.find(&spec.name).await? else {
+            checked.former = self.stop_former(spec, run).await?;
+            return Ok(checked);
+        };
+        checked.began = Some(Instant::now());
+        if run.set_aside {
+            return Ok(checked);
+        }
+        let Some(present) = self.present(view).await? else {
+            self.report(Progress::Warning(&format!(
+                "no board could tell where {} has its data, so nothing has checked that this order keeps it",
+                spec.name
+            )));
+            return Ok(checked);
+        };
+        match self.left_behind(&present, spec).await {
+            parts if parts.is_empty() => Ok(checked),
+            parts => Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") }),
+        }
+    }
+
+    /// The present order of a service, from the first board that has it.
+    pub(super) async fn present(&self, view: InstanceView) -> Result<Option<Present>> {
+        let status = self.board.status().await?;
+        let voters = status.master.iter().flat_map(|master| &master.voters);
+        let names = [&view.active, &status.name].into_iter().chain(&view.standby).chain(voters);
+        let mut asked = BTreeSet::new();
+        for name in names {
+            for board in status.nodes.iter().filter(|it| it.name == *name && it.state == "up") {
+                if asked.insert(board.node)
+                    && let Some(data) = self.look(board, &view.instance, &[]).await
+                    && let Some(order) = data.order
+                {
+                    let containers = Containers::parse(&order.containers).unwrap_or_default();
+                    let files = data.files.map(|files| (board.clone(), files));
+                    return Ok(Some(Present { view: view.clone(), order, containers, files }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// One sentence for each part of the data that `spec` would leave behind or overwrite.
+    async fn left_behind(&self, present: &Present, spec: &ServiceSpec) -> Vec<String> {
+        let (old, new) = (&present.containers, spec.containers().unwrap_or_default());
+        if let (Some(was), Some(is)) = (&present.order.state, &spec.state)
+            && *was != **is
+        {
+            let is_empty = present.files.as_ref().is_some_and(|(_, files)| files.is_empty);
+            let part = format!(
+                "Its state is in the folder `{was}`, and the new version has it in `{is}`: to keep it, change that back"
+            );
+            return if is_empty { Vec::new() } else { vec![part] };
+        }
+        let dropped = present.dropped(&new);
+        let replaced = new.seeds.keys().filter(|name| !old.can_write(name));
+        let paths: Vec<&String> = dropped.iter().chain(replaced).chain(new.files.keys()).collect();
+        let files = self.files(present, &paths).await;
+        let mut parts = Vec::new();
+        for name in &dropped {
+            if present.has_data(files.as_ref(), name) {
+                let place = mounted_at(old, name).unwrap_or_default();
+                parts.push(format!(
+                    "The new version does not mount the volume `{name}`{place}: to keep it, mount it as before"
+                ));
+            }
+        }
+        let Some(files) = files else {
+            if !new.files.is_empty() {
+                self.report(Progress::Warning(&format!(
+                    "{} could not tell whether texts were edited in the volumes of {}: a changed text replaces its file",
+                    present.view.active, spec.name
+                )));
+            }
+            return parts;
+        };
+        parts.extend(overwritten(&files, &new, &present.view));
+        parts
+    }
+
+    /// If a compose project has got a new name, the service with the former name has its data. Stops that one, so that the
+    /// new one can have its ports.
+    async fn stop_former(&self, spec: &ServiceSpec, run: &Run) -> Result<Option<Name>> {
+        let Source::File(file) = &run.source else { return Ok(None) };
+        // With this variable, people run one file several times.
+        let is_meant = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
+        if run.is_release || is_meant || !containers::is_compose(file) {
+            return Ok(None);
+        }
+        for view in self.board.instances().await? {
+            let Some(former) = self.former(view, spec, file).await? else { continue };
+            let volumes = volumes_of(&former.containers);
+            let files = self.files(&former, &volumes.iter().collect::<Vec<_>>()).await;
+            let full = volumes.iter().filter(|name| former.has_data(files.as_ref(), name));
+            let full: Vec<String> = full.map(|name| format!("`{name}`")).collect();
+            if full.is_empty() {
+                continue;
+            }
+            let former = former.view.instance;
+            if !run.set_aside {
+                let (name, volumes) = (spec.name.to_string(), full.join(", "));
+                return Err(Error::Renamed { name, former, volumes });
+            }
+            let former = Name::capped(&former);
+            return self.stop(&former).await.map(|_| Some(former));
+        }
+        Ok(None)
+    }
+
+    /// The service of `view`, if it is the project of `file` under another name.
+    async fn former(
+        &self,
+        view: InstanceView,
+        spec: &ServiceSpec,
+        file: &Path,
+    ) -> Result<Option<Present>> {
+        let origin = imports::origin(self, &view.instance);
+        let is_same_file = origin.is_some() && origin == std::fs::canonicalize(file).ok();
+        let has_moved = origin.as_ref().is_some_and(|origin| !origin.exists());
+        // Another board has run the file. Two services with the same ports are not meant to run side by side.
+        let ports: BTreeSet<u16> = spec.later.publish.iter().map(|it| it.port).collect();
+        let shares = |port: &u16| view.published.iter().any(|it| it.ends_with(&format!("={port}")));
+        let may_clash =
+            !ports.is_empty() && (view.published.is_empty() || ports.iter().any(shares));
+        if view.is_everywhere() || !(is_same_file || has_moved || origin.is_none() && may_clash) {
+            return Ok(None);
+        }
+        let new = spec.containers().unwrap_or_default();
+        let names = |all: &Containers| -> BTreeSet<String> {
+            all.containers.iter().map(|it| it.name.clone()).collect()
+        };
+        Ok(self.present(view).await?.filter(|it| {
+            let is_alike = names(&it.containers) == names(&new)
+                && volumes_of(&it.containers) == volumes_of(&new);
+            is_same_file || is_alike && (has_moved || it.order.published == ports)
+        }))
+    }
+
+    /// What the board with the files of a service says about these volumes and texts.
+    async fn files(&self, present: &Present, paths: &[&String]) -> Option<Files> {
+        let (board, _) = present.files.as_ref()?;
+        if paths.is_empty() {
+            return Some(Files::default());
+        }
+        self.look(board, &present.view.instance, paths).await?.files
+    }
+
+    async fn look(&self, board: &NodeView, name: &str, paths: &[&String]) -> Option<ServiceData> {
+        let paths = List::capped(paths.iter().map(|path| Text::capped(path)));
+        let task = DataTask::Look { service: Name::capped(name), paths };
+        self.ask(board, task, ANSWER_WAIT).await.ok()
+    }
+}
+
+impl Checked {
+    /// Removes the service of a former name, and tells what was set aside. Returns `started`.
+    pub(super) async fn finish(self, orders: &Orders, started: Result<Started>) -> Result<Started> {
+        let (name, program) = (&self.name, &orders.program);
+        if let Some(former) = &self.former {
+            if started.is_err() {
+                let note = format!("{former} is stopped, and still has its data.");
+                orders.report(Progress::Note(&note));
+                return started;
+            }
+            orders.remove(former, false).await?;
+            orders.report(Progress::Note(&format!(
+                "{former} is removed, and its data is set aside: `{program} prune --dry-run {former}` lists it."
+            )));
+        }
+        if let Some(began) = self.began
+            && let (Ok(Some(view)), Ok(status)) =
+                (orders.find(name).await, orders.board.status().await)
+            && let Some(board) =
+                status.nodes.iter().find(|it| it.name == view.active && it.state == "up")
+            && let Some(data) = orders.look(board, name, &[]).await
+        {
+            let is_new = |age: u64| age <= began.elapsed().as_secs() + 1;
+            for it in data.set_aside.iter().filter(|it| it.age.is_some_and(is_new)) {
+                orders.report(Progress::Note(&format!(
+                    "Set aside: {}. It is in {} on {}, until `{program} prune` removes it.",
+                    it.about, it.path, board.name
+                )));
+            }
+        }
+        started
+    }
+}
+
+impl Present {
+    /// The volumes that are in use, and that `new` does not use.
+    fn dropped(&self, new: &Containers) -> BTreeSet<String> {
+        let (mut used, kept) = (volumes_of(&self.containers), volumes_of(new));
+        // Only the board knows the volumes that an image asks for. They are named after their container and their place.
+        let names = self.files.iter().flat_map(|(_, files)| &files.names);
+        let is_lost = |name: &&String| {
+            let has_it = |it: &Container| is_unnamed_volume_of(it, name);
+            self.containers.containers.iter().any(has_it) && !new.containers.iter().any(has_it)
+        };
+        used.extend(names.filter(is_lost).cloned());
+        &used - &kept
+    }
+
+    fn has_data(&self, files: Option<&Files>, volume: &str) -> bool {
+        match files {
+            Some(files) => files.volumes.get(volume).is_some_and(|it| it.has_data && it.is_sure),
+            None => self.containers.can_write(volume),
+        }
+    }
+}
+
+/// One sentence for each edited text and each edited read-only volume that `new` would overwrite.
+fn overwritten(files: &Files, new: &Containers, view: &InstanceView) -> Vec<String> {
+    let place = format!("services/{}/volumes on {}", view.instance, view.active);
+    let is_replaced = |name: &str, data: &VolumeData| {
+        let is_other = |was: &String| new.seeds.get(name).is_some_and(|it| it.digest != *was);
+        let is_writable = new.can_write(name) && new.seeds.contains_key(name);
+        data.has_data
+            && data.is_sure
+            && data.seed.as_ref().is_some_and(|it| is_writable || is_other(it))
+    };
+    let replaced = files.volumes.iter().filter(|(name, data)| is_replaced(name, data));
+    let replaced: BTreeSet<&str> = replaced.map(|(name, _)| &**name).collect();
+    let (mut parts, mut named) = (Vec::new(), BTreeSet::new());
+    for (name, edited) in &files.texts {
+        let (volume, Some(text)) = (name.split('/').next().unwrap_or(name), new.files.get(name))
+        else {
+            continue;
+        };
+        let is_same = edited.found == Some(crate::runtime::data::Edited::hash(text.as_bytes()));
+        if edited.is_overwritten_by(text) || replaced.contains(volume) && !is_same {
+            parts.push(format!(
+                "The file `{name}` was edited in {place}, and the new version overwrites it: to keep it, make your file the same"
+            ));
+        }
+        named.insert(volume);
+    }
+    parts.extend(replaced.difference(&named).map(|name| {
+        format!("The read-only volume `{name}` was edited in {place}, and the new version replaces it: to keep it, copy it")
+    }));
+    parts
+}
+
+/// The volumes that the containers mount.
+pub(super) fn volumes_of(all: &Containers) -> BTreeSet<String> {
+    let mounts = all.containers.iter().flat_map(|container| &container.mounts);
+    mounts.filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
+}
+
+fn mounted_at(all: &Containers, volume: &str) -> Option<String> {
+    all.containers.iter().find_map(|container| {
+        let mount = container.mounts.iter().find(|it| it.source.volume() == Some(volume))?;
+        Some(format!(", which `{}` has at {}", container.name, mount.target))
+    })
+}
+
+/// Whether the container would get this volume for a place at which its image expects one.
+fn is_unnamed_volume_of(container: &Container, volume: &str) -> bool {
+    let Some(place) = volume.strip_prefix(&container.name).filter(|it| it.starts_with('_')) else {
+        return false;
+    };
+    !container.mounts.iter().any(|mount| {
+        let target = mount.target.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        format!("{place}_").starts_with(&format!("{target}_"))
+    })
+}

@@ -1,0 +1,54 @@
+//! Asks boards about their data, and lets them remove what is left over.
+
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::interface::io::NodeView;
+use hedgerow_core::trust::remote::{DataTask, PRUNED_MAX};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::{Error, Leftover, Orders, Result};
+use crate::runtime::data::NotPruned;
+
+/// How long a board may take for a list: it adds up the sizes of all files.
+const LIST_WAIT: Duration = Duration::from_secs(120);
+/// How long it may take to remove them.
+const PRUNE_WAIT: Duration = Duration::from_secs(3600);
+
+impl Orders {
+    /// What [`Orders::prune`] could remove on a board.
+    ///
+    /// # Errors
+    /// The board does not answer, or refuses. Another board than this one needs the operator's key.
+    pub async fn leftovers(&self, board: &NodeView) -> Result<Vec<Leftover>> {
+        self.ask(board, DataTask::List, LIST_WAIT).await
+    }
+
+    /// Removes leftovers of a board for good. Returns the id of each one that stays, and why.
+    ///
+    /// # Errors
+    /// As for [`Orders::leftovers`].
+    pub async fn prune(&self, board: &NodeView, ids: &[&str]) -> Result<Vec<(String, String)>> {
+        let mut failed = Vec::new();
+        for ids in ids.chunks(PRUNED_MAX) {
+            let task = DataTask::Prune(List::capped(ids.iter().map(|id| Text::capped(id))));
+            failed.extend(self.ask::<NotPruned>(board, task, PRUNE_WAIT).await?);
+        }
+        Ok(failed)
+    }
+
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        board: &NodeView,
+        task: DataTask,
+        wait: Duration,
+    ) -> Result<T> {
+        let other = if board.me { None } else { Some((board.node, self.operator().await?)) };
+        let answer = timeout(wait, self.board.data(other, task)).await;
+        let answer =
+            answer.map_err(|_| Error::Failed("it has not answered in time".to_owned()))??;
+        serde_json::from_slice(&answer)
+            .map_err(|error| Error::Failed(format!("its answer is not understood: {error}")))
+    }
+}

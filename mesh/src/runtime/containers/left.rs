@@ -1,0 +1,248 @@
+//! Finds the parts of a state that a new order leaves behind or overwrites, and sets them aside before the containers start.
+//!
+//! `run` asks the same questions before it gives the order. Files that are exactly as `run` has imported them are no data of
+//! the service: their operator has them.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind, Write as _};
+use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use hedgerow_containers::plan::Plan;
+use hedgerow_containers::{LAYERS, TEXT_NOTES};
+use hedgerow_core::service::containers::{CONTAINERS_BYTES_MAX, Containers, VOLUMES};
+use hedgerow_sys::beneath::{Access, Folder};
+use serde::{Deserialize, Serialize};
+
+use super::images::seeds::{NOTES, WRITABLE};
+use crate::copies::aside::{LOST_AND_FOUND, Why, walk};
+use crate::copies::folder::FolderError;
+use crate::copies::folder::left::OpenState;
+use crate::runtime::data::{Edited, VolumeData};
+
+/// The notes of texts keep those of earlier orders, too.
+const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
+/// A larger file is no text of an order. Its size and its time stand for its content.
+const TEXT_BYTES_MAX: u64 = CONTAINERS_BYTES_MAX as u64;
+/// No other note is longer.
+const NOTE_BYTES_MAX: u64 = 1024;
+
+/// The volumes of a service.
+pub(in crate::runtime) struct Volumes {
+    state: OpenState,
+    /// The texts of the last order that ran.
+    texts: BTreeMap<String, String>,
+}
+
+/// What a volume held when it was filled.
+#[derive(Serialize, Deserialize)]
+struct Filled {
+    /// The digest of the archive.
+    seed: String,
+    /// The [sum](Volumes::sum) of its files. None: all of them were texts of the order.
+    sum: Option<u128>,
+}
+
+impl Volumes {
+    pub(in crate::runtime) fn open(service: &Path) -> Result<Self, FolderError> {
+        let state = OpenState::open(service, VOLUMES)?;
+        let texts = state.folder.read(TEXT_NOTES, TEXT_NOTES_BYTES_MAX).ok();
+        let texts = texts.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+        Ok(Self { state, texts })
+    }
+
+    /// The names of all volumes.
+    pub(in crate::runtime) fn names(&self) -> BTreeSet<String> {
+        names_in(&self.state.folder).filter(|name| !name.starts_with('.')).collect()
+    }
+
+    /// What a volume holds.
+    pub(in crate::runtime) fn look(&self, name: &str) -> VolumeData {
+        let seed = self.note(name).filter(|noted| noted != WRITABLE);
+        let filled = self.note(&filled_note(name));
+        let filled = filled.and_then(|text| serde_json::from_str::<Filled>(&text).ok());
+        let filled = filled.filter(|it| seed.as_ref().is_none_or(|seed| *seed == it.seed));
+        let is_as_imported = match filled.as_ref().and_then(|filled| filled.sum) {
+            Some(sum) => self.sum(name).is_ok_and(|found| found == sum),
+            None => self.has_only_texts(name),
+        };
+        // Nothing tells what an earlier release has filled a read-only volume with.
+        let is_sure = filled.is_some() || seed.is_none() || self.has_edited_texts(name);
+        VolumeData { has_data: !is_as_imported, is_sure, seed }
+    }
+
+    /// The file that the text of this name would overwrite, if it is not what an order has written.
+    pub(in crate::runtime) fn edited(&self, name: &str) -> Option<Edited> {
+        let (volume, _) = name.split_once('/')?;
+        // Texts overwrite nothing in a volume that has had none.
+        self.texts_of(volume).next()?;
+        self.state.folder.status(name).ok().filter(|status| status.is_file())?;
+        let found = self.state.folder.read(name, TEXT_BYTES_MAX).ok().map(|it| Edited::hash(&it));
+        let ordered = self.texts.get(name).map(|text| Edited::hash(text.as_bytes()));
+        (found.is_none() || found != ordered).then_some(Edited { ordered, found })
+    }
+
+    /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are about to
+    /// be filled. No container may run.
+    pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
+        let mounted: BTreeSet<String> =
+            plan.containers.iter().flat_map(|it| it.volumes()).collect();
+        for name in self.names().difference(&mounted) {
+            let about = format!("the volume `{name}`, which no container mounts");
+            // It is safe where it is, so the service need not wait for room on the disk.
+            if let Err(error) = self.drop_volume(name, Why::new("volume", about)) {
+                tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
+            }
+        }
+        let mut new = Vec::new();
+        for (name, seed) in &all.seeds {
+            let noted = self.note(name);
+            let wanted = if all.can_write(name) { WRITABLE } else { &seed.digest };
+            let is_replaced = noted.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
+            if is_replaced && self.look(name).has_data {
+                let about = format!("the read-only volume `{name}`, which new files have replaced");
+                self.drop_volume(name, Why::new("volume", about))?;
+            }
+            let is_empty = || self.state.folder.folder(name).map_or(true, |it| is_empty(&it));
+            if is_replaced || noted.is_none() && is_empty() {
+                new.push(name.clone());
+            }
+        }
+        let is_new = |name: &str| new.iter().any(|new| name.split('/').next() == Some(new));
+        for (name, text) in all.files.iter().filter(|(name, _)| !is_new(name)) {
+            if self.edited(name).is_some_and(|edited| edited.is_overwritten_by(text)) {
+                self.replace_text(name, text)?;
+            }
+        }
+        self.set_layers_aside(all)?;
+        Ok(new)
+    }
+
+    /// Notes what these volumes hold right after they were filled.
+    pub(super) fn note_filled(&self, all: &Containers, names: &[String]) -> io::Result<()> {
+        for (name, seed) in all.seeds.iter().filter(|(name, _)| names.contains(name)) {
+            let has_texts = all.files.keys().any(|it| it.split('/').next() == Some(name));
+            // Without a sum, the files count as data.
+            let sum = (!has_texts).then(|| self.sum(name).ok()).flatten();
+            let note = serde_json::to_vec(&Filled { seed: seed.digest.clone(), sum })?;
+            self.state.folder.replace(Path::new(NOTES).join(filled_note(name)), &note, 0o600)?;
+        }
+        Ok(())
+    }
+
+    /// Its notes go first, so that a later volume of this name is filled.
+    fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
+        let (folder, has_data) = (&self.state.folder, self.look(name).has_data);
+        for note in [name, &filled_note(name)] {
+            folder.remove_tree(Path::new(NOTES).join(note))?;
+        }
+        if has_data { self.state.take(Path::new(name), why) } else { folder.remove_tree(name) }
+    }
+
+    /// The file is copied, because it must keep its owner and its mode.
+    fn replace_text(&self, name: &str, text: &str) -> io::Result<()> {
+        let pinned = self.state.folder.pin(name)?;
+        let about = format!("the file `{name}`, which was edited in its volume");
+        let last = name.rsplit('/').next().unwrap_or(name);
+        self.state.aside.write(last, Why::new("text", about), |to| {
+            let above = Folder::open(to.parent().unwrap_or(to))?;
+            let mut copy = above.create(to.file_name().unwrap_or_default(), 0o600)?;
+            io::copy(&mut pinned.open(Access::Read)?, &mut copy)?;
+            copy.sync_all()
+        })?;
+        // A start that fails later must not set the same file aside again.
+        let mut file = pinned.open(Access::Write)?;
+        file.set_len(0).and_then(|()| file.write_all(text.as_bytes()))
+    }
+
+    /// A writable layer fits only the container and the image on which it was written.
+    fn set_layers_aside(&self, all: &Containers) -> io::Result<()> {
+        let Ok(layers) = self.state.folder.folder(LAYERS) else { return Ok(()) };
+        for name in names_in(&layers).collect::<Vec<_>>() {
+            let image = layers.read_to_string(Path::new(&name).join("image"), NOTE_BYTES_MAX).ok();
+            let container = all.containers.iter().find(|it| it.name == name);
+            let fits = container.is_some_and(|it| image.is_none_or(|was| was == it.image.digest));
+            if fits && (all.disk || all.memory) {
+                continue;
+            }
+            let upper = Path::new(LAYERS).join(&name).join("upper");
+            // The runtime makes empty files to mount on.
+            if self.has_files(&upper, |_, length| length > 0) {
+                let about = format!("the files that the container `{name}` had beside its volumes");
+                self.state.take(&upper, Why::new("layer", about))?;
+            }
+            layers.remove_tree(&name)?;
+        }
+        Ok(())
+    }
+
+    fn has_only_texts(&self, volume: &str) -> bool {
+        let is_data = |path: &Path, _| !path.to_str().is_some_and(|name| self.is_as_ordered(name));
+        !self.has_files(Path::new(volume), is_data)
+    }
+
+    fn has_edited_texts(&self, volume: &str) -> bool {
+        self.texts_of(volume).any(|name| self.state.folder.has(name) && !self.is_as_ordered(name))
+    }
+
+    fn is_as_ordered(&self, name: &str) -> bool {
+        let found = || self.state.folder.read(name, TEXT_BYTES_MAX);
+        self.texts.get(name).is_some_and(|text| found().is_ok_and(|it| it == text.as_bytes()))
+    }
+
+    fn texts_of(&self, volume: &str) -> impl Iterator<Item = &String> {
+        self.texts.keys().filter(move |name| name.split('/').next() == Some(volume))
+    }
+
+    /// Whether a file below `path` counts, by its path and length. What cannot be read counts.
+    fn has_files(&self, path: &Path, counts: impl Fn(&Path, u64) -> bool) -> bool {
+        let found = walk::files(&self.state.folder, path, |path, status| {
+            if counts(path, status.len) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        found.unwrap_or_else(|error| {
+            error.kind() != ErrorKind::NotFound || self.state.folder.has(path)
+        })
+    }
+
+    /// A number for the names, sizes and times of the files in a volume. A move to another board leaves it as it is.
+    fn sum(&self, volume: &str) -> io::Result<u128> {
+        let mut sum = 0_u128;
+        walk::files(&self.state.folder, Path::new(volume), |path, status| {
+            let mut hasher = blake3::Hasher::new();
+            hasher.update(path.as_os_str().as_bytes());
+            if status.is_file() {
+                hasher.update(format!("\0{} {:?}", status.len, status.modified).as_bytes());
+            }
+            let mut bytes = [0; 16];
+            hasher.finalize_xof().fill(&mut bytes);
+            sum = sum.wrapping_add(u128::from_le_bytes(bytes));
+            ControlFlow::Continue(())
+        })?;
+        Ok(sum)
+    }
+
+    fn note(&self, name: &str) -> Option<String> {
+        self.state.folder.read_to_string(Path::new(NOTES).join(name), NOTE_BYTES_MAX).ok()
+    }
+}
+
+/// No volume has a name that begins with a dot.
+fn filled_note(volume: &str) -> String {
+    format!(".filled.{volume}")
+}
+
+fn names_in(folder: &Folder) -> impl Iterator<Item = String> {
+    let names = folder.list().into_iter().flatten().filter_map(|it| it.ok()?.into_string().ok());
+    names.filter(|name| name != LOST_AND_FOUND)
+}
+
+fn is_empty(folder: &Folder) -> bool {
+    folder.list().is_ok_and(|mut names| names.next().is_none())
+}

@@ -1,0 +1,178 @@
+//! What a board tells its operator about data: that of a service before an order, and that which `prune` can remove.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_sys::clock::unix_now;
+use serde::{Deserialize, Serialize};
+
+use crate::board::home::{Home, SERVICES};
+use crate::copies::aside::{self, Aside, Entry};
+use crate::copies::folder::{self, Mark};
+
+/// Something on a board that no service needs, and that only an operator removes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Leftover {
+    /// Its name on its board.
+    pub id: String,
+    /// The service that it comes from. None for images.
+    pub service: Option<String>,
+    /// When it was set aside by the clock of its board, unix seconds. None for images and mounts.
+    pub at: Option<u64>,
+    /// How long ago that was, seconds.
+    pub age: Option<u64>,
+    /// Why it is left: `removed`, `restored`, `replaced`, `split`, `state-folder`, `volume`, `text`, `layer`, `damaged`,
+    /// `mount` or `images`.
+    pub reason: String,
+    /// What it is, for people.
+    pub about: String,
+    /// Where it is.
+    pub path: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// Why leftovers were not removed, by their ids.
+pub(crate) type NotPruned = BTreeMap<String, String>;
+
+/// What one board knows about the data of a service.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ServiceData {
+    /// None: the board does not have the order.
+    pub(crate) order: Option<Ordered>,
+    /// None: the present files are not on this board.
+    pub(crate) files: Option<Files>,
+    /// What is set aside on this board, without sizes.
+    pub(crate) set_aside: Vec<Leftover>,
+}
+
+/// The parts of the present order that say where the data is.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Ordered {
+    pub(crate) state: Option<String>,
+    /// The outline of its containers, as in a specification.
+    pub(crate) containers: String,
+    pub(crate) published: BTreeSet<u16>,
+}
+
+/// The content of a state folder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Files {
+    pub(crate) is_empty: bool,
+    /// All volumes.
+    pub(crate) names: BTreeSet<String>,
+    /// The volumes that were asked for.
+    pub(crate) volumes: BTreeMap<String, VolumeData>,
+    /// The texts that were asked for, if they are edited.
+    pub(crate) texts: BTreeMap<String, Edited>,
+}
+
+/// The content of a volume.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VolumeData {
+    /// Whether it has other files than those that `run` has imported.
+    pub(crate) has_data: bool,
+    /// False if that is only assumed.
+    pub(crate) is_sure: bool,
+    /// The digest of its archive, if another archive would replace it.
+    pub(crate) seed: Option<String>,
+}
+
+/// A file that is not as an order has written it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Edited {
+    /// The hash of the text in the last order, if that had one.
+    pub(crate) ordered: Option<String>,
+    /// The hash of the file, unless it is too large for a text.
+    pub(crate) found: Option<String>,
+}
+
+#[cfg(feature = "containers")]
+impl Edited {
+    pub(crate) fn hash(bytes: &[u8]) -> String {
+        blake3::hash(bytes).to_string()
+    }
+
+    /// Whether an order with this text would change the file. Only a changed text is written.
+    pub(crate) fn is_overwritten_by(&self, text: &str) -> bool {
+        let new = Some(Self::hash(text.as_bytes()));
+        new != self.ordered && new != self.found
+    }
+}
+
+impl Leftover {
+    pub(crate) fn of(entry: &Entry, bytes: u64) -> Self {
+        let note = &entry.note;
+        Self {
+            id: entry.id.clone(),
+            service: Some(note.service.clone()),
+            at: Some(note.at),
+            age: Some(unix_now().saturating_sub(note.at)),
+            reason: note.why.reason.clone(),
+            about: note.why.about.clone(),
+            path: entry.path().display().to_string(),
+            bytes,
+        }
+    }
+}
+
+impl ServiceData {
+    /// Looks at a service that has this order and this epoch, and closely at `paths`: volumes, and texts in volumes. Blocks.
+    pub(crate) fn look(
+        service: &Path,
+        known: Option<(ServiceSpec, Epoch)>,
+        paths: &[String],
+    ) -> Self {
+        let entries = Aside::of(service).entries();
+        let set_aside = entries.iter().map(|entry| Leftover::of(entry, 0)).collect();
+        let Some((spec, epoch)) = known else { return Self { set_aside, ..Self::default() } };
+        let containers = spec.containers().and_then(|all| all.outline().to_json().ok());
+        let order = Ordered {
+            state: spec.state.as_ref().map(ToString::to_string),
+            containers: containers.unwrap_or_default(),
+            published: spec.later.publish.iter().map(|it| it.port).collect(),
+        };
+        let mark = Mark::read(service).ok().flatten().filter(|mark| mark.epoch == epoch);
+        let files = mark.and_then(|mark| Files::look(service, &mark, paths).ok());
+        Self { order: Some(order), files, set_aside }
+    }
+}
+
+impl Files {
+    #[cfg_attr(
+        not(feature = "containers"),
+        expect(unused, reason = "only containers have volumes")
+    )]
+    fn look(service: &Path, mark: &Mark, paths: &[String]) -> io::Result<Self> {
+        let is_empty = folder::is_empty_in_use(service, mark).map_err(io::Error::other)?;
+        let mut files = Self { is_empty, ..Self::default() };
+        #[cfg(feature = "containers")]
+        if mark.state == hedgerow_core::service::containers::VOLUMES {
+            let all = super::containers::left::Volumes::open(service).map_err(io::Error::other)?;
+            files.names = all.names();
+            for path in paths {
+                if files.names.contains(path) {
+                    files.volumes.insert(path.clone(), all.look(path));
+                }
+                files.texts.extend(all.edited(path).map(|edited| (path.clone(), edited)));
+            }
+        }
+        Ok(files)
+    }
+}
+
+impl Home {
+    /// How many pieces of data are set aside on this board: of one service, or of all.
+    pub fn set_aside(&self, service: Option<&str>) -> usize {
+        match service {
+            Some(name) => Aside::of(&self.path().join(SERVICES).join(name)).entries().len(),
+            None => aside::entries(self.path()).len(),
+        }
+    }
+}
