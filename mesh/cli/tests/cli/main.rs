@@ -42,6 +42,7 @@ mod rolling;
 mod rollout;
 mod secrets;
 mod services;
+mod set_aside;
 mod signing;
 mod stacks;
 mod trials;

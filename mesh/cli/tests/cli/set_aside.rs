@@ -1,0 +1,156 @@
+//! No order loses data: `run` refuses, boards set data aside, and `prune` removes it.
+
+mod random;
+mod volumes;
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::harness::board::{Board, Place, finish, until};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
+
+/// Three boards, and a folder with a compose file and the image `./image`, which has busybox.
+struct Site {
+    boards: Vec<Board>,
+    lan: Lan,
+    place: Place,
+}
+
+impl Site {
+    /// None if that is not possible, with a message.
+    fn new() -> Option<Self> {
+        let (lan, place) = (Lan::new(3)?, Place::new());
+        let tools = "PATH=$PATH:/usr/sbin; for it in runc nft umoci busybox; do command -v $it || exit 1; done";
+        if !lan.output(0, tools).status.success() {
+            skip("one of these is not installed: runc nft umoci busybox");
+            return None;
+        }
+        // With long leases, a busy computer causes no takeover, which may lose writes.
+        let boards = lan.mesh("wan", &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+        let site = Self { boards, lan, place };
+        site.make_image("1");
+        until("three boards decide", || {
+            site.boards[0].status().unwrap()["master"]["voters_up"] == 3
+        });
+        Some(site)
+    }
+
+    fn make_image(&self, version: &str) {
+        let script = format!(
+            "set -e; cd {}; rm -rf image bin; mkdir bin; cp $(command -v busybox) bin; echo {version} > bin/version
+             for it in sh sleep cat; do ln -s busybox bin/$it; done
+             umoci init --layout image; umoci new --image image:x; tar -cf layer bin
+             umoci raw add-layer --image image:x layer",
+            self.place.0.display()
+        );
+        self.lan.shell(0, &script);
+    }
+
+    fn file(&self) -> String {
+        self.place.0.join("compose.yaml").display().to_string()
+    }
+
+    /// The only service. Null if there is none.
+    fn service(&self) -> Value {
+        self.boards[0].ps()[0].clone()
+    }
+
+    fn active(&self) -> &Board {
+        let service = self.service();
+        &self.boards[service["active"].as_str().unwrap()["pi-".len()..].parse::<usize>().unwrap()]
+    }
+
+    fn settle(&self) {
+        until("the service is protected", || {
+            let it = self.service();
+            it["state"] == "running" && it["ready"] == true && it["fill"].is_null()
+        });
+    }
+
+    /// Gives an order about the service as soon as its standby is ready for it.
+    fn order(&self, words: &[&str]) {
+        until(&format!("{words:?} is accepted"), || {
+            let ended = self.boards[0].ask(words);
+            assert!(ended.code == Some(0) || ended.err.contains("not-ready"), "{ended:?}");
+            ended.code == Some(0)
+        });
+    }
+
+    fn stop(&self, name: &str) {
+        self.order(&["stop", name]);
+        until("it is stopped", || self.service()["state"] == "stopped");
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.boards.iter().for_each(|board| eprintln!("{}", board.log()));
+        }
+        (0..3).for_each(|place| self.lan.kill_all(place));
+    }
+}
+
+/// What `prune` lists on all boards.
+fn listed(board: &Board) -> Vec<Value> {
+    let mut all = board.json(&["prune", "--dry-run"]);
+    assert_eq!(all["skipped"], Value::Array(Vec::new()));
+    serde_json::from_value(all["items"].take()).unwrap()
+}
+
+/// The content of all files that are set aside for this reason, or for any.
+fn set_aside(board: &Board, reason: Option<&str>) -> String {
+    let all = listed(board).into_iter().filter(|it| it["at"].is_u64());
+    let all = all.filter(|it| reason.is_none_or(|reason| it["reason"] == reason));
+    all.map(|it| content(Path::new(it["path"].as_str().unwrap()))).collect()
+}
+
+/// The content of all files at and below a path.
+fn content(path: &Path) -> String {
+    match fs::read_dir(path) {
+        Ok(all) => all.map(|entry| content(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read_to_string(path).unwrap_or_default(),
+    }
+}
+
+#[test]
+fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_pruned() {
+    let board = Board::founder();
+    let file = board.home.join("notes.toml");
+    let run = |state: &str, word: &str, options: &[&str]| {
+        let command = format!(r#"["/bin/sh", "-c", "echo {word} >> {state}/log; exec sleep 600"]"#);
+        fs::write(&file, format!("name = 'notes'\nstate = '{state}'\ncommand = {command}"))
+            .unwrap();
+        let ended = board.text(&[&["run", file.to_str().unwrap()], options].concat());
+        let log = board.home.join("services/notes").join(state).join("log");
+        until("it has written", || ended.code != Some(0) || content(&log) == format!("{word}\n"));
+        ended
+    };
+    until("a master reigns", || board.status().unwrap()["master"]["reigns"] == true);
+    assert_eq!(run("state", "one", &[]).code, Some(0));
+    let (before, refused) = (board.ps()[0]["spec"].clone(), run("data", "two", &[]));
+    assert!(refused.err.contains("`state`") && refused.err.contains("--set-aside"), "{refused:?}");
+    assert_eq!((refused.code, &board.ps()[0]["spec"]), (Some(1), &before));
+    let told = run("data", "two", &["--set-aside"]);
+    assert!(told.err.contains("Set aside"), "{told:?}");
+    assert!(board.text(&["why", "notes"]).prose().contains("set aside"));
+    for word in ["three", "four"] {
+        assert!(board.text(&["rm", "notes"]).prose().contains("prune --dry-run notes"));
+        assert_eq!(run("data", word, &[]).code, Some(0));
+    }
+    assert_eq!(set_aside(&board, None), "one\ntwo\nthree\n");
+    assert!(board.text(&["status"]).prose().contains("Data is set aside"));
+
+    board.ask(&["prune"]).failure(2, "not-confirmed");
+    assert!(finish(board.command(&["prune"]), "n\n").out.contains("set-aside/notes."));
+    board.json(&["prune", "--yes", "--older-than", "1h"]);
+    board.json(&["prune", "--yes", "another"]);
+    assert_eq!(listed(&board).iter().map(|it| it["bytes"].as_u64().unwrap()).sum::<u64>(), 14);
+    assert_eq!(finish(board.command(&["prune"]), "y\n").code, Some(0));
+    assert_eq!(content(&board.home.join("set-aside")), "");
+    assert_eq!(content(&board.home.join("services/notes/data")), "four\n");
+    board.json(&["rm", "notes"]);
+}

@@ -1,0 +1,169 @@
+//! Random orders for a service that writes all the time.
+//!
+//! `HEDGEROW_SEEDS=2..20 cargo test --test cli random_orders -- --nocapture` tries further seeds.
+
+use std::fs;
+
+use super::{Site, content, set_aside};
+use crate::harness::board::until;
+
+/// Each seed gives these orders in its own sequence, and then [`FURTHER`] random ones.
+const DECK: [Order; 10] = {
+    use Order::{Drain, Failover, Remove, Restore, Run, Stop};
+    [Run, Run, Run, Stop, Remove, Remove, Failover, Failover, Restore, Drain]
+};
+const FURTHER: usize = 2;
+/// The second folder contains the first one.
+const MOUNTS: [&str; 4] = ["./app/data:/v/data", "./app:/v/app", "one:/v/one", "two:/v/two"];
+/// Writes new lines into each volume, and then into a file of the test, which all boards share.
+const COMMAND: &str = r#"
+        run=$$(cat /proc/sys/kernel/random/uuid) n=0
+        write() {
+          for it in /v/*; do n=$$((n + 1)); echo "$$run $$n $$it" >> $$it/log && echo "$$run $$n $$it" >> /written/all; done
+        }
+        trap 'write; exit' TERM
+        while :; do write; sleep 0.1; done"#;
+
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    Run,
+    Stop,
+    Remove,
+    Failover,
+    Restore,
+    Drain,
+}
+
+struct Operator {
+    site: Site,
+    dice: blake3::OutputReader,
+    mounts: Vec<&'static str>,
+}
+
+#[test]
+fn random_orders_lose_nothing_that_a_service_has_written() {
+    let seeds = std::env::var("HEDGEROW_SEEDS").unwrap_or_else(|_| "1..2".to_owned());
+    let (first, end) = seeds.split_once("..").expect("HEDGEROW_SEEDS is FIRST..END");
+    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+        let Some(site) = Site::new() else { return };
+        for folder in ["app/data", "written"] {
+            fs::create_dir_all(site.place.0.join(folder)).unwrap();
+        }
+        let dice = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
+        let mut operator = Operator { site, dice, mounts: Vec::new() };
+        let mut deck = DECK.to_vec();
+        deck.extend([(); FURTHER].map(|()| DECK[operator.below(DECK.len())]));
+        operator.give(Order::Run);
+        while !deck.is_empty() {
+            let order = deck.swap_remove(operator.below(deck.len()));
+            println!("seed {seed}: {order:?}");
+            operator.give(order);
+        }
+        operator.check(seed);
+    }
+}
+
+impl Operator {
+    fn below(&mut self, count: usize) -> usize {
+        let mut byte = [0];
+        self.dice.fill(&mut byte);
+        usize::from(byte[0]) % count
+    }
+
+    fn give(&mut self, order: Order) {
+        if matches!(order, Order::Run) {
+            let chosen = 1 + self.below((1 << MOUNTS.len()) - 1);
+            self.mounts =
+                (0..MOUNTS.len()).filter(|at| chosen >> at & 1 == 1).map(|at| MOUNTS[at]).collect();
+        }
+        if matches!(order, Order::Run) || self.site.service()["state"] != "running" {
+            self.run();
+        }
+        let (site, before) = (&self.site, self.site.service());
+        match order {
+            Order::Run => return,
+            Order::Stop => return site.stop("writer"),
+            Order::Remove => return site.order(&["rm", "writer"]),
+            Order::Failover => site.order(&["failover", "writer"]),
+            Order::Drain => site.order(&["drain", before["active"].as_str().unwrap()]),
+            Order::Restore => self.restore(),
+        }
+        until("it has a new epoch", || self.site.service()["epoch"] != before["epoch"]);
+        if matches!(order, Order::Drain) {
+            self.site.order(&["undrain", before["active"].as_str().unwrap()]);
+        }
+        self.goes_on();
+    }
+
+    /// Runs the file, and adds `--set-aside` only if it is refused.
+    fn run(&self) {
+        let (site, written) = (&self.site, self.site.place.0.join("written"));
+        let text = format!(
+            "name: writer\nvolumes: {{ one: , two: }}\nservices:\n  writer:\n    image: ./image\n    stop_grace_period: 5s\n    \
+             volumes: [./written:/written, {}]\n    command:\n      - sh\n      - -c\n      - |{COMMAND}",
+            self.mounts.join(", ")
+        );
+        fs::write(site.file(), text).unwrap();
+        let (file, before) = (site.file(), site.service()["spec"].clone());
+        let words = ["run", &file, "--local", written.to_str().unwrap(), "--set-aside"];
+        let dropped = set_aside(&site.boards[0], Some("volume"));
+        let ended = site.boards[0].ask(&words[..4]);
+        println!("  run with {:?}: {:?}", self.mounts, ended.code);
+        if ended.code == Some(0) {
+            assert!(set_aside(&site.boards[0], Some("volume")) == dropped, "a volume was dropped");
+        } else {
+            ended.failure(1, "leaves-data");
+            assert_eq!(site.service()["spec"], before);
+            site.boards[0].json(&words);
+        }
+        self.goes_on();
+    }
+
+    fn restore(&mut self) {
+        self.site.order(&["checkpoint", "writer"]);
+        let mut pinned = Vec::new();
+        until("there is a checkpoint", || {
+            let all = self.site.boards[0].states("writer")["states"].take();
+            pinned = all.as_array().unwrap().clone();
+            pinned.retain(|it| it["pinned"] == true && it["role"] == "active");
+            !pinned.is_empty()
+        });
+        self.goes_on();
+        let state = pinned[self.below(pinned.len())]["state"].clone();
+        self.site.order(&["restore", "writer", "--at", state.as_str().unwrap()]);
+    }
+
+    /// Waits until the service is protected, and has written more.
+    fn goes_on(&self) {
+        self.site.settle();
+        let so_far = self.written().len();
+        until("it writes", || self.written().len() > so_far);
+    }
+
+    fn written(&self) -> String {
+        content(&self.site.place.0.join("written"))
+    }
+
+    fn check(&self, seed: u64) {
+        let (site, mut state) = (&self.site, String::new());
+        if !site.service().is_null() {
+            site.stop("writer");
+            state = content(&site.active().home.join("services/writer/volumes"));
+        }
+        let (written, mut count) = (self.written(), usize::MAX);
+        // The board of a removed service may hear of that a moment later.
+        until("each line is in the state or set aside", || {
+            let kept = set_aside(&site.boards[0], None) + &state;
+            let lines = written.split_inclusive('\n');
+            let lost: Vec<&str> = lines.filter(|line| !kept.contains(line)).collect();
+            if std::mem::replace(&mut count, lost.len()) != count {
+                println!(
+                    "seed {seed}: {count} of {} lines are missing: {:?}",
+                    written.lines().count(),
+                    lost.first()
+                );
+            }
+            lost.is_empty()
+        });
+    }
+}

@@ -1,0 +1,92 @@
+//! Changes of a compose file, given on a board that does not run the service.
+
+use std::fs;
+
+use super::{Site, content, listed, set_aside};
+use crate::harness::board::{Ended, until};
+
+const ALL: &str = "./app/data:/data, ./app:/etc/app:ro, ./conf:/conf, ./pages:/pages:ro, db:/db";
+
+/// Each start adds a line to `/data/log`, and shows what it finds through the folder above.
+fn run(site: &Site, name: &str, mounts: &str, options: &[&str]) -> Ended {
+    let text = format!(
+        "name: {name}
+services:
+  shop:
+    image: ./image
+    stop_grace_period: 5s
+    volumes: [{mounts}]
+    command:
+      - sh
+      - -c
+      - |
+        trap exit TERM
+        echo start >> /data/log; cat /bin/version > /beside; cat /etc/app/data/log > /data/seen
+        [ -d /db ] && echo row > /db/table
+        while :; do sleep 0.1; done
+volumes: {{ db: }}"
+    );
+    fs::write(site.file(), text).unwrap();
+    site.boards[0].ask(&[&["run", &site.file(), "--keep", "disk"], options].concat())
+}
+
+#[test]
+fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
+    let Some(site) = Site::new() else { return };
+    let operator = &site.boards[0];
+    let write = |path: &str, text: &str| {
+        let path = site.place.0.join(path);
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, text)).unwrap();
+    };
+    write("app/data/log", "first day\n\0");
+    write("conf/a.conf", "ordered\n");
+    write("pages/logo", "old\0");
+    run(&site, "shop", &ALL.replace("./app:/etc/app:ro, ", ""), &[]).json();
+    site.settle();
+    if site.active().home == operator.home {
+        site.order(&["failover", "shop"]);
+        site.settle();
+    }
+    let volumes = site.active().home.join("services/shop/volumes");
+    run(&site, "shop", ALL, &[]).json();
+    until("it sees its data in both places", || {
+        content(&volumes.join("app-data/seen")).starts_with("first day\n\0start\nstart\n")
+    });
+    assert_eq!(set_aside(operator, None), "", "a move and imported files leave nothing");
+
+    site.stop("shop");
+    fs::write(volumes.join("conf/a.conf"), "edited\n").unwrap();
+    fs::write(volumes.join("pages/added"), "added\n").unwrap();
+    write("conf/a.conf", "changed\n");
+    write("pages/logo", "newer\0");
+    let (before, fewer) = (site.service(), ALL.replace(", db:/db", ""));
+    let told = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
+    for part in ["`db`", "`conf/a.conf`", "`pages`", "--set-aside"] {
+        assert!(told.contains(part), "{told}");
+    }
+    let told = run(&site, "store", ALL, &[]).failure(1, "leaves-data");
+    assert!(told.contains("name: shop") && told.contains("`app-data`"), "{told}");
+    let now = site.service();
+    assert_eq!((&now["spec"], &now["state"]), (&before["spec"], &before["state"]));
+
+    site.make_image("2");
+    run(&site, "shop", &fewer, &["--set-aside"]).json();
+    assert_eq!(content(&volumes.join("conf")), "changed\n");
+    assert_eq!(content(&volumes.join("pages")), "newer\0");
+    assert_eq!(set_aside(operator, Some("text")), "edited\n");
+    assert_eq!(set_aside(operator, Some("layer")), "1\n");
+    let dropped = set_aside(operator, Some("volume"));
+    assert!(dropped.contains("row\n") && dropped.contains("added\n"), "{dropped}");
+
+    run(&site, "store", &fewer, &["--set-aside"]).json();
+    assert_eq!(site.service()["instance"], "store");
+    until("the former service is listed", || {
+        set_aside(operator, Some("removed")).contains("start")
+    });
+    site.settle();
+    assert!(listed(operator).iter().any(|it| it["reason"] == "images"));
+    operator.json(&["prune", "--yes"]);
+    assert_eq!(listed(operator), Vec::<serde_json::Value>::new());
+    site.order(&["failover", "store"]);
+    site.settle();
+}
