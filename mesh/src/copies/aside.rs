@@ -53,6 +53,9 @@ pub(crate) struct Why {
     pub(crate) reason: String,
     /// What the data is, for people.
     pub(crate) about: String,
+    /// Names the order that gets the data back if it runs again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) belongs_to: Option<String>,
 }
 
 /// One piece of data that is set aside.
@@ -88,7 +91,7 @@ struct Draft {
 
 impl Why {
     pub(crate) fn new(reason: &str, about: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), about: about.into() }
+        Self { reason: reason.to_owned(), about: about.into(), belongs_to: None }
     }
 }
 
@@ -271,6 +274,19 @@ impl Entry {
     pub(crate) fn remove(&self) -> io::Result<()> {
         self.holder()?.remove_tree(&self.note.name)?;
         self.remove_note()
+    }
+
+    /// Gives the data the free name `name` in `into`, and ends the entry.
+    #[cfg(feature = "containers")]
+    pub(crate) fn put_back(&self, into: &Folder, name: &str) -> io::Result<()> {
+        let (holder, own) = (self.holder()?, &self.note.name);
+        if holder.rename(own, into, name).is_err() {
+            into.remove_tree(PART)?;
+            copy(&holder, &[own.into()], &into.make_folders(PART, PRIVATE)?)?;
+            into.rename(Path::new(PART).join(own), into, name)?;
+            into.remove_tree(PART)?;
+        }
+        into.sync().and_then(|()| self.remove())
     }
 
     fn remove_note(&self) -> io::Result<()> {

@@ -15,10 +15,12 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 
 use super::{Error, Orders, Progress, Result, Run, Source, Started, containers, imports};
-use crate::runtime::data::{Files, Ordered, ServiceData, VolumeData};
+use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
-/// How long a board may take to tell about a service.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+/// How long a board may take to tell about a service …
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// … and to look at its files.
+const FILES_WAIT: Duration = Duration::from_secs(60);
 
 /// What is left to do when the order was given.
 pub(super) struct Checked {
@@ -170,8 +172,7 @@ impl Orders {
         // Another board has run the file. Two services with the same ports are not meant to run side by side.
         let ports: BTreeSet<u16> = spec.later.publish.iter().map(|it| it.port).collect();
         let shares = |port: &u16| view.published.iter().any(|it| it.ends_with(&format!("={port}")));
-        let may_clash =
-            !ports.is_empty() && (view.published.is_empty() || ports.iter().any(shares));
+        let may_clash = !ports.is_empty() && (view.state == "stopped" || ports.iter().any(shares));
         if view.is_everywhere() || !(is_same_file || has_moved || origin.is_none() && may_clash) {
             return Ok(None);
         }
@@ -196,9 +197,10 @@ impl Orders {
     }
 
     async fn look(&self, board: &NodeView, name: &str, paths: &[&String]) -> Option<ServiceData> {
+        let wait = if paths.is_empty() { ANSWER_WAIT } else { FILES_WAIT };
         let paths = List::capped(paths.iter().map(|path| Text::capped(path)));
         let task = DataTask::Look { service: Name::capped(name), paths };
-        self.ask(board, task, ANSWER_WAIT).await.ok()
+        self.ask(board, task, wait).await.ok()
     }
 }
 
@@ -276,7 +278,7 @@ fn overwritten(files: &Files, new: &Containers, view: &InstanceView) -> Vec<Stri
         else {
             continue;
         };
-        let is_same = edited.found == Some(crate::runtime::data::Edited::hash(text.as_bytes()));
+        let is_same = edited.found == Some(Edited::hash(text.as_bytes()));
         if edited.is_overwritten_by(text) || replaced.contains(volume) && !is_same {
             parts.push(format!(
                 "The file `{name}` was edited in {place}, and the new version overwrites it: to keep it, make your file the same"

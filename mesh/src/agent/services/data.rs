@@ -6,7 +6,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::node::Node;
-use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 use serde::Serialize;
@@ -90,8 +90,7 @@ impl Client {
     async fn unused_images(&self, remove: bool) -> Result<Result<u64, String>, Gone> {
         // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
         let is_settled = |it: &InstanceView| {
-            let runs =
-                it.state == "running" && it.current && it.update.as_ref().is_none_or(is_over);
+            let runs = it.state == "running" && it.current && it.update != Some(Update::OnTrial);
             it.state == "stopped" || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
         };
         let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));
@@ -117,10 +116,6 @@ impl Client {
         self.services.looks.send(look).await.map_err(|_| Gone)?;
         answered.await.map_err(|_| Gone)
     }
-}
-
-fn is_over(update: &hedgerow_core::service::order::Update) -> bool {
-    *update != hedgerow_core::service::order::Update::OnTrial
 }
 
 /// The snapshots and btrfs images of removed services, unless they hold data that is listed by itself.

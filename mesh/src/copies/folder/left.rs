@@ -126,14 +126,14 @@ impl StoreWorker {
         }
     }
 
-    /// Sets the folder aside if it has superseded writes of another epoch than this one. The service must not run.
+    /// Sets the folder aside if it has superseded writes of an epoch before this one. The service must not run.
     pub(crate) fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
         let service = self.service.clone();
         for kind in Superseded::ALL {
-            if kind.noted(&service).is_none_or(|noted| noted == epoch) {
+            if kind.noted(&service).is_none_or(|noted| noted >= epoch) {
                 continue;
             }
-            if let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch != epoch) {
+            if let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch < epoch) {
                 set_aside(self, &service, &mark.state, kind.why())?;
             }
             forget(&service, kind.file())?;

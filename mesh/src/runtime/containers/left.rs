@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write as _};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hedgerow_containers::plan::Plan;
 use hedgerow_containers::{LAYERS, TEXT_NOTES};
@@ -18,20 +18,23 @@ use hedgerow_sys::beneath::{Access, Folder};
 use serde::{Deserialize, Serialize};
 
 use super::images::seeds::{NOTES, WRITABLE};
-use crate::copies::aside::{LOST_AND_FOUND, Why, walk};
-use crate::copies::folder::FolderError;
+use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::left::OpenState;
+use crate::copies::folder::{FolderError, Mark};
 use crate::runtime::data::{Edited, VolumeData};
 
 /// The notes of texts keep those of earlier orders, too.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
 /// A larger file is no text of an order. Its size and its time stand for its content.
 const TEXT_BYTES_MAX: u64 = CONTAINERS_BYTES_MAX as u64;
+/// The file in the folder of the service that names the order which ran last.
+const LAST_ORDER: &str = ".hedgerow-order";
 /// No other note is longer.
 const NOTE_BYTES_MAX: u64 = 1024;
 
 /// The volumes of a service.
 pub(in crate::runtime) struct Volumes {
+    service: PathBuf,
     state: OpenState,
     /// The texts of the last order that ran.
     texts: BTreeMap<String, String>,
@@ -51,7 +54,7 @@ impl Volumes {
         let state = OpenState::open(service, VOLUMES)?;
         let texts = state.folder.read(TEXT_NOTES, TEXT_NOTES_BYTES_MAX).ok();
         let texts = texts.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-        Ok(Self { state, texts })
+        Ok(Self { service: service.to_owned(), state, texts })
     }
 
     /// The names of all volumes.
@@ -88,15 +91,7 @@ impl Volumes {
     /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are about to
     /// be filled. No container may run.
     pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
-        let mounted: BTreeSet<String> =
-            plan.containers.iter().flat_map(|it| it.volumes()).collect();
-        for name in self.names().difference(&mounted) {
-            let about = format!("the volume `{name}`, which no container mounts");
-            // It is safe where it is, so the service need not wait for room on the disk.
-            if let Err(error) = self.drop_volume(name, Why::new("volume", about)) {
-                tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
-            }
-        }
+        self.change_volumes(all, plan)?;
         let mut new = Vec::new();
         for (name, seed) in &all.seeds {
             let noted = self.note(name);
@@ -119,6 +114,43 @@ impl Volumes {
         }
         self.set_layers_aside(all)?;
         Ok(new)
+    }
+
+    /// Sets aside the volumes that no container mounts. An order gets back those that it had in this epoch, so that a rollback
+    /// finds its data.
+    fn change_volumes(&self, all: &Containers, plan: &Plan) -> io::Result<()> {
+        let mounted: BTreeSet<String> =
+            plan.containers.iter().flat_map(|it| it.volumes()).collect();
+        let (service, names) = (Folder::open(&self.service)?, self.names());
+        let epoch = Mark::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
+        let order = Edited::hash(&serde_json::to_vec(&(epoch, all.clone().outline(), &all.seeds))?);
+        let last = service.read_to_string(LAST_ORDER, NOTE_BYTES_MAX).ok();
+        let key = |order: &str, volume: &str| format!("{order} {volume}");
+        for name in mounted
+            .difference(&names)
+            .filter(|name| all.can_write(name) || !all.seeds.contains_key(*name))
+        {
+            let is_its = |it: &Entry| it.note.why.belongs_to == Some(key(&order, name));
+            if let Some(entry) = self.state.aside.entries().into_iter().rfind(is_its)
+                && let Err(error) = entry.put_back(&self.state.folder, name)
+            {
+                tracing::warn!(%error, "service {}: the volume {name} begins anew", plan.service);
+            }
+        }
+        for name in names.difference(&mounted) {
+            let mut why =
+                Why::new("volume", format!("the volume `{name}`, which no container mounts"));
+            why.belongs_to = last.as_ref().map(|last| key(last, name));
+            // It is safe where it is, so the service need not wait for room on the disk.
+            if let Err(error) = self.drop_volume(name, why) {
+                tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
+            }
+        }
+        if last.as_ref() != Some(&order) {
+            // Without the note, a volume only stays set aside.
+            let _ = service.replace(LAST_ORDER, order.as_bytes(), 0o600);
+        }
+        Ok(())
     }
 
     /// Notes what these volumes hold right after they were filled.

@@ -4,7 +4,9 @@
 
 use std::fs;
 
-use super::{Site, content, set_aside};
+use serde_json::Value;
+
+use super::{Site, content, listed, set_aside};
 use crate::harness::board::until;
 
 /// Each seed gives these orders in its own sequence, and then [`FURTHER`] random ones.
@@ -106,11 +108,15 @@ impl Operator {
         fs::write(site.file(), text).unwrap();
         let (file, before) = (site.file(), site.service()["spec"].clone());
         let words = ["run", &file, "--local", written.to_str().unwrap(), "--set-aside"];
-        let dropped = set_aside(&site.boards[0], Some("volume"));
+        let dropped = || -> Vec<Value> {
+            let all = listed(&site.boards[0]).into_iter();
+            all.filter(|it| it["reason"] == "volume").map(|it| it["path"].clone()).collect()
+        };
+        let known = dropped();
         let ended = site.boards[0].ask(&words[..4]);
         println!("  run with {:?}: {:?}", self.mounts, ended.code);
         if ended.code == Some(0) {
-            assert!(set_aside(&site.boards[0], Some("volume")) == dropped, "a volume was dropped");
+            assert!(dropped().iter().all(|it| known.contains(it)), "a volume was dropped");
         } else {
             ended.failure(1, "leaves-data");
             assert_eq!(site.service()["spec"], before);

@@ -54,12 +54,19 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     });
     assert_eq!(set_aside(operator, None), "", "a move and imported files leave nothing");
 
+    let fewer = ALL.replace(", db:/db", "");
+    fs::write(volumes.join("db/kept"), "kept").unwrap();
+    run(&site, "shop", &fewer, &["--set-aside"]).json();
+    assert!(!volumes.join("db").exists());
+    run(&site, "shop", ALL, &[]).json();
+    assert_eq!(content(&volumes.join("db/kept")), "kept", "a rollback finds its volume");
+
     site.stop("shop");
     fs::write(volumes.join("conf/a.conf"), "edited\n").unwrap();
     fs::write(volumes.join("pages/added"), "added\n").unwrap();
     write("conf/a.conf", "changed\n");
     write("pages/logo", "newer\0");
-    let (before, fewer) = (site.service(), ALL.replace(", db:/db", ""));
+    let before = site.service();
     let told = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
     for part in ["`db`", "`conf/a.conf`", "`pages`", "--set-aside"] {
         assert!(told.contains(part), "{told}");
