@@ -6,19 +6,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Command, Event, NodeView, Reply};
+use hedgerow_core::interface::io::{Command, Event, NodeView, Reply, StatusView, ViewState};
 use hedgerow_core::wire::hello::Refusal;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
-use super::MeshError;
+use super::{LOOK_AGAIN, MeshError};
 use crate::agent::{Client, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
 const OLDEST: Duration = Duration::from_secs(5);
 
-/// The same, until another board has answered.
-const OLDEST_ALONE: Duration = Duration::from_millis(200);
+/// The same, while this board waits for a first answer of another one.
+const OLDEST_WAITING: Duration = Duration::from_millis(200);
+
+/// In a large mesh, a board has no connection to most members. After this time in contact with the mesh, the others would
+/// have missed a member that is off.
+const VOUCHED_AFTER: Duration = Duration::from_secs(15);
 
 /// All members that a board knows, sorted by name. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +55,8 @@ pub struct Member {
 pub enum Standing {
     /// It answers.
     Up,
-    /// Another member has lost contact with it. Seconds later it is up again, or down.
+    /// Another member has lost contact with it, or this board has not heard of it since its own start. Seconds later it is
+    /// up or down, unless this board is alone.
     Suspect,
     /// It was declared down. When it comes back, it is up again without further action.
     Down,
@@ -59,7 +65,7 @@ pub enum Standing {
 }
 
 impl Members {
-    /// How many members are up.
+    /// How many members are up, with this board. A member that this board only remembers does not count.
     pub fn up(&self) -> usize {
         self.iter().filter(|member| member.standing == Standing::Up).count()
     }
@@ -73,25 +79,49 @@ impl Members {
     pub fn named(&self, name: &str) -> Option<&Member> {
         self.iter().find(|member| member.name == name)
     }
-
-    /// The members in these views. `met` are those to which there was a connection.
-    fn of(views: Vec<NodeView>, met: &mut BTreeSet<NodeId>) -> Self {
-        met.extend(views.iter().filter(|view| view.path == "linked").map(|view| view.node));
-        let mut all: Vec<Member> = views.into_iter().map(|view| Member::of(view, met)).collect();
-        all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
-        Self(all.into())
-    }
 }
 
-impl Member {
-    fn of(view: NodeView, met: &BTreeSet<NodeId>) -> Self {
-        Self {
+/// What this board has learnt about the others since its start.
+#[derive(Default)]
+struct Contacts {
+    /// The members to which there was a connection.
+    met: BTreeSet<NodeId>,
+    /// The members that the mesh has reported as up.
+    reported: BTreeSet<NodeId>,
+    /// Since when this board is in contact with the mesh.
+    whole_since: Option<Instant>,
+}
+
+impl Contacts {
+    fn note(&mut self, event: &Event) {
+        if let Event::MemberUp { node, .. } = event {
+            self.reported.insert(*node);
+        }
+    }
+
+    fn members(&mut self, status: StatusView) -> Members {
+        let views = status.nodes;
+        self.met.extend(views.iter().filter(|view| view.path == "linked").map(|view| view.node));
+        let is_whole = status.view == ViewState::Whole && !self.met.is_empty();
+        self.whole_since = is_whole.then(|| self.whole_since.unwrap_or_else(Instant::now));
+        if self.whole_since.is_some_and(|since| since.elapsed() >= VOUCHED_AFTER) {
+            let up = views.iter().filter(|view| view.state == "up");
+            self.reported.extend(up.map(|view| view.node));
+        }
+        let mut all: Vec<Member> = views.into_iter().map(|view| self.member(view)).collect();
+        all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        Members(all.into())
+    }
+
+    fn member(&self, view: NodeView) -> Member {
+        let met = view.me || self.met.contains(&view.node);
+        Member {
             id: view.node,
-            met: view.me || met.contains(&view.node),
+            met,
             name: view.name,
             standing: match view.state {
-                "up" => Standing::Up,
-                "suspect" => Standing::Suspect,
+                "up" if met || self.reported.contains(&view.node) => Standing::Up,
+                "up" | "suspect" => Standing::Suspect,
                 "left" => Standing::Left,
                 _ => Standing::Down,
             },
@@ -193,9 +223,15 @@ fn refusal(event: &Event) -> Option<MeshError> {
 pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>) {
     let (sender, members) = watch::channel(Members(Arc::new([])));
     let task = tokio::spawn(async move {
-        let (mut events, mut met) = (client.events(), BTreeSet::new());
-        while let Ok(Reply::Nodes(views)) = client.ask(Command::Nodes).await {
-            let fresh = Members::of(views, &mut met);
+        let (past, mut events) = client.events_so_far();
+        let (mut contacts, mut pause) = (Contacts::default(), LOOK_AGAIN);
+        past.iter().for_each(|past| contacts.note(&past.event));
+        while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
+            let fresh = contacts.members(status);
+            // A connection is no event.
+            let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
+            let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
+            pause = if waits { (pause * 2).min(OLDEST_WAITING) } else { OLDEST };
             sender.send_if_modified(|known| {
                 let changed = *known != fresh;
                 *known = fresh;
@@ -203,15 +239,15 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
             });
             let change = async {
                 while let Some(observed) = events.next().await {
+                    if let Observed::Event(stamped) = &observed {
+                        contacts.note(&stamped.event);
+                    }
                     if is_news(&observed) {
                         break;
                     }
                 }
             };
-            // A connection is no event.
-            let knows_nobody = !members_met(&sender.borrow());
-            let oldest = if knows_nobody { OLDEST_ALONE } else { OLDEST };
-            let _ = tokio::time::timeout(oldest, change).await;
+            let _ = tokio::time::timeout(pause, change).await;
         }
     });
     (members, task)
