@@ -150,15 +150,17 @@ impl Node {
         installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
         let options = Options { hosts: Hosts::new(Overrun::Abort), installed };
-        Self::start_hosting(settings, nat, options, None).await
+        Self::start_hosting(settings, nat, options, None, Terms::COMMANDS).await
     }
 
-    /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer.
+    /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer. The log
+    /// gives its advice in `terms`.
     pub(crate) async fn start_hosting(
         settings: Settings,
         nat: NatSettings,
         options: Options,
         class: Option<Class>,
+        terms: &'static Terms,
     ) -> Result<Self, StartError> {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_soon(&home).await?);
@@ -181,9 +183,8 @@ impl Node {
         let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
-        let folder = (home.path(), &lock);
-        let services =
-            Services::start(&settings, options, folder, identity, stores, observer.places())?;
+        let (folder, places) = ((home.path(), &lock), observer.places());
+        let services = Services::start(&settings, options, folder, identity, stores, places)?;
         let published = publish::Faults::default();
         let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
         let tunnels = planner.tunnels.clone();
@@ -212,6 +213,7 @@ impl Node {
             requests: request_queue,
             stop,
             observer,
+            terms,
             recorder,
             planner,
             remote: remote::Remote::new(calls, client.clone()),

@@ -8,6 +8,7 @@
 //! **Dropping a `Mesh` is a crash.** Its services stop at once, other boards are not told, and they take over
 //! as after a power cut. Use [`Mesh::shutdown`] to move the services to their standbys first.
 
+mod admission;
 mod builder;
 mod caller;
 #[cfg(feature = "net")]
@@ -40,6 +41,7 @@ use hedgerow_core::words::Terms;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::admission::{Whom, refused, unless_refused};
 pub use self::builder::{Builder, LeasePreset};
 pub use self::caller::Caller;
 pub use self::error::MeshError;
@@ -197,14 +199,17 @@ impl Mesh {
     /// ```
     ///
     /// # Errors
-    /// [`MeshError::Gone`]: this node has stopped.
+    /// [`MeshError::NotAdmitted`]: the mesh refuses the ticket of this board. [`MeshError::Gone`]: this node has stopped.
     pub async fn until(
         &self,
         mut condition: impl FnMut(&Members) -> bool,
     ) -> Result<Members, MeshError> {
         let mut members = self.members.clone();
-        let found = members.wait_for(|members| condition(members)).await;
-        found.map(|members| members.clone()).map_err(|_| MeshError::Gone)
+        let found = async {
+            let found = members.wait_for(|members| condition(members)).await;
+            found.map(|members| members.clone()).map_err(|_| MeshError::Gone)
+        };
+        unless_refused(&self.client, found).await
     }
 
     /// Waits until another board of the mesh has answered this one since its start. There is no time limit: the others
@@ -214,7 +219,11 @@ impl Mesh {
     /// [`MeshError::NotAdmitted`]: a member has refused this board, for example because its ticket has expired.
     /// [`MeshError::Gone`]: this node has stopped.
     pub async fn joined(&self) -> Result<(), MeshError> {
-        members::joined(&self.client, self.members.clone()).await
+        tokio::select! {
+            biased;
+            met = self.until(members::members_met) => met.map(drop),
+            error = refused(&self.client, Whom::Anybody) => Err(error),
+        }
     }
 
     /// A stream of all events from now on, except messages on topics. The stream is bounded: a reader that is
@@ -319,7 +328,8 @@ impl Mesh {
         matches!(self.client.status().await, Ok(status) if status.view == ViewState::Left)
     }
 
-    /// Waits until this board ends by itself: its disk failed, it was revoked, or it has left the mesh.
+    /// Waits until this board ends by itself: its disk failed, it was revoked, or it has left the mesh. Also returns
+    /// [`MeshError::NotAdmitted`] if the mesh refuses its ticket: such a board is of no use.
     pub async fn stopped(&mut self) -> MeshError {
         let left = members::left(&self.client);
         let stopped = async {
@@ -333,6 +343,7 @@ impl Mesh {
         };
         tokio::select! {
             () = left => {}
+            error = refused(&self.client, Whom::Newcomer) => return error,
             ended = stopped => {
                 return ended.map_or_else(MeshError::Stopped, |()| MeshError::Gone);
             }
@@ -398,7 +409,9 @@ impl Mesh {
             members,
         };
         mesh.has_begun().await?;
-        mesh.until(|members| members.iter().any(|member| member.me)).await?;
+        let mut members = mesh.members.clone();
+        let is_listed = members.wait_for(|members| members.iter().any(|member| member.me));
+        is_listed.await.map_err(|_| MeshError::Gone)?;
         Ok(mesh)
     }
 }

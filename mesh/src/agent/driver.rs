@@ -57,6 +57,8 @@ pub(crate) struct Driver {
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) stop: Arc<Notify>,
     pub(crate) observer: Observer,
+    /// The terms of the advice in the log.
+    pub(crate) terms: &'static words::Terms,
     /// Records every call of the node, if that is wanted.
     pub(crate) recorder: Option<Recorder>,
     pub(crate) planner: Planner,
@@ -359,7 +361,7 @@ impl Driver {
         {
             return format!("{instance} is {why}");
         }
-        words::sentence(event, &|node| self.node.name_of(node))
+        words::sentence_in(event, &|node| self.node.name_of(node), self.terms)
     }
 
     fn tell_addresses(&mut self, interfaces: Interfaces) {

@@ -10,6 +10,7 @@ use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::MembershipTiming;
 use hedgerow_core::trust::record::{Class, LABELS_MAX, NAME_BYTES_MAX, Name};
 use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_core::words::Terms;
 use hedgerow_network::swarm::NatSettings;
 use hedgerow_sys::files::write_durably;
 use tokio::time::sleep;
@@ -255,7 +256,8 @@ impl Builder {
         }
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
-            match Node::start_hosting(settings.clone(), self.nat, self.services(), self.class).await
+            let (options, terms) = (self.services(), Terms::METHODS);
+            match Node::start_hosting(settings.clone(), self.nat, options, self.class, terms).await
             {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.

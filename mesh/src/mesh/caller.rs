@@ -7,6 +7,7 @@ use hedgerow_core::trust::record::Name;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::admission::unless_refused;
 use super::places::resolve;
 use super::{Mesh, MeshError};
 use crate::agent::Client;
@@ -60,8 +61,12 @@ impl Caller {
     /// Opens a connection. While another board takes over, this waits. When a connection breaks, call it again.
     ///
     /// # Errors
-    /// The service could not be reached in time, and the last reason.
+    /// The service could not be reached in time, and the last reason. Or [`MeshError::NotAdmitted`].
     pub async fn connect(&self) -> Result<TcpStream, MeshError> {
+        unless_refused(&self.client, self.connect_patiently()).await
+    }
+
+    async fn connect_patiently(&self) -> Result<TcpStream, MeshError> {
         let begun = Instant::now();
         loop {
             let failed = match self.try_connect().await {

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Event, NodeView, Reply, StatusView, ViewState};
-use hedgerow_core::wire::hello::Refusal;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{LOOK_AGAIN, MeshError};
+use super::LOOK_AGAIN;
 use crate::agent::{Client, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
@@ -141,39 +140,8 @@ impl Deref for Members {
 }
 
 /// Whether another board has answered, and is up.
-fn members_met(members: &Members) -> bool {
+pub(super) fn members_met(members: &Members) -> bool {
     members.iter().any(|member| !member.me && member.met && member.standing == Standing::Up)
-}
-
-/// Waits until another board has answered, or a member has refused this one.
-pub(super) async fn joined(
-    client: &Client,
-    mut members: watch::Receiver<Members>,
-) -> Result<(), MeshError> {
-    let (past, mut events) = client.events_so_far();
-    let answers = members_met;
-    if answers(&members.borrow()) {
-        return Ok(());
-    }
-    if let Some(refused) = past.iter().rev().find_map(|past| refusal(&past.event)) {
-        return Err(refused);
-    }
-    loop {
-        tokio::select! {
-            answered = members.wait_for(answers) => {
-                return answered.map(drop).map_err(|_| MeshError::Gone);
-            }
-            observed = events.next() => match observed {
-                Some(Observed::Event(stamped)) => {
-                    if let Some(refused) = refusal(&stamped.event) {
-                        return Err(refused);
-                    }
-                }
-                Some(Observed::Lagged(_)) => {}
-                None => return Err(MeshError::Gone),
-            },
-        }
-    }
 }
 
 /// Waits until this board has left its mesh.
@@ -190,33 +158,6 @@ pub(super) async fn left(client: &Client) {
     }
     // The node has stopped for another reason.
     std::future::pending().await
-}
-
-/// The error for a refusal that does not pass by itself.
-fn refusal(event: &Event) -> Option<MeshError> {
-    match event {
-        Event::RefusedBy { reason: Refusal::UnknownAdmitter | Refusal::Garbled, .. } => None,
-        Event::RefusedBy { node, reason, .. } => {
-            let advice = match reason {
-                Refusal::Expired => {
-                    "the ticket has expired. Check the clock of this board, and start it with a new ticket of \
-                     `Mesh::invite` or `hedgerow ticket new`"
-                }
-                Refusal::TicketRevoked => {
-                    "the ticket was revoked. Start this board with a new ticket of `Mesh::invite` or \
-                     `hedgerow ticket new`"
-                }
-                Refusal::DuplicateKey => {
-                    "another board has the same key, because one data folder is a copy of the other. Give the copy \
-                     a new folder and a new ticket"
-                }
-                other => other.advice(),
-            };
-            let why = format!("{} did not let this board in: {advice}", node.short());
-            Some(MeshError::NotAdmitted(why))
-        }
-        _ => None,
-    }
 }
 
 /// Updates the list until the node stops.

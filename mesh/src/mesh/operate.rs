@@ -8,6 +8,7 @@ use hedgerow_core::interface::io::Command;
 use hedgerow_core::service::order::SignedOrder;
 use tokio::time::timeout;
 
+use super::admission::unless_refused;
 use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, Status};
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
@@ -90,7 +91,7 @@ pub(super) async fn order(
     action: Action,
 ) -> Result<(), MeshError> {
     let order = signed(operator, random_nonce(), action)?;
-    timeout(MASTER_MAX, give(client, order)).await.unwrap_or_else(|_| {
+    timeout(MASTER_MAX, unless_refused(client, give(client, order))).await.unwrap_or_else(|_| {
         let message = format!(
             "no master has answered within {} s: is a majority of the voters up?",
             MASTER_MAX.as_secs()

@@ -1,15 +1,21 @@
 //! Events as sentences for people, with names where they are known.
 
+use super::Terms;
 use crate::base::id::NodeId;
 use crate::interface::io::Event;
 
 /// What happened, as a sentence. `name` gives the name of a member, and a short id for a stranger.
 pub fn sentence(event: &Event, name: &dyn Fn(&NodeId) -> String) -> String {
-    // What peers wrote must not steer a terminal.
-    Names(name).told(event).chars().filter(|c| !c.is_control()).collect()
+    sentence_in(event, name, Terms::COMMANDS)
 }
 
-struct Names<'a>(&'a dyn Fn(&NodeId) -> String);
+/// As [`sentence`], with advice in these terms.
+pub fn sentence_in(event: &Event, name: &dyn Fn(&NodeId) -> String, terms: &Terms) -> String {
+    // What peers wrote must not steer a terminal.
+    Names(name, terms).told(event).chars().filter(|c| !c.is_control()).collect()
+}
+
+struct Names<'a>(&'a dyn Fn(&NodeId) -> String, &'a Terms);
 
 const STAYS: &str =
     "this board stopped while it was leaving, so it is still a member; run `hedgerow leave` again";
@@ -27,10 +33,10 @@ impl Names<'_> {
             }
             Event::Admitted { name, .. } => format!("this board let {name} in"),
             Event::Refused { node, reason } => {
-                format!("this board did not let {} in: {}", self.of(node), reason.advice())
+                format!("this board did not let {} in: {}", self.of(node), reason.advice_in(self.1))
             }
             Event::RefusedBy { node, reason, .. } => {
-                format!("{} did not let this board in: {}", self.of(node), reason.advice())
+                format!("{} did not let this board in: {}", self.of(node), reason.advice_in(self.1))
             }
             Event::MemberUp { name, incarnation, .. } => {
                 format!("{name} is up, incarnation {incarnation}")

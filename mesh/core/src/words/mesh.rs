@@ -78,10 +78,10 @@ impl Explain for ViewReason {
             Self::Halted(why) => write!(f, "{why}; restart this node"),
             Self::Left => write!(f, "this node left; {join_again}"),
             Self::RefusedBy(name, refusal) => {
-                write!(f, "{name} refused this node: {}", refusal.advice())
+                write!(f, "{name} refused this node: {}", refusal.advice_in(terms))
             }
             Self::Refuses(name, refusal) => {
-                write!(f, "this node does not let {name} in: {}", refusal.advice())
+                write!(f, "this node does not let {name} in: {}", refusal.advice_in(terms))
             }
             Self::NobodyAnswers => f.write_str(
                 "no board named in the ticket answers yet; check that one of them is up and that its addresses \
@@ -201,6 +201,11 @@ impl Explain for BoardReason {
 impl Refusal {
     /// The sentence that the refused side shows: what happened and what to do next.
     pub fn advice(self) -> &'static str {
+        self.advice_in(Terms::COMMANDS)
+    }
+
+    /// The same in these terms.
+    pub fn advice_in(self, terms: &Terms) -> &'static str {
         match self {
             Self::Garbled => {
                 "the first message could not be read; check that both sides run Hedgerow"
@@ -215,25 +220,15 @@ impl Refusal {
             Self::Forged => {
                 "the ticket is not signed with the root key of this mesh; ask the operator for a new one"
             }
-            Self::Expired => {
-                "the ticket has expired. Check the clock of the board. Make a new ticket with `hedgerow \
-                 ticket new`, stop `hedgerow up` on the board and run `hedgerow join` with the ticket"
-            }
-            Self::TicketRevoked => {
-                "the ticket was revoked. Make a new one with `hedgerow ticket new`, stop `hedgerow up` \
-                 on the board and run `hedgerow join` with the new ticket"
-            }
+            Self::Expired => terms.ticket_expired,
+            Self::TicketRevoked => terms.ticket_revoked,
             Self::NodeRevoked => "the operator has revoked the board, so it cannot come back",
             Self::UnknownAdmitter => {
                 "the member that admitted the board is unknown here; try again when more boards are up, or \
                  join with a new ticket"
             }
             Self::Full => "the mesh has reached its limit of members",
-            Self::DuplicateKey => {
-                "two boards have the same key: one runs with a copy of the other's data folder. On the \
-                 copy, stop `hedgerow up`, move the data folder away and join with a new ticket. The \
-                 other board is let in again within a minute"
-            }
+            Self::DuplicateKey => terms.duplicate_key,
         }
     }
 }

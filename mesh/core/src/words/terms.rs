@@ -19,6 +19,10 @@ pub struct Terms {
     pub(super) remove: &'static str,
     pub(super) found_or_join: &'static str,
     pub(super) join_again: &'static str,
+    /// The advice for a board that a member has refused.
+    pub(super) ticket_expired: &'static str,
+    pub(super) ticket_revoked: &'static str,
+    pub(super) duplicate_key: &'static str,
     pub(super) start_again: &'static str,
     pub(super) no_port: &'static str,
     pub(super) ask_for_less: &'static str,
@@ -40,6 +44,13 @@ impl Terms {
         remove: "`hedgerow rm ",
         found_or_join: "found one with `hedgerow init`, or join one with `hedgerow join TICKET`",
         join_again: "join again with `hedgerow join TICKET`",
+        ticket_expired: "the ticket has expired. Check the clock of the board. Make a new ticket with `hedgerow \
+                         ticket new`, stop `hedgerow up` on the board and run `hedgerow join` with the ticket",
+        ticket_revoked: "the ticket was revoked. Make a new one with `hedgerow ticket new`, stop `hedgerow up` \
+                         on the board and run `hedgerow join` with the new ticket",
+        duplicate_key: "two boards have the same key: one runs with a copy of the other's data folder. On the \
+                        copy, stop `hedgerow up`, move the data folder away and join with a new ticket. The \
+                        other board is let in again within a minute",
         start_again: "run its service file again",
         no_port: "its service file names no port",
         ask_for_less: "ask for less in the service file",
@@ -59,6 +70,13 @@ impl Terms {
         remove: "`Service::remove` for `",
         found_or_join: "call `found(…)` for the first board of a mesh, or `ticket(…)` to join one",
         join_again: "start it with a new ticket: `ticket(…)`",
+        ticket_expired: "the ticket has expired. Check the clock of the board. Make a new ticket with \
+                         `Mesh::invite`, and start the board with `Builder::ticket`",
+        ticket_revoked: "the ticket was revoked. Make a new one with `Mesh::invite`, and start the board with \
+                         `Builder::ticket`",
+        duplicate_key: "two boards have the same key: one runs with a copy of the other's data folder. Start \
+                        the copy with an empty `Builder::data_dir` and a new ticket of `Mesh::invite`. The \
+                        other board is let in again within a minute",
         start_again: "call `Service::start`",
         no_port: "it has no port: call `port(…)` before `host(…)`",
         ask_for_less: "ask for fewer labels",
