@@ -33,6 +33,7 @@ use std::time::Duration;
 pub use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, ViewState};
 pub use hedgerow_core::interface::io::{Event, InstanceView};
+pub use hedgerow_core::interface::views::ServiceState;
 pub use hedgerow_core::service::address::{AddressError, FloatingAddress};
 pub use hedgerow_core::service::order::Action;
 pub use hedgerow_core::trust::record::Class;
@@ -44,14 +45,14 @@ use tokio::task::JoinHandle;
 use self::admission::{Whom, refused, unless_refused};
 pub use self::builder::{Builder, LeasePreset};
 pub use self::caller::Caller;
-pub use self::error::MeshError;
+pub use self::error::{MeshError, RefusalCode};
 pub use self::events::Events;
 pub use self::founding::OperatorKey;
 #[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::Meshes;
-pub use self::places::Resolved;
+pub use self::places::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
@@ -227,7 +228,8 @@ impl Mesh {
     }
 
     /// A stream of all events from now on, except messages on topics. The stream is bounded: a reader that is
-    /// 1,024 events late misses the oldest ones and is told how many.
+    /// 1,024 events late misses the oldest ones and is told how many. Events about services are those of this board;
+    /// [`Mesh::service_changes`] tells about all boards.
     pub fn events(&self) -> Events {
         Events::new(self.client.events())
     }

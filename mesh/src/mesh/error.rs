@@ -85,11 +85,68 @@ pub enum MeshError {
     /// The mesh refused.
     #[error("{message}")]
     Refused {
-        /// A code for programs: `not-found`, `not-serving`, `no-master`, `no-room`, `unknown`, ….
+        /// A code for programs: `not-found`, `not-serving`, `no-master`, `no-room`, `unknown`, …. See
+        /// [`MeshError::refusal_code`].
         code: String,
         /// A sentence for people: what happened, and what to do next.
         message: String,
     },
+}
+
+/// The codes of [`MeshError::Refused`] on which a program can act.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RefusalCode {
+    /// `not-found`: this board knows no service or member of that name.
+    NotFound,
+    /// `not-serving`: the service cannot be reached at the moment. Try again.
+    NotServing,
+    /// `no-master`: too few voters are up, or they are electing a master. Try again.
+    NoMaster,
+    /// `no-room`: no board can run the service.
+    NoRoom,
+    /// `not-ready`: no standby could take the service over yet. Try again.
+    NotReady,
+    /// `standby-unable`: the standby could not start the service.
+    StandbyUnable,
+    /// `other-settings`: the mesh has other settings for the service, and this board cannot change them.
+    OtherSettings,
+}
+
+impl RefusalCode {
+    const ALL: [Self; 7] = [
+        Self::NotFound,
+        Self::NotServing,
+        Self::NoMaster,
+        Self::NoRoom,
+        Self::NotReady,
+        Self::StandbyUnable,
+        Self::OtherSettings,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::NotFound => "not-found",
+            Self::NotServing => "not-serving",
+            Self::NoMaster => "no-master",
+            Self::NoRoom => "no-room",
+            Self::NotReady => "not-ready",
+            Self::StandbyUnable => "standby-unable",
+            Self::OtherSettings => "other-settings",
+        }
+    }
+
+    pub(super) fn error(self, message: String) -> MeshError {
+        MeshError::Refused { code: self.name().to_owned(), message }
+    }
+}
+
+impl MeshError {
+    /// The code of [`MeshError::Refused`] as a type. None for other errors, and for codes without a variant.
+    pub fn refusal_code(&self) -> Option<RefusalCode> {
+        let Self::Refused { code, .. } = self else { return None };
+        RefusalCode::ALL.into_iter().find(|known| known.name() == code)
+    }
 }
 
 fn not_started(error: &StartError) -> String {

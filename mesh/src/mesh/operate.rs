@@ -9,7 +9,7 @@ use hedgerow_core::service::order::SignedOrder;
 use tokio::time::timeout;
 
 use super::admission::unless_refused;
-use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, Status};
+use super::{Action, LOOK_AGAIN, Mesh, MeshError, OperatorKey, RefusalCode, Status};
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
@@ -96,7 +96,7 @@ pub(super) async fn order(
             "no master has answered within {} s: is a majority of the voters up?",
             MASTER_MAX.as_secs()
         );
-        Err(MeshError::Refused { code: "no-master".to_owned(), message })
+        Err(RefusalCode::NoMaster.error(message))
     })
 }
 

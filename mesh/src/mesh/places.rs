@@ -1,4 +1,4 @@
-//! The addresses of services, now and after each move.
+//! The addresses and states of services, now and after each move.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,8 +6,9 @@ use std::fmt;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hedgerow_core::interface::io::{Command, Reply, ResolvedView};
 use hedgerow_core::trust::record::Name;
+use tokio::sync::watch;
 
-use super::{Mesh, MeshError};
+use super::{InstanceView, Members, Mesh, MeshError, ServiceState};
 use crate::agent::{AskError, Client};
 
 /// The address of a service. `Display` writes `host:port` of its first port.
@@ -66,17 +67,11 @@ impl Mesh {
     /// ```
     pub fn follow(&self, service: &str) -> BoxStream<'static, Resolved> {
         let (client, name) = (self.client.clone(), Name::capped(service));
-        let (mut moves, members) = (client.moves(), self.members.clone());
-        moves.mark_changed();
         let last: Option<Resolved> = None;
-        let places = stream::unfold((client, name, moves, members, last), async |mut state| {
-            let (client, name, moves, members, last) = &mut state;
+        let places = stream::unfold((client, name, self.moves(), last), async |mut state| {
+            let (client, name, moves, last) = &mut state;
             loop {
-                // A board that was declared down may be back, with the service.
-                tokio::select! {
-                    changed = moves.changed() => changed.ok()?,
-                    changed = members.changed() => changed.ok()?,
-                }
+                moves.next().await?;
                 match resolve(client, name.clone()).await {
                     Ok(place) if last.as_ref() != Some(&place) => {
                         *last = Some(place.clone());
@@ -88,6 +83,94 @@ impl Mesh {
             }
         });
         places.boxed()
+    }
+
+    /// Returns what each service of the mesh is doing now, and again after each change, on whichever board. A slow reader
+    /// gets only the newest change of each service. The stream ends when this node stops.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: hedgerow::Mesh) {
+    /// use futures::StreamExt;
+    /// use hedgerow::mesh::ServiceState;
+    ///
+    /// let mut changes = mesh.service_changes();
+    /// while let Some(change) = changes.next().await {
+    ///     if change.state == Some(ServiceState::Running) {
+    ///         println!("{} runs on {}", change.service, change.board);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn service_changes(&self) -> BoxStream<'static, ServiceChange> {
+        let start = (self.client.clone(), self.moves(), BTreeMap::new());
+        let batches = stream::unfold(start, async |(client, mut moves, before)| {
+            moves.next().await?;
+            let Ok(Reply::Instances(views)) = client.ask(Command::Instances).await else {
+                return None;
+            };
+            let now = views.into_iter().map(|it| (it.instance.clone(), ServiceChange::of(it)));
+            let now = now.collect();
+            Some((stream::iter(changes(&before, &now)), (client, moves, now)))
+        });
+        batches.flatten().boxed()
+    }
+
+    pub(super) fn moves(&self) -> Moves {
+        Moves::new(&self.client, self.members.clone())
+    }
+}
+
+/// What a service is doing after a change; see [`Mesh::service_changes`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ServiceChange {
+    /// The name of the service.
+    pub service: String,
+    /// Its state. None: it was removed.
+    pub state: Option<ServiceState>,
+    /// The name of its board.
+    pub board: String,
+    /// The epoch that it runs under.
+    pub epoch: u64,
+}
+
+impl ServiceChange {
+    fn of(view: InstanceView) -> Self {
+        let state = Some(view.service_state());
+        Self { service: view.instance, state, board: view.active, epoch: view.epoch }
+    }
+}
+
+type ByName = BTreeMap<String, ServiceChange>;
+
+fn changes(before: &ByName, now: &ByName) -> Vec<ServiceChange> {
+    let removed = before.values().filter(|old| !now.contains_key(&old.service));
+    let removed = removed.map(|old| ServiceChange { state: None, ..old.clone() });
+    let changed = now.values().filter(|new| before.get(&new.service) != Some(new));
+    removed.chain(changed.cloned()).collect()
+}
+
+/// Says when a service may have another state or another board.
+#[derive(Debug)]
+pub(super) struct Moves {
+    table: watch::Receiver<u64>,
+    members: watch::Receiver<Members>,
+}
+
+impl Moves {
+    pub(super) fn new(client: &Client, members: watch::Receiver<Members>) -> Self {
+        let mut table = client.moves();
+        table.mark_changed();
+        Self { table, members }
+    }
+
+    /// Waits for the next such moment. The first call returns at once. None: the node has stopped.
+    pub(super) async fn next(&mut self) -> Option<()> {
+        // A board that was declared down may be back, with the service.
+        tokio::select! {
+            changed = self.table.changed() => changed.ok(),
+            changed = self.members.changed() => changed.ok(),
+        }
     }
 }
 

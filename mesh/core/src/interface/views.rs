@@ -193,7 +193,58 @@ pub struct InstanceView<W = String> {
     pub update: Option<Update>,
 }
 
+/// What a service is doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ServiceState {
+    /// No master has told this board what runs since its start.
+    Unknown,
+    /// It is being removed.
+    Removing,
+    /// An operator has stopped it, and it has not ended yet.
+    Stopping,
+    /// An operator has stopped it.
+    Stopped,
+    /// Its board is down.
+    Down,
+    /// It runs.
+    Running,
+    /// Its board starts it, perhaps after a failure.
+    Starting,
+}
+
+impl ServiceState {
+    const ALL: [Self; 7] = [
+        Self::Unknown,
+        Self::Removing,
+        Self::Stopping,
+        Self::Stopped,
+        Self::Down,
+        Self::Running,
+        Self::Starting,
+    ];
+
+    /// The value of [`InstanceView::state`].
+    pub(crate) fn name(self) -> StateName {
+        match self {
+            Self::Unknown => UNKNOWN,
+            Self::Removing => "removing",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+            Self::Running => "running",
+            Self::Starting => "starting",
+        }
+    }
+}
+
 impl<W> InstanceView<W> {
+    /// The field `state` as a type.
+    pub fn service_state(&self) -> ServiceState {
+        let known = ServiceState::ALL.into_iter().find(|state| state.name() == self.state);
+        known.unwrap_or(ServiceState::Unknown)
+    }
+
     /// Whether the service runs on every board that fits. This is then the instance of the asked board, and it has no epoch.
     pub fn is_everywhere(&self) -> bool {
         self.epoch == 0 && self.active == "everywhere"

@@ -10,7 +10,7 @@ use crate::interface::io::{InstanceView, PublishedView, Reply, ResolvedView};
 use crate::interface::reason::{
     CommandError, CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding,
 };
-use crate::interface::views::UNKNOWN;
+use crate::interface::views::{ServiceState as Phase, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
 use crate::policy::placement::choose_standby;
@@ -26,33 +26,6 @@ use crate::trust::ticket::host_in;
 const COMMITS_WAIT_SECONDS: u64 = 1;
 /// How long it is reported that older states had to make room.
 const ROOM_SHOWN: Duration = Duration::from_secs(86_400);
-
-/// The state of an instance.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Unknown,
-    Removing,
-    Stopping,
-    Stopped,
-    Down,
-    Running,
-    Starting,
-}
-
-impl Phase {
-    /// The value of [`InstanceView::state`].
-    fn name(self) -> &'static str {
-        match self {
-            Self::Unknown => UNKNOWN,
-            Self::Removing => "removing",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Down => "down",
-            Self::Running => "running",
-            Self::Starting => "starting",
-        }
-    }
-}
 
 impl Node {
     /// Every instance in the newest table. Before a master has told one: what the journal and the store know.
