@@ -24,6 +24,7 @@ mod operate;
 mod places;
 #[cfg(feature = "net")]
 mod service;
+mod streams;
 mod topic;
 
 use std::future::Future;
@@ -52,9 +53,11 @@ pub use self::founding::OperatorKey;
 pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::Meshes;
+use self::places::Moves;
 pub use self::places::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
+use self::streams::Streams;
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
 use crate::agent::{Client, Node};
 pub use crate::agent::{Observed, Stamped, Status};
@@ -91,6 +94,7 @@ pub struct Mesh {
     #[cfg(feature = "net")]
     hosts: Hosts,
     members: watch::Receiver<Members>,
+    streams: Streams,
 }
 
 /// Everything that ends with its board.
@@ -164,6 +168,7 @@ impl Mesh {
             #[cfg(feature = "net")]
             hosts: self.hosts.clone(),
             members: self.members.clone(),
+            streams: self.streams.clone(),
         }
     }
 
@@ -404,6 +409,7 @@ impl Mesh {
             #[cfg(feature = "net")]
             hosts: alive.node.hosts(),
             alive: Some(alive),
+            streams: Streams::start(client.clone(), Moves::new(&client, members.clone())),
             client,
             name: builder.name,
             home,

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::admission::unless_refused;
 use super::places::resolve;
-use super::{Mesh, MeshError};
+use super::streams::Streams;
+use super::{Mesh, MeshError, RefusalCode};
 use crate::agent::Client;
 
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
@@ -23,6 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Caller {
     client: Client,
+    streams: Streams,
     service: Name,
     port: Option<String>,
     patience: Duration,
@@ -41,7 +43,8 @@ impl Mesh {
     /// ```
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
-        Caller { client: self.client.clone(), service, port: None, patience: PATIENCE }
+        let (client, streams) = (self.client.clone(), self.streams.clone());
+        Caller { client, streams, service, port: None, patience: PATIENCE }
     }
 }
 
@@ -59,6 +62,10 @@ impl Caller {
     }
 
     /// Opens a connection. While another board takes over, this waits. When a connection breaks, call it again.
+    ///
+    /// The stream ends with the epoch of the service, even if its board cannot close it after a power cut. Reads and
+    /// writes then fail, the first one with [`ConnectionReset`](io::ErrorKind::ConnectionReset), and the log says why. A
+    /// request without an answer may have been carried out or not.
     ///
     /// # Errors
     /// The service could not be reached in time, and the last reason. Or [`MeshError::NotAdmitted`].
@@ -96,9 +103,11 @@ impl Caller {
         };
         let connected = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
         let connected = connected.unwrap_or_else(|late| Err(io::Error::from(late)));
-        connected.map_err(|error| MeshError::Refused {
-            code: "not-serving".to_owned(),
-            message: format!("`{}` on {} does not answer: {error}", &*self.service, place.board),
+        let watched = |stream| self.streams.watch(&stream, &self.service, &place).map(|()| stream);
+        connected.and_then(watched).map_err(|error| {
+            let (service, board) = (&self.service, &place.board);
+            RefusalCode::NotServing
+                .error(format!("`{service}` on {board} does not answer: {error}"))
         })
     }
 }

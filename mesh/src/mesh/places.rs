@@ -8,7 +8,7 @@ use hedgerow_core::interface::io::{Command, Reply, ResolvedView};
 use hedgerow_core::trust::record::Name;
 use tokio::sync::watch;
 
-use super::{InstanceView, Members, Mesh, MeshError, ServiceState};
+use super::{InstanceView, Members, Mesh, MeshError, NodeId, ServiceState};
 use crate::agent::{AskError, Client};
 
 /// The address of a service. `Display` writes `host:port` of its first port.
@@ -21,11 +21,13 @@ pub struct Resolved {
     pub epoch: u64,
     /// `host:port` for each port name.
     pub endpoints: BTreeMap<String, String>,
+    /// The id of the board that runs it.
+    pub node: NodeId,
 }
 
 impl Resolved {
     pub(super) fn new(view: ResolvedView) -> Self {
-        Self { board: view.name, epoch: view.epoch, endpoints: view.endpoints }
+        Self { board: view.name, epoch: view.epoch, endpoints: view.endpoints, node: view.node }
     }
 
     /// `http://host:port` of its port `http`, or of its first one.

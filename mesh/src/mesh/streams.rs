@@ -1,0 +1,174 @@
+//! Ends the streams of [`Caller`](super::Caller) with the epoch of their service. A board without power closes nothing, and
+//! TCP would wait for it for many minutes.
+//!
+//! The application owns each stream as a plain `TcpStream`. A second descriptor would keep the connection open after the
+//! application has closed it. So this module keeps only the number of the descriptor, and the kernel's cookie of the socket.
+//! The cookie shows whether the number still means that socket.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply};
+use hedgerow_core::trust::record::Name;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::sockopt::socket_cookie;
+use rustix::net::{Shutdown, connect_unspec, shutdown};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::places::Moves;
+use super::{NodeId, Resolved, ServiceState};
+use crate::agent::Client;
+
+/// The time between two looks at a board that does not answer: the loss of a link is no event.
+const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The open streams of one board. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Streams(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// By the number of the descriptor, so the limit of open files bounds it.
+    open: Mutex<BTreeMap<RawFd, Stream>>,
+    added: Notify,
+}
+
+#[derive(Clone, Debug)]
+struct Stream {
+    number: RawFd,
+    cookie: u64,
+    service: Name,
+    board: NodeId,
+    epoch: u64,
+}
+
+/// Why a stream ends.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum End {
+    #[error("the service has a new epoch")]
+    NewEpoch,
+    #[error("the service has ended")]
+    Stopped,
+    #[error("its board is down, or cannot be reached from here")]
+    Unreachable,
+}
+
+impl Streams {
+    /// Watches streams until the node stops.
+    pub(super) fn start(client: Client, mut moves: Moves) -> Self {
+        let streams = Self::default();
+        let this = streams.clone();
+        tokio::spawn(async move {
+            loop {
+                let doubts = this.end_outdated(&client).await;
+                tokio::select! {
+                    moved = moves.next() => if moved.is_none() { return },
+                    () = this.0.added.notified() => {}
+                    () = sleep(DOUBT_INTERVAL), if doubts => {}
+                }
+            }
+        });
+        streams
+    }
+
+    /// Ends this stream when the service is not at this place any more.
+    pub(super) fn watch(
+        &self,
+        stream: &TcpStream,
+        service: &Name,
+        place: &Resolved,
+    ) -> io::Result<()> {
+        let (number, cookie) = (stream.as_raw_fd(), socket_cookie(stream)?);
+        let (service, board, epoch) = (service.clone(), place.node, place.epoch);
+        self.open().insert(number, Stream { number, cookie, service, board, epoch });
+        // The epoch may have ended while the connection was made.
+        self.0.added.notify_one();
+        Ok(())
+    }
+
+    /// Ends the streams whose epoch is over. Returns whether one is left whose board does not answer.
+    async fn end_outdated(&self, client: &Client) -> bool {
+        // Taken first: a stream must not be judged by a view that is older than the stream.
+        let streams: Vec<Stream> = self.open().values().cloned().collect();
+        if streams.is_empty() {
+            return false;
+        }
+        let (Ok(Reply::Instances(services)), Ok(Reply::Nodes(nodes))) =
+            (client.ask(Command::Instances).await, client.ask(Command::Nodes).await)
+        else {
+            return false;
+        };
+        let mut doubts = false;
+        for stream in streams {
+            let service = services.iter().find(|view| *view.instance == *stream.service);
+            let board = nodes.iter().find(|view| view.node == stream.board);
+            let Some(why) = stream.end(service, board) else {
+                doubts |= board.is_some_and(|board| board.state != "up");
+                continue;
+            };
+            if stream.socket().is_some_and(|socket| reset(&socket)) {
+                tracing::info!("a connection to `{}` was reset: {why}", stream.service);
+            }
+            let mut open = self.open();
+            if open.get(&stream.number).is_some_and(|known| known.cookie == stream.cookie) {
+                open.remove(&stream.number);
+            }
+        }
+        doubts
+    }
+
+    fn open(&self) -> MutexGuard<'_, BTreeMap<RawFd, Stream>> {
+        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stream {
+    fn end(&self, service: Option<&InstanceView>, board: Option<&NodeView>) -> Option<End> {
+        let Some(service) = service else { return Some(End::Stopped) };
+        // A board that is cut off from the mesh hears of no new epoch, and declares nobody down.
+        let is_lost = board.is_none_or(|board| board.state != "up" && board.path == "-");
+        match service.service_state() {
+            _ if service.epoch > self.epoch => Some(End::NewEpoch),
+            _ if is_lost => Some(End::Unreachable),
+            // A board that is back quickly keeps its epoch, and knows nothing of its former connections.
+            ServiceState::Stopped | ServiceState::Starting => Some(End::Stopped),
+            _ => None,
+        }
+    }
+
+    /// A descriptor of its own for the socket. None if the application has closed the stream.
+    #[expect(unsafe_code, reason = "the application owns the descriptor")]
+    fn socket(&self) -> Option<OwnedFd> {
+        // SAFETY: the number was a descriptor, so it is not -1. It may be closed, or mean another file. It is only asked for
+        // its cookie and duplicated, which changes no file. The caller acts on the duplicate, whose cookie is checked.
+        let theirs = unsafe { BorrowedFd::borrow_raw(self.number) };
+        socket_cookie(theirs).ok().filter(|cookie| *cookie == self.cookie)?;
+        let own = theirs.try_clone_to_owned().ok()?;
+        match socket_cookie(&own) {
+            Ok(cookie) => (cookie == self.cookie).then_some(own),
+            Err(_) => {
+                // The number became a file between the two calls. Closing the duplicate would release the locks that
+                // the program has on that file.
+                std::mem::forget(own);
+                None
+            }
+        }
+    }
+}
+
+/// Makes reads and writes fail, also those that wait. Returns false if the service had closed the connection.
+fn reset(socket: &OwnedFd) -> bool {
+    let mut closed = [PollFd::new(socket, PollFlags::RDHUP)];
+    let is_closed = poll(&mut closed, Some(&Timespec::default())) == Ok(1);
+    // A whole answer may still wait for its reader, and a reset would discard it.
+    if is_closed || connect_unspec(socket).is_err() {
+        // An error means that the connection is over.
+        let _ = shutdown(socket, Shutdown::Both);
+    }
+    !is_closed
+}
