@@ -109,12 +109,17 @@ impl Client {
         };
         let mut warnings = faults::lasting(&self.home);
         warnings.extend(self.cut_off(&seen.nodes));
+        let workloads = self.instances().await?;
+        #[cfg(feature = "net")]
+        if seen.master.is_some() {
+            warnings.extend(self.undeclared(&workloads));
+        }
         let status = Status {
             network: self.network(&seen.nodes),
             #[cfg(feature = "net")]
             deltas: self.deltas(&seen.nodes),
             seen,
-            workloads: self.instances().await?,
+            workloads,
             exposed: BTreeMap::new(),
             published: self.places().to_vec(),
             warnings,

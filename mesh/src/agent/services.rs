@@ -7,6 +7,7 @@ mod data;
 mod findings;
 #[cfg(feature = "orders")]
 mod orders;
+mod settings;
 mod sweep;
 
 use std::io;
@@ -24,6 +25,8 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) use self::client::Handle;
 use self::data::Look;
+pub(crate) use self::settings::Wish;
+use self::settings::Wishes;
 use self::sweep::Sweeper;
 use super::Settings;
 use super::error::StartError;
@@ -99,6 +102,7 @@ impl Services {
             images: self.workloads.images().as_ref().map(Arc::downgrade),
             updates: self.updates.handle.clone(),
             looks: self.looks.0.clone(),
+            wishes: Wishes::default(),
         }
     }
 

@@ -84,7 +84,7 @@ impl Builder {
 
     /// The ticket to join a mesh, from `hedgerow ticket new` or [`Mesh::invite`]. Only the first start needs the ticket; a
     /// member ignores it. A board that has left the mesh, or that was refused, needs a new ticket. A ticket for another mesh
-    /// is an error.
+    /// is an error. A ticket of [`Mesh::invite_operator`] gives an operator's key to any board, also to a member.
     pub fn ticket(mut self, ticket: Ticket) -> Self {
         self.ticket = Some(ticket);
         self
@@ -216,7 +216,8 @@ impl Builder {
             let founded = found(&home, &mesh_name)?;
             self.ticket = self.ticket.or(founded);
         }
-        if self.operator.is_none() && OperatorKey::is_in(home.path()) {
+        let is_given = self.operator.is_some();
+        if !is_given && OperatorKey::is_in(home.path()) {
             self.operator = Some(OperatorKey::read(home.path())?);
         }
         let settings = Settings {
@@ -229,12 +230,16 @@ impl Builder {
             labels: List::<_, LABELS_MAX>::capped(
                 self.labels.iter().map(|(k, v)| (Name::capped(k), Name::capped(v))),
             ),
-            ticket: self.ticket.take(),
+            ticket: self.ticket.clone(),
             membership: MembershipTiming::default(),
             preset: self.preset.unwrap_or(Preset::WAN),
             shim: std::mem::take(&mut self.shim),
         };
         let node = self.start_node(settings).await?;
+        // The node has locked the folder, and has refused a ticket of another mesh.
+        if let Some(ticket) = self.ticket.as_ref().filter(|_| !is_given) {
+            self.operator = OperatorKey::accept(&home, ticket, self.operator.take())?;
+        }
         Mesh::start(node, self, home.path().to_owned()).await
     }
 

@@ -1,8 +1,10 @@
 //! Declares a service that this program hosts, in the background: the boards that decide may still be off.
 //!
-//! A note in the data folder says which settings this board has declared last. So a new release of the program changes
+//! A [`Note`] in the data folder says which settings of this board the mesh has had. So a new release of the program changes
 //! its service once, and another board that still has the old release does not change it back. Neither does a board
 //! that hosts the service for the first time.
+//!
+//! A board without an operator's key gives no order. It watches whether the mesh has its settings, and says so if not.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,77 +15,205 @@ use hedgerow_core::service::order::Action;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::admission::{is_newcomer, unless_refused};
 use super::operate::{give, signed};
-use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey};
+use super::{InstanceView, LOOK_AGAIN, MeshError, OperatorKey, RefusalCode};
+use crate::agent::services::Wish;
 use crate::agent::{AskError, Client};
 use crate::board::operator::random_nonce;
 
 /// The name of the note, in the service's folder below `hosted`.
-pub(super) const NOTE: &str = "declared";
+const NOTE: &str = "declared";
+/// The beginning of a note with the settings that this board had when it first hosted the service.
+const FIRST: &str = "first ";
 /// How long a new service may take to appear in the table.
 const LISTED_MAX: Duration = Duration::from_secs(5);
 /// After this time without a master, an order is signed again.
 const SIGNED_FOR: Duration = Duration::from_secs(30);
+/// An operator's board may have started at the same moment. A board without a key gives it this time to declare.
+const OPERATOR_FIRST: Duration = Duration::from_secs(2);
+/// The longest time between two looks for the order of a service. It arrives soon after its table, and that is no event.
+const ORDER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// How far the declaration of a service is. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Declared(watch::Receiver<Progress>);
+pub(super) struct Declared {
+    client: Client,
+    progress: watch::Receiver<Progress>,
+    may_declare: bool,
+}
 
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 enum Progress {
     Waits,
     Done,
     Refused { code: String, message: String },
 }
 
+impl Progress {
+    fn refused(error: MeshError) -> Self {
+        match error {
+            MeshError::Refused { code, message } => Self::Refused { code, message },
+            error => Self::Refused { code: "failed".to_owned(), message: error.to_string() },
+        }
+    }
+}
+
+/// What this board remembers about the settings of this program.
+#[derive(Debug)]
+pub(super) struct Note {
+    path: PathBuf,
+    digest: String,
+}
+
+impl Note {
+    /// The note in the folder of a service. `is_first`: this board hosts the service for the first time.
+    pub(super) fn open(folder: &Path, spec: &ServiceSpec, is_first: bool) -> Self {
+        let note = Self { path: folder.join(NOTE), digest: spec.digest().to_string() };
+        // The program may end before the mesh answers. Its next start must not count as a new release.
+        if is_first {
+            note.write(&format!("{FIRST}{}", note.digest));
+        }
+        note
+    }
+
+    /// Whether these settings need no order any more: the mesh has had them, or had others before this board came.
+    pub(super) fn is_settled(&self) -> bool {
+        self.read() == self.digest
+    }
+
+    /// Whether this board has never had other settings.
+    fn is_first(&self) -> bool {
+        self.read().strip_prefix(FIRST) == Some(&self.digest)
+    }
+
+    /// Whether any settings were settled on this board.
+    fn has_history(&self) -> bool {
+        let text = self.read();
+        !text.is_empty() && !text.starts_with(FIRST)
+    }
+
+    /// Returns whether that worked.
+    fn settle(&self) -> bool {
+        self.is_settled() || self.write(&self.digest)
+    }
+
+    fn read(&self) -> String {
+        fs::read_to_string(&self.path).unwrap_or_default()
+    }
+
+    fn write(&self, text: &str) -> bool {
+        let kept = write_durably(&self.path, text.as_bytes());
+        if let Err(error) = &kept {
+            tracing::warn!(%error, "the next start takes the settings of this service for new ones");
+        }
+        kept.is_ok()
+    }
+}
+
 impl Declared {
-    /// Declares the service with this specification. Nothing happens without an operator's key. `is_first`: this board
-    /// hosts the service for the first time.
+    /// Declares the service with this specification. Without a valid operator's key, waits for another board to do it.
     pub(super) fn start(
         client: Client,
         operator: Option<OperatorKey>,
         spec: ServiceSpec,
-        note: PathBuf,
-        is_first: bool,
+        note: Note,
     ) -> Self {
-        let Some(operator) = operator else { return Self(watch::channel(Progress::Done).1) };
+        let operator = operator.filter(|key| !key.has_expired());
+        let wish = Wish { spec, may_declare: operator.is_some() };
+        client.wish(wish.clone());
         let (sender, progress) = watch::channel(Progress::Waits);
+        let declared = Self { client: client.clone(), progress, may_declare: wish.may_declare };
         tokio::spawn(async move {
-            let declared = declare(&client, &operator, &spec, &note, is_first).await;
-            let progress = match declared {
-                Ok(()) => Progress::Done,
-                Err(MeshError::Refused { code, message }) => Progress::Refused { code, message },
-                // The board has stopped, and so the sender is dropped.
-                Err(MeshError::Gone) => return,
-                Err(error) => {
-                    Progress::Refused { code: "failed".to_owned(), message: error.to_string() }
-                }
+            let done = match &operator {
+                Some(operator) => declare(&client, operator, &wish, &note).await,
+                None => await_operator(&client, &wish, &note, &sender).await,
             };
-            if let Progress::Refused { message, .. } = &progress {
-                tracing::warn!(service = %spec.name, "a service was not declared: {message}");
+            match done {
+                Ok(()) => drop(sender.send_replace(Progress::Done)),
+                // The board has stopped, and so the sender is dropped.
+                Err(MeshError::Gone) => {}
+                Err(error) => {
+                    tracing::warn!(service = %wish.spec.name, "a service was not declared: {error}");
+                    sender.send_replace(Progress::refused(error));
+                }
             }
-            // Nobody may wait for it.
-            let _ = sender.send(progress);
         });
-        Self(progress)
-    }
-
-    /// Whether this board has declared the service with this specification in an earlier life.
-    pub(super) fn was_declared(spec: &ServiceSpec, note: &Path) -> bool {
-        fs::read_to_string(note).is_ok_and(|digest| digest == spec.digest().to_string())
+        declared
     }
 
     pub(super) async fn wait(&self) -> Result<(), MeshError> {
-        let mut progress = self.0.clone();
-        let ended = progress.wait_for(|progress| !matches!(progress, Progress::Waits)).await;
-        match &*ended.map_err(|_| MeshError::Gone)? {
-            Progress::Refused { code, message } => {
-                Err(MeshError::Refused { code: code.clone(), message: message.clone() })
+        let mut progress = self.progress.clone();
+        let decided = async {
+            let ended = progress.wait_for(|progress| *progress != Progress::Waits).await;
+            match &*ended.map_err(|_| MeshError::Gone)? {
+                Progress::Refused { code, message } => {
+                    Err(MeshError::Refused { code: code.clone(), message: message.clone() })
+                }
+                Progress::Waits | Progress::Done => Ok(()),
             }
-            Progress::Waits | Progress::Done => Ok(()),
+        };
+        unless_refused(&self.client, decided).await
+    }
+
+    /// Waits for the part that depends on this board: its own order, or else only its admission.
+    pub(super) async fn wait_for_own_part(&self) -> Result<(), MeshError> {
+        if self.may_declare {
+            return self.wait().await;
         }
+        let admitted = async {
+            while is_newcomer(&self.client).await {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            Ok(())
+        };
+        unless_refused(&self.client, admitted).await
+    }
+}
+
+/// Waits until the mesh has these settings. Meanwhile tells `progress` and the log why it does not.
+async fn await_operator(
+    client: &Client,
+    wish: &Wish,
+    note: &Note,
+    progress: &watch::Sender<Progress>,
+) -> Result<(), MeshError> {
+    let mut moves = client.moves();
+    while !matches!(client.answer(Command::Status).await?, Reply::Status(it) if it.master.is_some())
+    {
+        moves.changed().await.map_err(|_| MeshError::Gone)?;
+    }
+    let (begun, mut warned, mut pause) = (Instant::now(), None, LOOK_AGAIN);
+    loop {
+        let known = view(client, &wish.spec.name).await?;
+        let (now, warning) = match known.map(|view| wish.is_met(&view)) {
+            Some(Some(true)) => {
+                note.settle();
+                return Ok(());
+            }
+            // The mesh has had these settings, so the present ones are those of a later release.
+            Some(_) if note.is_settled() => return Ok(()),
+            _ if begun.elapsed() < OPERATOR_FIRST => (Progress::Waits, None),
+            None => (Progress::Waits, Some(wish.undeclared())),
+            Some(None) => (Progress::Done, None),
+            Some(Some(false)) => {
+                let error = RefusalCode::OtherSettings.error(wish.unmet());
+                (Progress::refused(error), Some(wish.unmet()))
+            }
+        };
+        if let Some(text) = warning.filter(|text| warned.as_ref() != Some(text)) {
+            tracing::warn!("{text}");
+            warned = Some(text);
+        }
+        progress.send_replace(now);
+        // The next question shows whether the node has stopped.
+        let has_moved = timeout(pause, moves.changed()).await.is_ok();
+        pause = match has_moved || begun.elapsed() < OPERATOR_FIRST {
+            true => LOOK_AGAIN,
+            false => (pause * 2).min(ORDER_INTERVAL_MAX),
+        };
     }
 }
 
@@ -91,11 +221,10 @@ impl Declared {
 async fn declare(
     client: &Client,
     operator: &OperatorKey,
-    spec: &ServiceSpec,
-    note: &Path,
-    is_first: bool,
+    wish: &Wish,
+    note: &Note,
 ) -> Result<(), MeshError> {
-    let digest = spec.digest().to_string();
+    let spec = &wish.spec;
     // Boards that declare a new service at the same time give the same order, so it is carried out once.
     let mut nonce = [0; 16];
     nonce.copy_from_slice(&blake3::hash(format!("{spec:?}").as_bytes()).as_bytes()[..16]);
@@ -103,19 +232,26 @@ async fn declare(
     while client.status().await?.master.is_none() {
         tokio::time::sleep(LOOK_AGAIN).await;
     }
+    let mut has_ordered = false;
     loop {
         let known = view(client, &spec.name).await?.filter(is_known);
-        let is_new = !Declared::was_declared(spec, note);
-        match &known {
-            // An operator has stopped it. The next start of this program looks again.
-            Some(view) if !is_new || matches!(view.state, "stopped" | "stopping") => return Ok(()),
-            Some(_) if is_first && !note.exists() => {
-                keep(note, &digest);
+        if let Some(view) = &known {
+            let is_met = wish.is_met(view);
+            let is_first = note.is_first();
+            if is_first {
+                note.settle();
+            }
+            // If an operator has stopped it, the next start of this program looks again.
+            if is_first || note.is_settled() || matches!(view.state, "stopped" | "stopping") {
+                if is_met == Some(false) && !has_ordered {
+                    tracing::warn!("{}", wish.unmet());
+                }
                 return Ok(());
             }
-            // The mesh may have carried out an order with these settings, and others came later.
-            _ if known.is_some() || note.exists() => nonce = random_nonce(),
-            _ => {}
+        }
+        // The mesh may have carried out an order with these settings, and others came later.
+        if known.is_some() || note.has_history() {
+            nonce = random_nonce();
         }
         // An order is valid for some minutes only, and the boards that decide may be off for longer.
         let order = || signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())));
@@ -133,21 +269,12 @@ async fn declare(
             }
         };
         let _ = timeout(LISTED_MAX, listed).await;
-        if !keep(note, &digest) {
+        if !note.settle() {
             return Ok(());
         }
         // The service may have been removed meanwhile.
-        nonce = random_nonce();
+        (nonce, has_ordered) = (random_nonce(), true);
     }
-}
-
-/// Notes which settings were declared. Returns whether that worked.
-fn keep(note: &Path, digest: &str) -> bool {
-    let kept = write_durably(note, digest.as_bytes());
-    if let Err(error) = &kept {
-        tracing::warn!(%error, "the next start declares this service again");
-    }
-    kept.is_ok()
 }
 
 /// What a board remembers may have been removed meanwhile.

@@ -72,7 +72,7 @@ pub enum MeshError {
     Left,
     /// The call needs an operator's key.
     #[error(
-        "only an operator may do that: call operator_key(…) for this board, or use a board that has the key"
+        "only an operator may do that: use a board that has an operator's key, or start this board with a ticket of `Mesh::invite_operator` or with operator_key(…)"
     )]
     NoOperator,
     /// The specification of the service cannot be run.

@@ -41,6 +41,32 @@ impl OperatorKey {
         Home::at(folder).key_path(KeyFile::Operator).exists() && folder.join(CREDENTIAL).exists()
     }
 
+    /// Whether the ticket behind this key has expired, by the clock of this board.
+    #[cfg(feature = "net")]
+    pub(super) fn has_expired(&self) -> bool {
+        self.expires() <= unix_now()
+    }
+
+    fn expires(&self) -> u64 {
+        Some(self.0.credential.expires()).filter(|at| *at != 0).unwrap_or(u64::MAX)
+    }
+
+    /// Makes the folder an operator's, if the ticket is of that role and lasts longer than the `known` key.
+    pub(super) fn accept(
+        home: &Home,
+        ticket: &Ticket,
+        known: Option<Self>,
+    ) -> Result<Option<Self>, MeshError> {
+        let body = ticket.body();
+        let expires = Some(body.expires).filter(|at| *at != 0).unwrap_or(u64::MAX);
+        let to_beat = known.as_ref().map_or(0, Self::expires).max(unix_now());
+        if body.role != Role::Operator || expires <= to_beat {
+            return Ok(known);
+        }
+        Operator::store(home, &home.make_key(KeyFile::Operator)?, ticket).map_err(unusable)?;
+        Self::read(home.path()).map(Some)
+    }
+
     /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
     pub(super) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, MeshError> {
         self.0.sign(nonce, action).map_err(|error| MeshError::TooLarge(error.to_string()))
@@ -61,6 +87,22 @@ impl Mesh {
     /// # Errors
     /// The root key is not in the data folder of this board, or no board has an address yet.
     pub fn invite(&self, lasts: Option<Duration>) -> Result<Ticket, MeshError> {
+        self.invite_as(Role::Member, lasts)
+    }
+
+    /// Like [`invite`](Self::invite), but a board that starts with this ticket also gets an operator's key, even if it is a
+    /// member already. It can then apply the settings of a new release while the founder is off. It can also run and stop
+    /// any service on every board, so give the ticket only to boards that you trust.
+    ///
+    /// The key ends when the ticket expires. Use `None` for a key that lasts.
+    ///
+    /// # Errors
+    /// As for [`invite`](Self::invite).
+    pub fn invite_operator(&self, lasts: Option<Duration>) -> Result<Ticket, MeshError> {
+        self.invite_as(Role::Operator, lasts)
+    }
+
+    fn invite_as(&self, role: Role, lasts: Option<Duration>) -> Result<Ticket, MeshError> {
         let home = Home::at(&self.home);
         let root = home.key(KeyFile::Root)?;
         let members = self.members();
@@ -81,7 +123,7 @@ impl Mesh {
         let issued = unix_now();
         let request = TicketRequest {
             mesh_name: OperatorKey::read(home.path())?.0.mesh_name,
-            role: Role::Member,
+            role,
             issued,
             expires: lasts.map_or(0, |lasts| issued + lasts.as_secs().max(1)),
             bootstrap: List::capped(bootstrap),

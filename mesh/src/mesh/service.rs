@@ -13,7 +13,7 @@ use hedgerow_core::service::spec::{
 };
 use hedgerow_core::trust::record::Name;
 
-use super::declared::{Declared, NOTE, view};
+use super::declared::{Declared, Note, view};
 use super::{Fault, Hosted, InstanceView, Mesh, MeshError, OperatorKey, Restored, operate};
 use crate::agent::Client;
 use crate::board::home::HOSTED;
@@ -132,7 +132,8 @@ impl<'a> ServiceBuilder<'a> {
     /// each start.
     ///
     /// # Errors
-    /// [`MeshError::Spec`], [`MeshError::Checkpoint`], or the mesh refuses. Try again after the code `no-room`.
+    /// [`MeshError::Spec`], [`MeshError::Checkpoint`], [`MeshError::NotAdmitted`], or the mesh refuses. Try again after
+    /// the code `no-room`.
     pub async fn host<T: Hosted>(self, first: T) -> Result<Service, MeshError> {
         self.host_with(first, |state, _| T::restore(state)).await
     }
@@ -173,16 +174,15 @@ impl<'a> ServiceBuilder<'a> {
             .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(MeshError::Checkpoint)?;
         let (client, operator) = (mesh.client.clone(), mesh.operator.clone());
-        let note = folder.join(NOTE);
-        let was_declared = Declared::was_declared(&spec, &note);
-        let declared =
-            Declared::start(client.clone(), operator.clone(), spec.clone(), note, is_first);
+        let note = Note::open(&folder, &spec, is_first);
+        let was_declared = note.is_settled();
+        let declared = Declared::start(client.clone(), operator.clone(), spec.clone(), note);
         let service = Service { client, operator, name, spec: Box::new(spec), declared };
         if was_declared {
             return Ok(service);
         }
         // Whatever takes longer waits for other boards.
-        let soon = tokio::time::timeout(DECIDED_SOON, service.declared()).await;
+        let soon = tokio::time::timeout(DECIDED_SOON, service.declared.wait_for_own_part()).await;
         soon.unwrap_or(Ok(())).map(|()| service)
     }
 
@@ -215,10 +215,17 @@ impl Service {
     }
 
     /// Waits until the mesh has the service, with the settings of this program. There is no time limit: a mesh decides
-    /// only when a majority of its voters is up. A board without an operator's key declares nothing, and does not wait.
+    /// only when a majority of its voters is up. A board without an operator's key waits until another board has declared
+    /// the service.
+    ///
+    /// It is no error if the mesh keeps other settings on purpose: those of a later release, or those that it had before
+    /// this operator's board first hosted the service. [`Mesh::why`] says so, and [`Service::start`] replaces them.
     ///
     /// # Errors
-    /// The mesh refuses, or [`MeshError::Gone`]. Call [`ServiceBuilder::host`] to try again.
+    /// - [`RefusalCode::OtherSettings`](super::RefusalCode::OtherSettings): the mesh has other settings, and this board has
+    ///   no valid operator's key. The board still hosts the service. A later call succeeds when the settings are in effect.
+    /// - The mesh refuses the order. Call [`ServiceBuilder::host`] to try again.
+    /// - [`MeshError::NotAdmitted`] or [`MeshError::Gone`].
     pub async fn declared(&self) -> Result<(), MeshError> {
         self.declared.wait().await
     }

@@ -23,6 +23,7 @@ pub(in crate::agent) struct Handle {
     pub(super) images: Option<Weak<Images>>,
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
+    pub(super) wishes: super::Wishes,
 }
 
 impl Client {

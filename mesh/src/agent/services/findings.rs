@@ -90,7 +90,7 @@ impl Client {
             let runs = runs_here && view.state == "running";
             known.chain(runs.then(|| home.late_containers(&view.instance)).into_iter().flatten())
         };
-        let known = known.chain(view.update.as_ref().map(update));
+        let known = known.chain(view.update.as_ref().map(update)).chain(self.unmet_wish(view));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
     }
 

@@ -1,0 +1,95 @@
+//! The settings with which this program hosts its services, compared with those that the mesh has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hedgerow_core::interface::io::{InstanceView, UNKNOWN};
+use hedgerow_core::service::spec::ServiceSpec;
+
+use crate::agent::Client;
+
+/// The settings of each hosted service. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(in crate::agent) struct Wishes(Arc<Mutex<BTreeMap<String, Wish>>>);
+
+/// The settings that this program has for a service.
+#[derive(Clone, Debug)]
+pub(crate) struct Wish {
+    pub(crate) spec: ServiceSpec,
+    /// Whether this board has a valid operator's key.
+    pub(crate) may_declare: bool,
+}
+
+impl Wish {
+    /// Whether the mesh has these settings. None: this board cannot tell.
+    pub(crate) fn is_met(&self, view: &InstanceView) -> Option<bool> {
+        if view.state == UNKNOWN {
+            return None;
+        }
+        match view.spec {
+            Some(digest) => Some(digest == self.spec.digest()),
+            // Only the voters and the boards of a service get its order. The others see its ports and addresses.
+            None => (view.current && !self.looks_like(view)).then_some(false),
+        }
+    }
+
+    fn looks_like(&self, view: &InstanceView) -> bool {
+        let ServiceSpec { ports, later, .. } = &self.spec;
+        let is_wanted = |endpoint: &String| {
+            let Some((name, address)) = endpoint.split_once('=') else { return false };
+            let fits = |number| number == 0 || address.ends_with(&format!(":{number}"));
+            ports.iter().any(|port| *port.name == *name && fits(port.port))
+        };
+        // A service that is not ready yet has no endpoints.
+        let count_fits = view.endpoints.is_empty() || view.endpoints.len() == ports.len();
+        let published = later.publish.iter().map(|it| format!("{}={}", it.name, it.port));
+        let addresses = later.addresses.iter().map(ToString::to_string);
+        count_fits
+            && view.endpoints.iter().all(is_wanted)
+            && published.eq(view.published.iter().cloned())
+            && addresses.eq(view.addresses.iter().cloned())
+    }
+
+    /// Says that the mesh has other settings, and what to do.
+    pub(crate) fn unmet(&self) -> String {
+        let name = &self.spec.name;
+        let advice = match self.may_declare {
+            true => "If this board has the newer release, call `Service::start`",
+            false => NO_KEY,
+        };
+        format!("the mesh has other settings for `{name}` than the program on this board. {advice}")
+    }
+
+    /// Says that the mesh does not have the service, and what to do.
+    pub(crate) fn undeclared(&self) -> String {
+        let name = &self.spec.name;
+        format!("the program on this board hosts `{name}`, but no board has declared it. {NO_KEY}")
+    }
+}
+
+const NO_KEY: &str = "This board has no valid operator's key: start this release on a board that has one, or start \
+                      this board with a ticket of `Mesh::invite_operator`";
+
+impl Client {
+    /// Lets `status` and `why` say when the mesh has other settings than these.
+    pub(crate) fn wish(&self, wish: Wish) {
+        self.wishes().insert(wish.spec.name.to_string(), wish);
+    }
+
+    /// Says so if the mesh has other settings for this service than this program.
+    pub(super) fn unmet_wish(&self, view: &InstanceView) -> Option<String> {
+        let wishes = self.wishes();
+        wishes.get(&view.instance).filter(|wish| wish.is_met(view) == Some(false)).map(Wish::unmet)
+    }
+
+    /// One sentence for each service that waits for another board to declare it. `views` are all services of the mesh.
+    pub(in crate::agent) fn undeclared(&self, views: &[InstanceView]) -> Vec<String> {
+        let known: BTreeSet<&str> = views.iter().map(|view| &*view.instance).collect();
+        let waits = |wish: &&Wish| !wish.may_declare && !known.contains(&*wish.spec.name);
+        self.wishes().values().filter(waits).map(Wish::undeclared).collect()
+    }
+
+    fn wishes(&self) -> MutexGuard<'_, BTreeMap<String, Wish>> {
+        self.services.wishes.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
