@@ -18,7 +18,7 @@
 //! | run a part of your program on one board at a time | [`Mesh::service`] and [`Hosted`] |
 //! | find the board that runs a service | [`Mesh::resolve`] |
 //! | stop without an interruption of services | [`Mesh::shutdown`]; dropping a `Mesh` is a crash |
-//! | test all that in one process | [`Mesh::memory`] |
+//! | test all that in one process | [`Meshes::builder`] |
 //!
 //! ```
 //! use futures::StreamExt;

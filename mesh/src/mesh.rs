@@ -3,7 +3,7 @@
 //! [`Mesh::builder`] starts a node in this process, on the current tokio runtime. The `Mesh` then lists the
 //! members ([`Mesh::members`]) and events ([`Mesh::events`]), sends messages to all boards ([`Mesh::topic`]),
 //! runs services inside this program ([`Mesh::service`]) and finds services ([`Mesh::resolve`]).
-//! [`Mesh::memory`] starts several boards in one process for tests.
+//! [`Meshes::builder`] starts several boards in one process for tests.
 //!
 //! **Dropping a `Mesh` is a crash.** Its services stop at once, other boards are not told, and they take over
 //! as after a power cut. Use [`Mesh::shutdown`] to move the services to their standbys first.
@@ -52,7 +52,7 @@ pub use self::founding::OperatorKey;
 #[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
-pub use self::memory::Meshes;
+pub use self::memory::{Meshes, MeshesBuilder};
 use self::places::Moves;
 pub use self::places::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
@@ -132,12 +132,9 @@ impl Mesh {
         Builder::default()
     }
 
-    /// Starts `n` boards of one mesh in this process, for tests (1 ≤ n ≤ 64). They use memory instead of a
-    /// network, and temporary data folders. Board 0 founds the mesh and the others join it. Returns when
-    /// every board sees all others.
-    ///
-    /// The boards run the same code as real ones, with the same delays: it takes some seconds until a crash
-    /// is noticed.
+    /// Starts `n` boards of one mesh in this process, for tests. It is short for [`Meshes::builder`] with an
+    /// [operator's ticket](MeshesBuilder::operator) for every board. If your real boards join with [`Mesh::invite`], use
+    /// that builder: then only the founder can give orders.
     ///
     /// ```no_run
     /// # async fn example() -> anyhow::Result<()> {
@@ -151,7 +148,7 @@ impl Mesh {
     /// # Errors
     /// The temporary folder cannot be written, or the boards do not meet within a minute.
     pub async fn memory(n: usize) -> Result<Meshes, MeshError> {
-        Meshes::start(n).await
+        Meshes::builder(n).only_operators().start().await
     }
 
     /// Another `Mesh` for the same board, for a service or another task. It does not keep the board alive: when the

@@ -57,6 +57,7 @@ pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, See
 use self::peers::{Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};
+pub use self::transport::memory::cut::Cut;
 pub use self::transport::memory::fresh_address as fresh_memory_address;
 
 /// Longest frame, in bytes after the length.

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use hedgerow_network::swarm::fresh_memory_address;
+use hedgerow_network::swarm::{Cut, fresh_memory_address};
 
-use super::{Class, LeasePreset, Mesh, MeshError, OperatorKey};
+use super::{Class, LeasePreset, Mesh, MeshError};
 use crate::board::home::HomeError;
 
 /// The most boards of one mesh in memory.
@@ -18,21 +18,66 @@ const MEET_MAX: Duration = Duration::from_secs(60);
 /// How long a crashed board may take to release its folder.
 const FOLDER_MAX: Duration = Duration::from_secs(10);
 
-/// The boards of one mesh in this process; see [`Mesh::memory`]. When it is dropped, the data folders are
+/// The boards of one mesh in this process, for tests; see [`Meshes::builder`]. When it is dropped, the data folders are
 /// removed.
 #[derive(Debug)]
 pub struct Meshes {
     // Dropped first, so that no board writes into a folder while it is removed.
     boards: Vec<Mesh>,
     addresses: Vec<String>,
+    settings: MeshesBuilder,
+    cuts: Vec<Cut>,
     folder: Folder,
+}
+
+/// The settings of boards in memory; made by [`Meshes::builder`].
+#[derive(Debug)]
+#[must_use = "nothing happens before start()"]
+pub struct MeshesBuilder {
+    boards: Vec<Board>,
+    preset: LeasePreset,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Board {
+    is_operator: bool,
+    labels: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
 struct Folder(PathBuf);
 
-impl Meshes {
-    pub(super) async fn start(n: usize) -> Result<Self, MeshError> {
+impl MeshesBuilder {
+    /// Lets board `i` join with a ticket of [`Mesh::invite_operator`].
+    ///
+    /// # Panics
+    /// There is no such board.
+    pub fn operator(mut self, i: usize) -> Self {
+        self.boards[i].is_operator = true;
+        self
+    }
+
+    /// Gives board `i` a [label](super::Builder::label).
+    ///
+    /// # Panics
+    /// There is no such board.
+    pub fn label(mut self, i: usize, key: &str, value: &str) -> Self {
+        self.boards[i].labels.push((key.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// How long leases last on all boards. The default is [`LeasePreset::Lan`]. Tests that share a busy computer need
+    /// longer ones.
+    pub fn leases(mut self, preset: LeasePreset) -> Self {
+        self.preset = preset;
+        self
+    }
+
+    /// Starts the boards. Returns when every board sees all others.
+    ///
+    /// # Errors
+    /// The temporary folder cannot be written, or the boards do not meet within a minute.
+    pub async fn start(self) -> Result<Meshes, MeshError> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("hedgerow-memory-{}-{number}", std::process::id());
@@ -41,21 +86,62 @@ impl Meshes {
         let failed = |source| HomeError::Io { what: "make", path: path.clone(), source };
         fs::create_dir(&path).map_err(failed)?;
         let addresses: Result<Vec<_>, _> =
-            (0..n.clamp(1, BOARDS_MAX)).map(|_| fresh_memory_address()).collect();
-        let mut meshes = Self { boards: Vec::new(), addresses: addresses.map_err(failed)?, folder };
+            self.boards.iter().map(|_| fresh_memory_address()).collect();
+        let addresses = addresses.map_err(failed)?;
+        let mut meshes =
+            Meshes { boards: Vec::new(), addresses, settings: self, cuts: Vec::new(), folder };
         for i in 0..meshes.addresses.len() {
             let board = match meshes.boards.first() {
-                None => meshes.builder(i).found("memory").start().await?,
-                Some(founder) => {
-                    let ticket = founder.invite(None)?;
-                    let key = OperatorKey::read(meshes.home(0))?;
-                    meshes.builder(i).ticket(ticket).operator_key(key).start().await?
+                None => meshes.board(i).found("memory"),
+                Some(founder) if meshes.settings.boards[i].is_operator => {
+                    meshes.board(i).ticket(founder.invite_operator(None)?)
                 }
+                Some(founder) => meshes.board(i).ticket(founder.invite(None)?),
             };
-            meshes.boards.push(board);
+            meshes.boards.push(board.start().await?);
         }
         meshes.meet(meshes.boards.len()).await?;
         Ok(meshes)
+    }
+
+    pub(super) fn only_operators(self) -> Self {
+        (0..self.boards.len()).fold(self, Self::operator)
+    }
+}
+
+impl Meshes {
+    /// Prepares `n` boards of one mesh in this process (1 ≤ n ≤ 64). They use memory instead of a network, and temporary
+    /// data folders. Board 0 founds the mesh, and the others join with its tickets. As on real boards, only the founder has
+    /// an operator's key, unless you call [`operator`](MeshesBuilder::operator).
+    ///
+    /// The boards run the same code as real ones, with the same delays: it takes some seconds until a crash is noticed.
+    ///
+    /// ```no_run
+    /// # async fn example() -> anyhow::Result<()> {
+    /// let mut meshes = hedgerow::Meshes::builder(3).label(2, "sensor", "yes").start().await?;
+    /// meshes.cut(&[2]);
+    /// meshes[0].until(|members| members.up() == 2).await?;
+    /// meshes.heal();
+    /// meshes.meet(3).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn builder(n: usize) -> MeshesBuilder {
+        let boards = vec![Board::default(); n.clamp(1, BOARDS_MAX)];
+        MeshesBuilder { boards, preset: LeasePreset::Lan }
+    }
+
+    /// Cuts the network between these boards and all others, until [`heal`](Self::heal). No board is told. Call it again
+    /// for more parts. Connections to the ports of services are not cut: they use the loopback interface.
+    ///
+    /// # Panics
+    /// There is no such board.
+    pub fn cut(&mut self, boards: &[usize]) {
+        self.cuts.push(Cut::around(boards.iter().map(|i| self.boards[*i].id)));
+    }
+
+    /// Ends all cuts.
+    pub fn heal(&mut self) {
+        self.cuts.clear();
     }
 
     /// Crashes a board as a power cut does: its services stop at once, nothing is flushed, and other boards
@@ -85,9 +171,7 @@ impl Meshes {
     /// There is no such board.
     pub async fn restart(&mut self, i: usize) -> Result<(), MeshError> {
         self.crash(i);
-        let key = OperatorKey::read(self.home(0))?;
-        let builder = self.builder(i).operator_key(key).wait_for_folder(FOLDER_MAX);
-        self.boards[i] = builder.start().await?;
+        self.boards[i] = self.board(i).wait_for_folder(FOLDER_MAX).start().await?;
         Ok(())
     }
 
@@ -120,8 +204,9 @@ impl Meshes {
         self.folder.0.join(format!("board-{i}"))
     }
 
-    fn builder(&self, i: usize) -> super::Builder {
-        let builder = Mesh::builder();
+    fn board(&self, i: usize) -> super::Builder {
+        let labels = self.settings.boards[i].labels.iter();
+        let builder = labels.fold(Mesh::builder(), |board, (key, value)| board.label(key, value));
         // Otherwise a simulated crash could abort the whole test program.
         #[cfg(feature = "net")]
         let builder = builder.danger_keep_program_past_lease();
@@ -129,7 +214,7 @@ impl Meshes {
             .name(&format!("board-{i}"))
             .data_dir(self.home(i))
             .listen(&self.addresses[i])
-            .leases(LeasePreset::Lan)
+            .leases(self.settings.preset)
             .class(Class::Hi)
     }
 }

@@ -1,12 +1,15 @@
 //! The third transport, which never leaves the process: libp2p's in-memory transport, with Noise and Yamux as
 //! over TCP. It is for embedders' own tests. A node that listens on `/memory/N` uses no other transport.
 
+pub(in crate::swarm) mod cut;
+
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use libp2p::core::Transport;
 use libp2p::core::muxing::StreamMuxerBox;
+use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::transport::{
     Boxed, DialOpts, ListenerId, MemoryTransport, TransportError, TransportEvent,
 };
@@ -25,14 +28,18 @@ pub(in crate::swarm) fn is_wanted(listen: &[String]) -> bool {
 pub(in crate::swarm) fn build(
     keys: &identity::Keypair,
 ) -> Result<Boxed<(PeerId, StreamMuxerBox)>, noise::Error> {
+    let me = keys.public().to_peer_id();
     let memory = Memory { inner: MemoryTransport::new(), listeners: Vec::new() };
-    Ok(memory
+    let transport = memory
         .upgrade(Version::V1)
         .authenticate(noise::Config::new(keys)?)
         .multiplex(super::yamux_config(super::TCP_STREAMS_MAX))
-        .timeout(super::HANDSHAKE_TIMEOUT)
-        .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)))
-        .boxed())
+        .and_then(move |(peer, connection), _| async move {
+            cut::healed(me, peer).await;
+            let link = cut::Link::new(me, peer, StreamMuxerBox::new(connection));
+            Ok::<_, io::Error>((peer, StreamMuxerBox::new(link)))
+        });
+    Ok(TransportTimeout::new(transport, super::HANDSHAKE_TIMEOUT).boxed())
 }
 
 /// Corrects two faults of libp2p's transport: it keeps the numbers of dropped listeners, so that their
