@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 pub use active::{Active, Lease, Right};
 pub use hedgerow_core::interface::commit::CommitError;
-#[cfg(feature = "net")]
-pub(crate) use state::FOLDER;
 pub use state::{Checkpoint, Restored, StateError};
+#[cfg(feature = "net")]
+pub(crate) use state::{FOLDER, VERSION, VERSION_BYTES_MAX, parse_version};
 pub use tasks::perform;
 
 /// The program of a hosted service, as its specification names it.
@@ -72,8 +72,8 @@ pub trait Hosted: Send + Sync + 'static {
     /// The checkpoint is discarded, and Hedgerow tries again later.
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault>;
 
-    /// Creates the service from a checkpoint. Another board or an older version of this program may have
-    /// written it. Called on a thread that may block. Leave it out if you give
+    /// Creates the service from a checkpoint. Another board or another release of this program may have
+    /// written it; see [`Checkpoint::set_version`]. Called on a thread that may block. Leave it out if you give
     /// [`host_with`](crate::mesh::ServiceBuilder::host_with) a function for this.
     ///
     /// # Errors

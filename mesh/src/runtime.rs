@@ -25,6 +25,7 @@ mod ownership;
 mod processes;
 mod shims;
 mod state;
+mod versions;
 mod worker;
 mod workers;
 
@@ -62,6 +63,7 @@ use self::hosts::Hosts;
 pub(crate) use self::no_containers::Images;
 use self::shims::{Shims, ports_of};
 use self::state::State;
+use self::versions::Versions;
 use self::workers::Order;
 pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
@@ -83,6 +85,7 @@ pub(crate) struct Workloads {
     store_workers: StoreWorkers,
     workers: Workers,
     checks: Checks,
+    versions: Versions,
     pub(super) everywhere: Everywhere,
     drills: Arc<Drills>,
 }
@@ -145,6 +148,7 @@ impl Workloads {
             store_workers,
             workers,
             checks: Checks::default(),
+            versions: Versions::default(),
             drills,
         };
         for found in workloads.backends.shims.launcher.adopt()? {
@@ -224,6 +228,7 @@ impl Workloads {
         spec: Option<ServiceSpec>,
         swarm: &Swarm,
     ) {
+        let reads_state = self.version_check(&instance, order, spec.as_ref());
         let (job, workers) = (self.job(&instance, spec, swarm), self.workers.clone());
         let drills = self.drills.clone();
         if drills.take_doubt(&instance)
@@ -233,9 +238,9 @@ impl Workloads {
         }
         self.checks.spawn(instance.clone(), move || {
             let result = match &job {
-                Ok((backend, job)) => {
-                    backend.check(job).map(|it| it.map_err(|why| why.to_string()))
-                }
+                Ok((backend, job)) => backend
+                    .check(job)
+                    .map(|it| it.and_then(|()| reads_state()).map_err(|why| why.to_string())),
                 Err(why) => Some(Err(why.to_string())),
             };
             let Some(result) = result else { return };

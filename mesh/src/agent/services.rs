@@ -129,7 +129,12 @@ impl Services {
     /// Returns the input for the node, and whether the published ports may have changed.
     pub(super) fn on_news(&self, news: News, node: &Node, swarm: &Swarm) -> (Option<Input>, bool) {
         match news {
-            News::Input(input) => (Some(input), false),
+            News::Input(input) => {
+                if let Input::Fetched { instance, id, result: Ok(_), .. } = &input {
+                    self.workloads.on_fetched(instance, id.epoch, swarm);
+                }
+                (Some(input), false)
+            }
             News::Updates(call) => (None, call.answer(node, swarm)),
             News::Look(look) => {
                 look(self, node);

@@ -19,7 +19,9 @@ use hedgerow_core::service::spec::Engine;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
+use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::delta::Index;
+use hedgerow_replication::path::RelPath;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store, StoreConfig};
@@ -32,6 +34,7 @@ use super::capture::Tracked;
 use super::emptied::Weight;
 use super::snapshots::{LongFill, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
+use crate::hosted;
 
 /// The name of the one instance in each store.
 pub(crate) const STATES: &str = "states";
@@ -307,6 +310,16 @@ impl StoreWorker {
     /// The complete states, oldest first.
     pub(super) fn complete(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
         Ok(self.store()?.states(STATES).iter().map(|state| named(state.ckpt)).collect())
+    }
+
+    /// The version that a hosted service has given its newest state here. None if there is none, or it cannot be read.
+    pub(crate) fn hosted_version(&mut self) -> Option<u32> {
+        let store = self.store().ok()?;
+        let manifest = store.manifest(STATES, store.states(STATES).last()?.ckpt).ok()?;
+        let file = manifest.file(&RelPath::new(hosted::VERSION).ok()?)?;
+        let chunk = file.chunks(manifest.chunk_bytes).next();
+        let chunk = chunk.filter(|_| file.size <= hosted::VERSION_BYTES_MAX)?;
+        hosted::parse_version(&store.chunks(STATES).read_chunk(&chunk.id).ok()?)
     }
 
     /// When the complete states came here by the clock of that time, unix seconds, rounded up; oldest state first.

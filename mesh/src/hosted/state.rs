@@ -20,6 +20,10 @@ use serde::de::DeserializeOwned;
 
 /// The name of the state folder.
 pub(crate) const FOLDER: &str = "state";
+/// The file with the version of a state, as a decimal number. A state of version 0 has none. No blob can have this name.
+pub(crate) const VERSION: &str = ".version";
+/// No valid file with a version is longer.
+pub(crate) const VERSION_BYTES_MAX: u64 = 16;
 /// The longest name of a blob, bytes.
 const NAME_BYTES_MAX: usize = 128;
 /// The most blobs of one checkpoint.
@@ -74,6 +78,7 @@ pub struct Checkpoint {
     place: Place,
     same: BTreeSet<String>,
     written: BTreeSet<String>,
+    version: u32,
 }
 
 /// Where the blobs go.
@@ -105,7 +110,21 @@ impl Checkpoint {
             (name, Arc::from(bytes))
         });
         let blobs: BTreeMap<String, Arc<[u8]>> = blobs.collect();
-        Restored { names: blobs.keys().cloned().collect(), source: Source::Memory(blobs) }
+        let names = blobs.keys().cloned().collect();
+        Restored { names, source: Source::Memory(blobs), version: self.version }
+    }
+
+    /// Says which version of your format this state has. The default is 0. Raise it in a release whose states an older
+    /// release would read wrongly, and set the same number in every checkpoint.
+    ///
+    /// A program does not start the service from a state with a higher version than its own checkpoints have. The state
+    /// stays as it is, and the mesh looks for a board that can read it.
+    pub fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        self.version
     }
 
     /// Writes bytes. Use `put_value` for types that serde can encode.
@@ -177,11 +196,20 @@ impl Checkpoint {
     }
 
     /// Makes the checkpoint the state of the service, durably.
-    pub(crate) fn finish(self) -> Result<(), StateError> {
+    pub(crate) fn finish(mut self) -> Result<(), StateError> {
         let Place::Folder(place) = &self.place else { return Ok(()) };
         let (next, state) = (place.next(), place.folder());
         let known = Restored::open(state)?;
         let unchanged = self.written.is_empty() && self.same.iter().eq(known.names().iter());
+        let unchanged = unchanged && known.version == self.version;
+        if self.version != 0 && known.version == self.version {
+            self.same.insert(VERSION.to_owned());
+        } else if self.version != 0 {
+            let path = next.join(VERSION);
+            let text = format!("{}\n", self.version);
+            fs::write(&path, text).map_err(|error| StateError::io(&path, error))?;
+            self.written.insert(VERSION.to_owned());
+        }
         let exchange = || {
             if unchanged {
                 return Ok(());
@@ -204,7 +232,7 @@ impl Checkpoint {
     }
 
     fn at(place: Place) -> Self {
-        Self { place, same: BTreeSet::new(), written: BTreeSet::new() }
+        Self { place, same: BTreeSet::new(), written: BTreeSet::new(), version: 0 }
     }
 
     fn check(&self, name: &str) -> Result<(), StateError> {
@@ -240,6 +268,7 @@ impl Write for Growing {
 pub struct Restored {
     source: Source,
     names: Vec<String>,
+    version: u32,
 }
 
 /// Where the blobs are.
@@ -250,6 +279,12 @@ enum Source {
 }
 
 impl Restored {
+    /// The version that [`Checkpoint::set_version`] gave this state, or 0. It is never higher than the version of this
+    /// program. Convert a lower one in `restore`.
+    pub fn version(&self) -> u32 {
+        self.version
+    }
+
     /// The names of the blobs, sorted.
     pub fn names(&self) -> &[String] {
         &self.names
@@ -298,7 +333,11 @@ impl Restored {
             Err(error) => return Err(failed(error)),
         }
         names.sort_unstable();
-        Ok(Self { source: Source::Folder(folder.to_owned()), names })
+        Ok(Self {
+            source: Source::Folder(folder.to_owned()),
+            names,
+            version: read_version(folder)?,
+        })
     }
 
     fn open_blob(&self, name: &str) -> Result<Box<dyn Read + Send>, StateError> {
@@ -319,6 +358,27 @@ impl Restored {
             Source::Memory(_) => PathBuf::from(name),
         }
     }
+}
+
+fn read_version(folder: &Path) -> Result<u32, StateError> {
+    let (path, mut bytes) = (folder.join(VERSION), Vec::new());
+    let read = match fs::symlink_metadata(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        Err(error) => Err(error),
+        // Another board has written this state. A pipe would block the reader.
+        Ok(found) if !found.is_file() => Ok(0),
+        Ok(_) => {
+            File::open(&path).and_then(|file| file.take(VERSION_BYTES_MAX).read_to_end(&mut bytes))
+        }
+    };
+    read.map_err(|error| StateError::io(&path, error))?;
+    let damaged = || StateError::Value { name: VERSION.to_owned(), why: "no number".to_owned() };
+    parse_version(&bytes).ok_or_else(damaged)
+}
+
+/// The number in the file with the version.
+pub(crate) fn parse_version(bytes: &[u8]) -> Option<u32> {
+    str::from_utf8(bytes).ok()?.trim().parse().ok()
 }
 
 /// Whether a blob may have this name.
@@ -344,6 +404,7 @@ mod tests {
         let mut out = Checkpoint::in_memory();
         out.put("plain", b"bytes").unwrap();
         out.put_value("value", &7).unwrap();
+        out.set_version(3);
         let mut file = out.file("large").unwrap();
         file.write_all(b"piece by ").unwrap();
         file.write_all(b"piece").unwrap();
@@ -351,6 +412,7 @@ mod tests {
         assert!(matches!(out.put("../plain", b""), Err(StateError::Name(_))));
         let state = out.restored();
         assert_eq!(state.names(), ["large", "plain", "value"]);
+        assert_eq!(state.version(), 3);
         assert_eq!(state.read("plain").unwrap(), b"bytes");
         assert_eq!(state.value::<u32>("value").unwrap(), 7);
         let mut large = String::new();

@@ -41,6 +41,16 @@ pub(crate) enum HostError {
     Unknown { name: String },
     #[error("it cannot be restored from its state: {0}")]
     Restore(#[source] Fault),
+    #[error(
+        "its state has version {state}, and the program on this board reads only versions up to {program}: update \
+         that program. The state is kept"
+    )]
+    NewerState { state: u32, program: u32 },
+    #[error(
+        "its checkpoint has version {state}, but its first state has version {program}: call set_version(…) with the \
+         same number in every checkpoint"
+    )]
+    VersionRose { state: u32, program: u32 },
     #[error("it panicked while it was restored from its state")]
     RestorePanicked,
 }
@@ -75,6 +85,8 @@ pub(crate) struct Service {
     /// The folder with the first state, for a service that has none yet.
     first: PathBuf,
     restore: Box<Restore>,
+    /// The version of the first state, which is the highest one that this program reads.
+    pub(crate) version: u32,
     /// Whether the service says when it can be reached.
     pub(crate) says_ready: bool,
 }
@@ -112,12 +124,14 @@ impl Hosts {
         fs::create_dir_all(&folder).map_err(|error| StateError::io(&folder, error))?;
         let mut out = Checkpoint::begin(&folder)?;
         first.checkpoint(&mut out)?;
+        let version = out.version();
         out.finish()?;
         let restore = move |from: &Restored| -> Result<Arc<dyn Hosted>, Fault> {
             let service: Arc<dyn Hosted> = Arc::new(restore(from)?);
             Ok(service)
         };
-        let service = Service { first: folder.join(STATE), restore: Box::new(restore), says_ready };
+        let service =
+            Service { first: folder.join(STATE), restore: Box::new(restore), version, says_ready };
         let mut services = locked(&self.0.services);
         // A service may hold its `Mesh`, which holds this value. `crash` has cleared the map.
         if self.has_crashed() {
@@ -155,6 +169,11 @@ impl Hosts {
     pub(crate) fn hosts(&self, name: &str) -> Option<bool> {
         let hosts = locked(&self.0.services).contains_key(name);
         (hosts || self.0.opened.elapsed() > REGISTER_WAIT).then_some(hosts)
+    }
+
+    /// The service of that name, if this program has registered it.
+    pub(crate) fn registered(&self, name: &str) -> Option<Arc<Service>> {
+        locked(&self.0.services).get(name).cloned()
     }
 
     /// Whether no service is started any more.
@@ -204,11 +223,23 @@ impl Hosts {
 }
 
 impl Service {
+    /// Whether this program may start from a state of that version.
+    pub(crate) fn reads(&self, state: u32) -> Result<(), HostError> {
+        match state <= self.version {
+            true => Ok(()),
+            false => Err(HostError::NewerState { state, program: self.version }),
+        }
+    }
+
     /// Makes the service from the state in its folder. If there is none, it begins with the first state.
     pub(crate) fn begin(&self, folder: &Path) -> Result<Arc<dyn Hosted>, HostError> {
+        let found =
+            Restored::open(&folder.join(STATE)).map_err(|it| HostError::Restore(it.into()))?;
+        self.reads(found.version())?;
         let begin = || -> Result<Arc<dyn Hosted>, Fault> {
-            if Restored::open(&folder.join(STATE))?.names().is_empty() {
+            if found.names().is_empty() {
                 let mut out = Checkpoint::begin(folder)?;
+                out.set_version(self.version);
                 let first = Restored::open(&self.first)?;
                 for name in first.names() {
                     out.put(name, &first.read(name)?)?;

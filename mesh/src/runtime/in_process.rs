@@ -62,7 +62,8 @@ impl Backend for InProcess {
         let queue = state.queue(job)?;
         // Nothing freezes the service before it runs: it is launched below.
         state.prepare(job, None, || ())?;
-        let (says_ready, folder) = (service.says_ready, job.folder.clone());
+        let (says_ready, version, folder) =
+            (service.says_ready, service.version, job.folder.clone());
         let service = queue.wait(move |_| service.begin(&folder))??;
         let ports = ports_of(&job.spec).map_err(StartError::NoPort)?;
         let bound = u64::try_from(run.kill_bound.as_nanos()).unwrap_or(u64::MAX);
@@ -77,6 +78,7 @@ impl Backend for InProcess {
             folder: job.folder.clone(),
             ports: ports.clone(),
             says_ready,
+            version,
             valid_until,
             reports: thread.reports.clone(),
             wake: thread.wake.clone(),

@@ -25,7 +25,7 @@ use hedgerow_sys::clock;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::locked;
+use super::{HostError, locked};
 use crate::copies::capture::{FreezeError, Frozen};
 use crate::hosted::{BoxFuture, Checkpoint, CommitError, Fault, Hosted, Right, perform};
 
@@ -42,6 +42,8 @@ pub(crate) struct Start {
     pub(crate) ports: List<(Name, u16), PORTS_MAX>,
     /// Whether the service says when it can be reached.
     pub(crate) says_ready: bool,
+    /// The highest version of a state that this program reads.
+    pub(crate) version: u32,
     pub(crate) valid_until: u64,
     pub(crate) reports: mpsc::Sender<(Instance, Report)>,
     pub(crate) wake: Arc<OwnedFd>,
@@ -205,6 +207,11 @@ impl Live {
         let write = || -> Result<(), Fault> {
             let mut out = Checkpoint::begin(&self.start.folder)?;
             self.service.checkpoint(&mut out)?;
+            let (state, program) = (out.version(), self.start.version);
+            // No board with this release could start from such a state.
+            if state > program {
+                return Err(HostError::VersionRose { state, program }.into());
+            }
             Ok(out.finish()?)
         };
         match catch_unwind(AssertUnwindSafe(write)) {

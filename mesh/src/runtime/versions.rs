@@ -1,0 +1,71 @@
+//! Lets a standby say early that its program is too old for the state of a hosted service.
+//!
+//! The start refuses such a state in any case. But by then the service has stopped on its former board.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_network::swarm::Swarm;
+
+use super::error::StartError;
+use super::workers::locked;
+use super::{Workloads, in_process};
+use crate::copies::store_worker::StoreWorker;
+
+/// Within one epoch, the version changes only if the active restarts. So not each state needs a check.
+const CHECK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The last check of each service that this program hosts.
+#[derive(Debug, Default)]
+pub(super) struct Versions(Mutex<BTreeMap<Instance, Asked>>);
+
+#[derive(Debug)]
+struct Asked {
+    order: SpecHash,
+    spec: ServiceSpec,
+    /// The epoch of the last state that caused a check, and the time of that check.
+    fetched: Option<(Epoch, Instant)>,
+}
+
+impl Workloads {
+    /// Returns the check whether this program can read the newest state in its store. That check blocks.
+    pub(super) fn version_check(
+        &self,
+        instance: &Instance,
+        order: SpecHash,
+        spec: Option<&ServiceSpec>,
+    ) -> impl FnOnce() -> Result<(), StartError> + use<> {
+        let spec = spec.filter(|spec| in_process::is_meant(spec));
+        let service = spec.and_then(|_| self.backends.hosts.registered(&instance.service));
+        if let Some(spec) = spec.filter(|_| service.is_some()) {
+            let mut all = locked(&self.versions.0);
+            let fetched = all.get(instance).and_then(|asked| asked.fetched);
+            all.insert(instance.clone(), Asked { order, spec: spec.clone(), fetched });
+        }
+        let found = service.and_then(|it| Some((it, self.store_workers.known(instance)?)));
+        move || {
+            let Some((service, store)) = found else { return Ok(()) };
+            // A store that cannot be read is reported by the copies.
+            let version = store.wait(StoreWorker::hosted_version).ok().flatten();
+            Ok(service.reads(version.unwrap_or(0))?)
+        }
+    }
+
+    /// A state of this epoch has arrived. Repeats the check of a hosted service, since the state may have another version.
+    pub(crate) fn on_fetched(&self, instance: &Instance, epoch: Epoch, swarm: &Swarm) {
+        let mut all = locked(&self.versions.0);
+        let Some(asked) = all.get_mut(instance) else { return };
+        if asked.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_AGAIN) {
+            return;
+        }
+        asked.fetched = Some((epoch, Instant::now()));
+        let (order, spec) = (asked.order, asked.spec.clone());
+        drop(all);
+        self.check(instance.clone(), order, Some(spec), swarm);
+    }
+}
