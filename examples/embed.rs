@@ -9,8 +9,8 @@
 //! ```
 //!
 //! One board in an application. The first argument is its data folder, and the last part of the folder is the
-//! name of the board. Without a ticket it founds a mesh, with a ticket it joins one. Ctrl-C moves its
-//! services to their standbys and ends the program.
+//! name of the board. Without a ticket it founds a mesh, with a ticket it joins one. Later starts
+//! need only the folder. Ctrl-C moves its services to their standbys and ends the program.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::StreamExt;
 use hedgerow::Mesh;
-use hedgerow::mesh::{Event, LeasePreset, Observed, Ticket};
+use hedgerow::mesh::{Event, LeasePreset, MeshError, Observed, Ticket};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -27,15 +27,18 @@ async fn main() -> anyhow::Result<()> {
     let name = folder.file_name().context("which name?")?.to_string_lossy().into_owned();
     let ticket = arguments.next();
 
-    let builder = Mesh::builder().name(&name).data_dir(&folder).leases(LeasePreset::Lan);
-    let mesh = match &ticket {
-        // A board that is already a member needs no ticket, and an old ticket does no harm.
-        Some(ticket) => builder.ticket(Ticket::parse(ticket)?).start().await?,
-        None => builder.found("home").start().await?,
+    let board = || Mesh::builder().name(&name).data_dir(&folder).leases(LeasePreset::Lan);
+    let (mesh, is_founder) = match &ticket {
+        Some(ticket) => (board().ticket(Ticket::parse(ticket)?).start().await?, false),
+        None => match board().found("home").start().await {
+            // This board has joined at an earlier start, and needs no ticket any more.
+            Err(MeshError::BelongsAlready(_)) => (board().start().await?, false),
+            founded => (founded?, true),
+        },
     };
     let mut events = mesh.events();
     println!("{} is up, id {}", mesh.name(), mesh.id().short());
-    if ticket.is_none() {
+    if is_founder {
         let ticket = mesh.invite(Some(Duration::from_secs(3600)))?;
         println!("let another board in with:");
         println!("  cargo run -p hedgerow-examples --bin embed -- /tmp/second {ticket}");
