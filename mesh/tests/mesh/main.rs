@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
 mod admission;
+mod applications;
 mod copies;
 mod host;
 mod membership;
