@@ -31,7 +31,7 @@ struct Options {
     /// Founds a mesh with this name, for the first start of the first board.
     #[arg(long, value_name = "NAME", conflicts_with = "ticket")]
     found: Option<String>,
-    /// The port of the rule engine. To change it, start the board that founded the mesh with the new port.
+    /// The port of the rule engine. To change it, start a board that has an operator's key with the new port.
     #[arg(long, default_value_t = 8080)]
     port: u16,
     /// Where this board listens, as a multiaddr [default: a free port on every interface].
@@ -62,7 +62,7 @@ async fn main() -> anyhow::Result<()> {
 
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
-        // An operator has made this board leave, or its disk has failed.
+        // An operator has made this board leave, its disk has failed, or its ticket is refused.
         why = mesh.stopped() => return Err(why.into()),
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}

@@ -62,6 +62,8 @@ pub(crate) async fn host(mesh: &Mesh, port: u16) -> Result<Service, MeshError> {
 impl Hosted for Engine {
     fn checkpoint(&self, out: &mut Checkpoint) -> Result<(), Fault> {
         let kept = self.change(|kept| kept.clone());
+        // Raise this when `Kept` gains a field that an older release must not drop.
+        out.set_version(1);
         Ok(out.put_value("kept", &kept)?)
     }
 
@@ -151,7 +153,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_rule_survives_its_board_and_raises_alarms_for_all_boards() {
-        let mut meshes = Mesh::memory(3).await.unwrap();
+        let mut meshes = hedgerow::Meshes::builder(3).start().await.unwrap();
         for mesh in meshes.iter() {
             host(mesh, 0).await.unwrap();
         }
