@@ -4,6 +4,8 @@
 //! exactly one checkpoint, even after a crash. A blob that did not change keeps its file,
 //! which is then neither written nor read again.
 //!
+//! A state may come from another board, so only plain files in it are read.
+//!
 //! Tests can use states in memory. The same rules hold for them.
 
 #![cfg_attr(not(feature = "net"), allow(dead_code, reason = "only a node has folders"))]
@@ -15,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_replication::place;
+use hedgerow_sys::beneath::Folder;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -135,7 +138,9 @@ impl Checkpoint {
         self.check(name)?;
         match &mut self.place {
             Place::Folder(state) => {
-                if fs::read(state.folder().join(name)).is_ok_and(|old| old == bytes) {
+                let old =
+                    Folder::open(state.folder()).and_then(|it| it.read(name, bytes.len() as u64));
+                if old.is_ok_and(|old| old == bytes) {
                     self.same.insert(name.to_owned());
                     return Ok(());
                 }
@@ -344,12 +349,15 @@ impl Restored {
         if self.names.binary_search_by(|known| known.as_str().cmp(name)).is_err() {
             return Err(StateError::Missing(name.to_owned()));
         }
-        if let Source::Memory(blobs) = &self.source {
-            let bytes = blobs.get(name).cloned().unwrap_or_default();
-            return Ok(Box::new(io::Cursor::new(bytes)));
+        match &self.source {
+            Source::Memory(blobs) => {
+                Ok(Box::new(io::Cursor::new(blobs.get(name).cloned().unwrap_or_default())))
+            }
+            Source::Folder(folder) => {
+                let file = Folder::open(folder).and_then(|folder| folder.file(name));
+                Ok(Box::new(file.map_err(|error| StateError::io(&self.path(name), error))?))
+            }
         }
-        let path = self.path(name);
-        Ok(Box::new(File::open(&path).map_err(|error| StateError::io(&path, error))?))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -361,17 +369,10 @@ impl Restored {
 }
 
 fn read_version(folder: &Path) -> Result<u32, StateError> {
-    let (path, mut bytes) = (folder.join(VERSION), Vec::new());
-    let read = match fs::symlink_metadata(&path) {
+    let bytes = match Folder::open(folder).and_then(|it| it.read(VERSION, VERSION_BYTES_MAX)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        Err(error) => Err(error),
-        // Another board has written this state. A pipe would block the reader.
-        Ok(found) if !found.is_file() => Ok(0),
-        Ok(_) => {
-            File::open(&path).and_then(|file| file.take(VERSION_BYTES_MAX).read_to_end(&mut bytes))
-        }
+        read => read.map_err(|error| StateError::io(&folder.join(VERSION), error))?,
     };
-    read.map_err(|error| StateError::io(&path, error))?;
     let damaged = || StateError::Value { name: VERSION.to_owned(), why: "no number".to_owned() };
     parse_version(&bytes).ok_or_else(damaged)
 }
