@@ -20,6 +20,7 @@ mod pinned;
 mod remove;
 mod resolve;
 mod status;
+mod way;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -34,6 +35,7 @@ use rustix::io::Errno;
 pub use self::pinned::{Access, Pinned};
 use self::resolve::{Links, resolve};
 pub use self::status::{Kind, Status};
+pub use self::way::{Link, Way};
 
 /// A folder that no path leads out of. It stays the same folder when somebody renames it.
 ///
@@ -52,6 +54,12 @@ impl Folder {
         #[expect(clippy::disallowed_methods, reason = "the caller trusts this path")]
         let fd = rustix::fs::open(trusted, FOLDER | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Folder { fd, links: Links::Refused })
+    }
+
+    /// Opens a folder by an absolute path that had no links, such as [`Way::real`]. No part of it needs to be trusted.
+    pub fn open_real(real: impl AsRef<Path>) -> io::Result<Folder> {
+        let below = real.as_ref().strip_prefix("/").map_err(|_| Refused::Outside)?;
+        Folder::open("/")?.folder(below)
     }
 
     /// Opens the root of an image or of a container. `trusted` is as for [`Folder::open`].
@@ -336,6 +344,12 @@ impl Folder {
 impl AsFd for Folder {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
+    }
+}
+
+impl From<Folder> for OwnedFd {
+    fn from(folder: Folder) -> OwnedFd {
+        folder.fd
     }
 }
 

@@ -89,7 +89,7 @@ fn walk(top: BorrowedFd<'_>, path: &Path, links: Links, flags: OFlags) -> io::Re
 }
 
 /// The parts of a path, the last one first.
-fn steps(path: &Path) -> Vec<OsString> {
+pub(super) fn steps(path: &Path) -> Vec<OsString> {
     let parts = path.components().rev().filter(|part| *part != Component::CurDir);
     parts.map(|part| part.as_os_str().to_owned()).collect()
 }
@@ -100,4 +100,47 @@ static HAS_OPENAT2: LazyLock<bool> = LazyLock::new(|| {
 });
 
 /// As in the kernel.
-const LINKS_MAX: u32 = 40;
+pub(super) const LINKS_MAX: u32 = 40;
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::super::Folder;
+    use super::*;
+
+    #[test]
+    fn old_kernels_find_and_refuse_the_same() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = |name| scratch.path().join(name);
+        std::fs::create_dir_all(path("a/b")).unwrap();
+        std::fs::write(path("a/file"), "").unwrap();
+        for (link, target) in [("up", "../../.."), ("a/top", "/a"), ("a/in", "b"), ("ring", "ring")]
+        {
+            symlink(target, path(link)).unwrap();
+        }
+        let top = Folder::open(scratch.path()).unwrap();
+        let told = |found: io::Result<OwnedFd>| match found.and_then(Status::of) {
+            Ok(status) => Ok(status.inode),
+            Err(error) => Err(error.to_string()),
+        };
+        let names = ["a", "b", "file", "up", "top", "in", "ring", "none", ".."];
+        for path in names
+            .map(|one| names.map(|two| names.map(|it| [one, two, it].join("/"))))
+            .as_flattened()
+            .as_flattened()
+        {
+            for path in Path::new(path).ancestors().take(3) {
+                let leaves = path.iter().any(|part| part == "..");
+                for links in
+                    [Links::InRoot, Links::Refused].into_iter().take(2 - usize::from(leaves))
+                {
+                    for flags in [OFlags::PATH, OFlags::PATH | OFlags::DIRECTORY] {
+                        let new = told(resolve(top.as_fd(), path, links, flags));
+                        assert_eq!(told(walk(top.as_fd(), path, links, flags)), new, "{path:?}");
+                    }
+                }
+            }
+        }
+    }
+}

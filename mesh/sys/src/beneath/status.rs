@@ -26,6 +26,8 @@ pub enum Kind {
 pub struct Status {
     /// What it is.
     pub kind: Kind,
+    /// Whether it is the character device 0, with which an overlay hides a name.
+    pub whiteout: bool,
     /// The rights, with the bits for set-user-id, set-group-id and sticky.
     pub mode: u32,
     /// The owner.
@@ -61,7 +63,8 @@ impl Status {
 
     #[allow(clippy::unnecessary_cast, reason = "the types differ between processors")]
     fn new(stat: &Stat) -> Status {
-        let kind = match FileType::from_raw_mode(stat.st_mode) {
+        let sort = FileType::from_raw_mode(stat.st_mode);
+        let kind = match sort {
             FileType::RegularFile => Kind::File,
             FileType::Directory => Kind::Folder,
             FileType::Symlink => Kind::Link,
@@ -69,6 +72,7 @@ impl Status {
         };
         Status {
             kind,
+            whiteout: sort == FileType::CharacterDevice && stat.st_rdev == 0,
             mode: stat.st_mode & 0o7777,
             uid: stat.st_uid,
             gid: stat.st_gid,
