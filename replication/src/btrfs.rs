@@ -36,6 +36,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::beneath::{Status, Way};
 use rustix::thread::{CapabilitySet, capabilities};
 use thiserror::Error;
 
@@ -179,6 +180,23 @@ fn mkfs() -> Option<PathBuf> {
         .chain(SYSTEM_PATH.map(PathBuf::from))
         .map(|folder| folder.join(MKFS))
         .find(|program| program.is_file())
+}
+
+/// `path` with no links before its last name.
+fn real_above(path: &Path) -> Result<PathBuf, BtrfsError> {
+    let whole = std::path::absolute(path).map_err(name("look at", path))?;
+    let above = Way::of(whole.parent().unwrap_or(&whole)).map_err(name("look at", path))?;
+    Ok(above.real.join(whole.file_name().unwrap_or_default()))
+}
+
+/// Refuses what a service may have made.
+fn owned_by(found: &Status, owner: u32) -> io::Result<()> {
+    if found.uid == owner {
+        return Ok(());
+    }
+    let why =
+        format!("it belongs to user {}: remove it, or give it back to user {owner}", found.uid);
+    Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
 fn open_both_ways(path: &Path) -> io::Result<File> {

@@ -16,12 +16,16 @@
 //! If the service runs on, a file that changes while it is read is noticed by its size and times. It is read
 //! again a few times, and then listed as unsettled: its content may be a mixture.
 //!
+//! No link in the folder is followed, and only plain files are opened, also if the service swaps them meanwhile.
+//!
 //! Several names of one file stay one file. Several names of one symlink or whiteout become several.
 //!
 //! Not here: the clock (the caller says what time it is); memory images (a runtime adds them to the manifest
 //! as files keyed by address). Mount points below the folder are captured like other folders.
 //!
 //! [`Draft`]: crate::store::Draft
+
+#![warn(clippy::disallowed_methods)]
 
 mod open;
 mod read;
@@ -34,6 +38,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::beneath::Folder;
 use thiserror::Error;
 
 pub use self::open::OpenFiles;
@@ -42,6 +47,7 @@ use self::tracked::Known;
 pub use self::tracked::{Look, TrackedFolder};
 pub(crate) use self::walk::LOST_AND_FOUND;
 use crate::chunk::ChunkSink;
+use crate::cursor::{Cursor, Spot};
 use crate::hash::ManifestHash;
 use crate::manifest::{CkptId, FileBody, Layer, ManifestError, Meta, SealedManifest};
 use crate::path::{PathError, RelPath};
@@ -139,14 +145,23 @@ pub fn capture(
     options: &CaptureOptions<'_>,
     sink: &mut dyn ChunkSink,
 ) -> Result<Captured, CaptureError> {
-    let mut folder = TrackedFolder::new(root, options.page_bytes, false)?;
+    capture_in(open(root)?, options, sink)
+}
+
+/// As [`capture`], for a folder that is open.
+pub(crate) fn capture_in(
+    root: Cursor,
+    options: &CaptureOptions<'_>,
+    sink: &mut dyn ChunkSink,
+) -> Result<Captured, CaptureError> {
+    let mut folder = TrackedFolder::of(&root, options.page_bytes, false)?;
     let hints = options.previous.filter(|previous| {
         previous.hints.of == Some(previous.manifest.hash())
             && previous.manifest.page_bytes == options.page_bytes
     });
     folder.entries = hints.map(|previous| previous.hints.entries.clone()).unwrap_or_default();
     let (now_ns, full, open) = (options.now_ns, options.full, OpenFiles::none());
-    folder.look(Look { now_ns, open: &open, still: true, full }, sink)?;
+    folder.look_in(root, Look { now_ns, open: &open, still: true, full }, sink)?;
     let ancestor = options.previous.map(|previous| previous.manifest.hash());
     let manifest = folder.seal(options.ckpt, options.layer, ancestor)?;
     let (report, entries) = (folder.report, folder.entries);
@@ -159,13 +174,21 @@ pub(crate) fn capture_file(
     chunk_bytes: u32,
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<FileBody>, CaptureError> {
-    let read = read::read(path, chunk_bytes, false, sink)?;
+    let root = open(path.parent().unwrap_or(path))?;
+    let name = path.file_name().unwrap_or_default();
+    let spot = Spot { name, shown: path.to_owned(), ..root.top() };
+    let read = read::read(&spot, chunk_bytes, false, sink)?;
     Ok(read.filter(|read| read.settled).map(|read| read.body))
 }
 
 /// The metadata of a folder, as a capture sees it.
-pub(crate) fn meta_of(folder: &Path) -> Result<Meta, CaptureError> {
+pub(crate) fn meta_of(folder: &Spot<'_>) -> Result<Meta, CaptureError> {
     walk::meta_of(folder, &walk::stat(folder)?)
+}
+
+/// The caller chooses `root`, so links in that path are followed.
+fn open(root: &Path) -> Result<Cursor, CaptureError> {
+    Ok(Cursor::new(Folder::open(root).map_err(name("look at", root))?, root))
 }
 
 fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CaptureError {

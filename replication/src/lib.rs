@@ -93,6 +93,7 @@ pub mod btrfs;
 pub mod capture;
 pub mod chunk;
 mod codec;
+mod cursor;
 pub mod delta;
 mod hash;
 pub mod manifest;

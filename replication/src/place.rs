@@ -10,19 +10,24 @@
 //! | a plain one | beside it | in one step |
 //! | a link to another disk | beside the folder that the link leads to | in one step |
 //! | a mount point, or in a folder that belongs to another user | inside it | in steps (`place/inside.rs`) |
+//!
+//! The caller chooses the path of the folder, so its links are followed. No link in or beside the folder is.
+
+#![warn(clippy::disallowed_methods)]
 
 mod inside;
 
-use std::ffi::OsString;
-use std::fs::{self, File};
+use std::ffi::{OsStr, OsString};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::beneath::Folder;
 use rustix::fs::{
-    Access, AtFlags, CWD, RenameFlags, StatxAttributes, StatxFlags, XattrFlags, access,
-    renameat_with, statx,
+    Access, AtFlags, CWD, StatxAttributes, StatxFlags, XattrFlags, access, fgetxattr, fsetxattr,
+    statx,
 };
 use rustix::io::Errno;
 
@@ -77,10 +82,28 @@ impl Place {
     /// # Errors
     /// The file system refuses.
     pub fn settle(&self) -> io::Result<()> {
-        match self.inside {
-            true => inside::settle(&self.folder),
-            false => settle(&self.next, &self.folder),
+        let (above, name) = match open_above(&self.folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            opened => opened?,
+        };
+        if self.inside {
+            return inside::settle(&above.folder(name)?);
         }
+        // Anything but a folder is not ours, and must not get the name of the folder.
+        let old = old(name);
+        for name in [&*old, last(&self.next)?] {
+            if above.status(name).is_ok_and(|found| !found.is_folder()) {
+                above.remove_file(name)?;
+            }
+        }
+        settle(&self.next, &self.folder)
+    }
+
+    /// Creates the folder for the next content, which must not exist.
+    pub(crate) fn create_next(&self) -> io::Result<Folder> {
+        let (above, name) = open_above(&self.next)?;
+        above.create_folder(name, 0o700)?;
+        above.folder(name)
     }
 
     /// Puts the next content in its place, durably. Returns whether the old content is at [`Place::next`] now.
@@ -88,19 +111,24 @@ impl Place {
     /// # Errors
     /// The file system refuses. Call [`Place::settle`] before you use the folder.
     pub fn put(&self) -> io::Result<bool> {
+        let (above, name) = open_above(&self.folder)?;
         if self.inside {
-            return inside::put(&self.folder).map(|()| false);
+            return inside::put(&above.folder(name)?).map(|()| false);
         }
         let mut mark = [0; MARK_BYTES_MAX];
-        if let Ok(len) = rustix::fs::getxattr(&self.folder, MARK, mark.as_mut_slice()) {
-            rustix::fs::setxattr(&self.next, MARK, &mark[..len], XattrFlags::empty())?;
-            File::open(&self.next)?.sync_all()?;
+        if let Ok(folder) = above.folder(name).and_then(|folder| folder.open_itself())
+            && let Ok(len) = fgetxattr(folder, MARK, mark.as_mut_slice())
+        {
+            let next = above.folder(last(&self.next)?)?.open_itself()?;
+            fsetxattr(&next, MARK, &mark[..len], XattrFlags::empty())?;
+            next.sync_all()?;
         }
         put(&self.next, &self.folder)
     }
 }
 
 /// Follows `path` while it is a link. What it leads to need not exist.
+#[expect(clippy::disallowed_methods, reason = "it only looks at the path of the caller")]
 fn without_links(path: &Path) -> io::Result<PathBuf> {
     // A slash at the end would make the kernel follow the link.
     let mut path: PathBuf = path.components().collect();
@@ -114,6 +142,7 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// A disk that is mounted below `folder`. Removing the folder would empty that disk.
+#[expect(clippy::disallowed_methods, reason = "it only looks at the path of the caller")]
 pub fn mount_below(folder: &Path) -> Option<PathBuf> {
     let folder = fs::canonicalize(folder).ok()?;
     let mounts = fs::read("/proc/thread-self/mountinfo").ok()?;
@@ -140,6 +169,7 @@ pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a folder cannot be exchanged for another one.
+#[expect(clippy::disallowed_methods, reason = "it only looks at the path of the caller")]
 fn is_fixed(folder: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
     let Some(own) = device(folder) else { return false };
@@ -160,14 +190,20 @@ fn is_fixed(folder: &Path) -> bool {
 /// The file system refuses. `target` is a whole folder all the same: the old one, or the new one if only the last
 /// sync failed.
 pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
-    if fs::symlink_metadata(target).is_err() {
-        fs::rename(new, target)?;
-        return sync(target).map(|()| false);
+    let (from, new) = open_above(new)?;
+    let (folder, target) = open_above(target)?;
+    if !folder.has(target) {
+        from.rename(new, &folder, target)?;
+        return folder.sync().map(|()| false);
     }
-    match renameat_with(CWD, new, CWD, target, RenameFlags::EXCHANGE) {
-        Ok(()) => sync(target)?,
-        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => put_in_steps(new, target)?,
-        Err(error) => return Err(error.into()),
+    match from.exchange(new, &folder, target) {
+        Ok(()) => folder.sync()?,
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
+                put_in_steps((&from, new), (&folder, target))?;
+            }
+            _ => return Err(error),
+        },
     }
     Ok(true)
 }
@@ -177,48 +213,56 @@ pub fn put(new: &Path, target: &Path) -> io::Result<bool> {
 /// # Errors
 /// The file system refuses.
 pub fn settle(new: &Path, target: &Path) -> io::Result<()> {
+    let (folder, target) = match open_above(target) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
     let old = old(target);
-    if fs::symlink_metadata(&old).is_err() {
+    if !folder.has(&old) {
         return Ok(());
     }
-    if fs::symlink_metadata(target).is_err() {
-        if fs::symlink_metadata(new).is_err() {
-            fs::rename(&old, target)?;
-            return sync(target);
+    let (from, new) = open_above(new)?;
+    if !folder.has(target) {
+        if !from.has(new) {
+            folder.rename(&old, &folder, target)?;
+            return folder.sync();
         }
-        fs::rename(new, target)?;
-        sync(target)?;
+        from.rename(new, &folder, target)?;
+        folder.sync()?;
     }
-    fs::rename(&old, new)?;
-    sync(target)
+    folder.rename(&old, &from, new)?;
+    folder.sync()
 }
 
-fn put_in_steps(new: &Path, target: &Path) -> io::Result<()> {
+fn put_in_steps(
+    (from, new): (&Folder, &OsStr),
+    (folder, target): (&Folder, &OsStr),
+) -> io::Result<()> {
     let old = old(target);
-    fs::rename(target, &old)?;
-    let placed = sync(target).and_then(|()| fs::rename(new, target));
+    folder.rename(target, folder, &old)?;
+    let placed = folder.sync().and_then(|()| from.rename(new, folder, target));
     if let Err(error) = placed {
-        fs::rename(&old, target)?;
+        folder.rename(&old, folder, target)?;
         return Err(error);
     }
-    sync(target)?;
-    fs::rename(&old, new)
+    folder.sync()?;
+    folder.rename(&old, from, new)
 }
 
 /// The name of a folder that is being replaced.
-fn old(target: &Path) -> PathBuf {
-    let mut name = std::ffi::OsString::from(".replaced-");
-    name.push(target.file_name().unwrap_or_default());
-    target.with_file_name(name)
+fn old(target: &OsStr) -> OsString {
+    let mut name = OsString::from(".replaced-");
+    name.push(target);
+    name
 }
 
-/// Makes the names beside `path` durable.
-fn sync(path: &Path) -> io::Result<()> {
-    sync_folder(parent(path))
+/// The folder that holds `path`, and the name in it.
+pub(crate) fn open_above(path: &Path) -> io::Result<(Folder, &OsStr)> {
+    Ok((Folder::open(parent(path))?, last(path)?))
 }
 
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn last(path: &Path) -> io::Result<&OsStr> {
+    Ok(path.file_name().ok_or(ErrorKind::InvalidInput)?)
 }
 
 fn parent(path: &Path) -> &Path {
@@ -226,41 +270,17 @@ fn parent(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
-fn exists(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok()
-}
-
 /// Removes a file or a folder, also if folders in it are read-only. Does nothing if it is not there.
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => return fs::remove_file(path),
-    };
-    match removed {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            allow(path)?;
-            fs::remove_dir_all(path)
-        }
-        other => other,
+    match open_above(path) {
+        Ok((above, name)) => above.remove_tree(name),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
-}
-
-/// Makes every folder below `path` writable: a state may contain folders without that bit.
-fn allow(path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            allow(&entry.path())?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests own their folders")]
 mod tests {
     use super::*;
 
@@ -280,7 +300,10 @@ mod tests {
         type Put = fn(&Path, &Path) -> io::Result<()>;
         let ways: [(&str, Put); 2] = [
             ("once", |new, target| put(new, target).map(|old| assert!(old))),
-            ("steps", put_in_steps),
+            ("steps", |new, target| {
+                let ((folder, new), target) = (open_above(new)?, last(target)?);
+                put_in_steps((&folder, new), (&folder, target))
+            }),
         ];
         for (name, put) in ways {
             let (_place, new, target) = folders();
@@ -293,7 +316,7 @@ mod tests {
     fn after_a_crash_between_any_two_steps_the_new_folder_is_in_place() {
         for done in 0..=3 {
             let (_place, new, target) = folders();
-            let old = old(&target);
+            let old = target.with_file_name(old(OsStr::new("target")));
             let steps = [(&target, &old), (&new, &target), (&old, &new)];
             for (from, to) in &steps[..done] {
                 fs::rename(from, to).unwrap();
@@ -307,7 +330,7 @@ mod tests {
     #[test]
     fn without_the_new_folder_the_old_one_comes_back() {
         let (_place, new, target) = folders();
-        fs::rename(&target, old(&target)).unwrap();
+        fs::rename(&target, target.with_file_name(old(OsStr::new("target")))).unwrap();
         fs::remove_dir_all(&new).unwrap();
         settle(&new, &target).unwrap();
         assert!(target.join("target").exists());

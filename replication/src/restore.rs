@@ -6,13 +6,14 @@
 //! target is removed last.
 //!
 //! A manifest cannot make this write outside of the target. Paths were checked when the manifest was opened,
-//! every parent is a folder that this call has created, files are created exclusively, and symlinks come
-//! last.
+//! no link is followed, and files are created exclusively.
 //!
 //! Owners are set if they differ, which needs a privilege. Without it the restore fails, unless
 //! [`RestoreOptions::ignore_owners`] is set: files must not go to another user unnoticed. Not restored are:
 //! what the capture skipped, how the file system had allocated zeros, and inode times other than mtime. A
 //! runtime reads memory images from the store, not from a folder.
+
+#![warn(clippy::disallowed_methods)]
 
 mod apply;
 mod update;
@@ -24,6 +25,7 @@ use thiserror::Error;
 
 pub use self::update::update;
 use crate::chunk::ChunkSource;
+use crate::cursor::Spot;
 use crate::manifest::{Meta, SealedManifest};
 use crate::path::RelPath;
 use crate::place::{Place, mount_below, remove_tree};
@@ -110,7 +112,7 @@ pub fn restore(
     // A crash may have interrupted an earlier restore.
     place.settle().map_err(name("put in place", folder))?;
     remove_tree(next).map_err(name("clear", next))?;
-    if let Err(error) = apply::apply(state, chunks, next, options) {
+    if let Err(error) = apply::apply(state, chunks, &place, options) {
         // An error changes nothing: the next restore to this target clears it first.
         _ = remove_tree(next);
         return Err(error);
@@ -137,8 +139,8 @@ pub fn settle(target: &Path) -> io::Result<()> {
 }
 
 /// Gives an existing folder the metadata of a captured one.
-pub(crate) fn resemble(folder: &Path, meta: &Meta) -> Result<(), RestoreError> {
-    apply::set_meta(meta, folder, RestoreOptions::default())
+pub(crate) fn resemble(folder: &Spot<'_>, meta: &Meta) -> Result<(), RestoreError> {
+    apply::set_meta(meta, folder, None, RestoreOptions::default())
 }
 
 fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {

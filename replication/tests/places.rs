@@ -130,3 +130,20 @@ fn a_disk_inside_the_folder_is_never_emptied() {
     assert!(error.unwrap_err().to_string().contains("my photos"));
     assert_eq!(fs::read_to_string(photos.join("one")).unwrap(), "photo");
 }
+
+#[test]
+fn a_link_with_the_name_of_a_step_moves_no_files_of_others() {
+    if !has_own_mounts("a_link_with_the_name_of_a_step_moves_no_files_of_others") {
+        return;
+    }
+    let scratch = Scratch::new();
+    let (outside, state) = (scratch.join("outside"), scratch.join("state"));
+    mount(&state);
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("key"), "key").unwrap();
+    for step in ["next", "whole", "rising", "old"] {
+        symlink(&outside, state.join(format!(".hedgerow-{step}"))).unwrap();
+        put(&state, &[("new", b"new")]);
+        assert_eq!([files(&state), files(&outside)], [["new"], ["key"]], "{step}");
+    }
+}

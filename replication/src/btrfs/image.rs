@@ -13,7 +13,9 @@
 //! | a file without a mount | [`Image::remove`] deletes it |
 //! | a mount whose file was deleted | [`Image::open`] and [`Image::remove`] unmount it |
 
-use std::fs::{self, File};
+#![warn(clippy::disallowed_methods)]
+
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -21,12 +23,15 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, StatVfs, fallocate, statvfs};
+use hedgerow_sys::beneath::{Access, Folder};
+use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::process::geteuid;
 
 use super::loops::{Loop, lost_its_file, mounted_on};
-use super::{BtrfsError, ioctl, mkfs, name, open_both_ways};
+use super::{BtrfsError, ioctl, mkfs, name, owned_by, real_above};
+use crate::place::open_above;
 
 /// Follows the name of an image that is being made; then comes the process that makes it.
 const UNFINISHED: &str = ".new-";
@@ -65,22 +70,24 @@ impl Image {
     /// Mounts the image `file` on `folder`. Makes both if they are not there; a new image has at least `bytes`.
     /// If the image is mounted there, it is used as it is.
     ///
+    /// Neither may be a link, or belong to another user: a service may be able to change the folder above them.
+    ///
     /// Only one process may do this for an image at a time.
     ///
     /// # Errors
     /// The disk has no room, or no way to reserve it; the board cannot mount; or something else is mounted on
     /// `folder`.
     pub fn open(file: &Path, folder: &Path, bytes: u64) -> Result<Self, BtrfsError> {
-        if !file.try_exists().map_err(name("look at", file))? {
+        if open_both_ways(file).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             // The file may have been deleted by hand, and is mounted still.
             Self::close(file, folder)?;
             make(file, bytes.max(IMAGE_BYTES_MIN))?;
         }
-        fs::create_dir_all(folder).map_err(name("create", folder))?;
-        let image = Self {
-            file: fs::canonicalize(file).map_err(name("look at", file))?,
-            folder: fs::canonicalize(folder).map_err(name("look at", folder))?,
-        };
+        let image = Self { file: real_above(file)?, folder: real_above(folder)? };
+        let below_root = image.folder.strip_prefix("/").unwrap_or(folder);
+        let place = Folder::open("/")
+            .and_then(|root| root.make_folders(below_root, 0o755))
+            .map_err(name("create", folder))?;
         let content = open_both_ways(&image.file).map_err(name("open", &image.file))?;
         let mounted =
             mounted_on(&image.folder).map_err(name("find the mount of", &image.folder))?;
@@ -91,8 +98,10 @@ impl Image {
                 return Err(BtrfsError::OtherMount { path: image.folder, device });
             }
             Some(_) => {}
-            None => mount(&device.path, &image.folder, "btrfs", MountFlags::NOATIME, c"nodiscard")
-                .map_err(|error| name("mount", &image.file)(error.into()))?,
+            None => {
+                mount(&device.path, place.proc_path(), "btrfs", MountFlags::NOATIME, c"nodiscard")
+                    .map_err(|error| name("mount", &image.file)(error.into()))?
+            }
         }
         let bytes = content.metadata().map_err(name("look at", &image.file))?.len();
         if image.room()?.total < bytes {
@@ -150,7 +159,7 @@ impl Image {
     }
 
     fn fill_device(&self) -> Result<(), BtrfsError> {
-        let folder = File::open(&self.folder).map_err(name("open", &self.folder))?;
+        let folder = open_folder(&self.folder).map_err(name("open", &self.folder))?;
         ioctl::use_whole_device(&folder).map_err(name("resize", &self.file))
     }
 
@@ -161,8 +170,10 @@ impl Image {
     pub fn remove(file: &Path, folder: &Path) -> Result<(), BtrfsError> {
         Self::close(file, folder)?;
         clear(file)?;
-        gone(fs::remove_file(file)).map_err(name("remove", file))?;
-        gone(fs::remove_dir(folder)).map_err(name("remove", folder))
+        gone(open_above(file).and_then(|(above, name)| above.remove_file(name)))
+            .map_err(name("remove", file))?;
+        gone(open_above(folder).and_then(|(above, name)| above.remove_folder(name)))
+            .map_err(name("remove", folder))
     }
 
     /// Unmounts the image `file` from `folder`. Does nothing if it is not mounted there.
@@ -173,9 +184,11 @@ impl Image {
     /// # Errors
     /// A process uses the image.
     pub fn close(file: &Path, folder: &Path) -> Result<(), BtrfsError> {
-        let Ok(folder) = fs::canonicalize(folder) else { return Ok(()) };
+        let Ok(folder) = real_above(folder) else { return Ok(()) };
         let mounted = || mounted_on(&folder).map_err(name("find the mount of", &folder));
-        let device = match File::open(file) {
+        let device = match open_own(file, Access::Read) {
+            // That was never mounted.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 mounted()?.filter(|device| lost_its_file(device, file))
             }
@@ -187,7 +200,7 @@ impl Image {
         };
         let mut attempts = 0;
         while device.is_some() && mounted()? == device {
-            match unmount(&folder, UnmountFlags::empty()) {
+            match unmount(&folder, UnmountFlags::NOFOLLOW) {
                 Err(Errno::BUSY) if attempts < BUSY_ATTEMPTS => {
                     attempts += 1;
                     sleep(BUSY_PAUSE);
@@ -204,21 +217,21 @@ impl Image {
 fn make(file: &Path, bytes: u64) -> Result<(), BtrfsError> {
     clear(file)?;
     // The `mkfs.btrfs` of a process that was killed may still run: it must not write to this file.
-    let mut new = file.as_os_str().to_owned();
-    new.push(format!("{UNFINISHED}{}", std::process::id()));
-    let new = PathBuf::from(new);
-    let content = File::create_new(&new).map_err(name("create", &new))?;
+    let (folder, last) = open_above(file).map_err(name("open the folder of", file))?;
+    let mut draft = last.to_owned();
+    draft.push(format!("{UNFINISHED}{}", std::process::id()));
+    let new = file.with_file_name(&draft);
+    let content = folder.create(&draft, 0o600).map_err(name("create", &new))?;
     let made = reserve(&content, file, 0, whole(bytes))
         .and_then(|()| format(&new))
         .and_then(|()| content.sync_all().map_err(name("sync", &new)))
-        .and_then(|()| fs::rename(&new, file).map_err(name("rename", &new)));
+        .and_then(|()| folder.rename(&draft, &folder, last).map_err(name("rename", &new)));
     if made.is_err() {
         // The space is needed, perhaps by those who free some.
-        _ = fs::remove_file(&new);
+        _ = folder.remove_file(&draft);
     }
     made?;
-    let parent = above(file);
-    File::open(parent).and_then(|parent| parent.sync_all()).map_err(name("sync", parent))
+    folder.sync().map_err(name("sync", above(file)))
 }
 
 /// Metadata and data share their blocks: small images then use all their space, and a snapshot of a small change
@@ -260,20 +273,38 @@ fn whole(bytes: u64) -> u64 {
 }
 
 fn space(path: &Path) -> Result<StatVfs, BtrfsError> {
-    statvfs(path).map_err(|error| name("find the free space of", path)(error.into()))
+    let found = Folder::open(path).and_then(|folder| Ok(fstatvfs(folder)?));
+    found.map_err(name("find the free space of", path))
 }
 
 /// Removes images that were being made when their process was killed.
 fn clear(file: &Path) -> Result<(), BtrfsError> {
     let parent = above(file);
     let start = [file.file_name().unwrap_or_default().as_bytes(), UNFINISHED.as_bytes()].concat();
-    for entry in fs::read_dir(parent).map_err(name("list", parent))? {
+    let folder = Folder::open(parent).map_err(name("list", parent))?;
+    for entry in folder.list().map_err(name("list", parent))? {
         let entry = entry.map_err(name("list", parent))?;
-        if entry.file_name().as_bytes().starts_with(&start) {
-            gone(fs::remove_file(entry.path())).map_err(name("remove", &entry.path()))?;
+        if entry.as_bytes().starts_with(&start) {
+            folder.remove_tree(&entry).map_err(name("remove", &parent.join(&entry)))?;
         }
     }
     Ok(())
+}
+
+fn open_both_ways(file: &Path) -> io::Result<File> {
+    open_own(file, Access::ReadWrite)
+}
+
+/// Root must not mount a file system that a service has made.
+fn open_own(file: &Path, access: Access) -> io::Result<File> {
+    let (above, name) = open_above(file)?;
+    let file = above.pin(name)?;
+    owned_by(file.status(), geteuid().as_raw())?;
+    file.open(access)
+}
+
+fn open_folder(real: &Path) -> io::Result<File> {
+    Folder::open_real(real)?.open_itself()
 }
 
 fn above(file: &Path) -> &Path {

@@ -12,13 +12,16 @@
 //!
 //! The snapshots save time and prove nothing: the states in the [`Store`](crate::Store) are the ones that count.
 
-use std::fs::{self, File};
+#![warn(clippy::disallowed_methods)]
+
+use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use hedgerow_sys::beneath::{Folder, Status, Way};
+use rustix::process::geteuid;
 use thiserror::Error;
 
-use super::{BtrfsError, changes, name, subvolume};
+use super::{BtrfsError, changes, name, owned_by, real_above, subvolume};
 use crate::capture::{CaptureError, CaptureOptions, CaptureReport, capture, capture_changes};
 use crate::chunk::{ChunkSink, ChunkSource};
 use crate::manifest::{CkptId, ManifestBuilder, ManifestError, SealedManifest};
@@ -31,7 +34,13 @@ const NEXT: &str = ".next";
 #[derive(Debug)]
 pub struct Snapshots {
     folder: PathBuf,
+    /// Its path without links, and its owner. A service may be able to give its name to something else.
+    real: PathBuf,
+    owner: u32,
 }
+
+/// The folder of the snapshots, for one operation. It is not held longer, so that it can be unmounted.
+struct Held(Folder);
 
 /// Why a snapshot could not be made or read.
 #[derive(Debug, Error)]
@@ -57,15 +66,30 @@ impl Snapshots {
     /// # Errors
     /// The folder is not on btrfs, or the disk fails.
     pub fn open(folder: &Path) -> Result<Self, BtrfsError> {
-        let snapshots = Self { folder: folder.to_owned() };
-        subvolume::delete(&snapshots.at(NEXT))?;
+        let real = Way::of(folder).map_err(name("look at", folder))?.real;
+        let found = Folder::open_real(&real).and_then(Status::of).map_err(name("open", folder))?;
+        Self::new(folder, real, found.uid)
+    }
+
+    /// As [`Snapshots::open`], where a service can change the folder above: `folder` must be no link, and belong to the
+    /// user of this process.
+    ///
+    /// # Errors
+    /// It does not, or as for [`Snapshots::open`].
+    pub fn open_own(folder: &Path) -> Result<Self, BtrfsError> {
+        Self::new(folder, real_above(folder)?, geteuid().as_raw())
+    }
+
+    fn new(folder: &Path, real: PathBuf, owner: u32) -> Result<Self, BtrfsError> {
+        let snapshots = Self { folder: folder.to_owned(), real, owner };
+        snapshots.with(|held| held.next())?;
         Ok(snapshots)
     }
 
     /// The folder that the service writes to. It is there after [`Snapshots::begin_empty`] or
     /// [`Snapshots::begin_from`].
     pub fn live(&self) -> PathBuf {
-        self.at(LIVE)
+        self.folder.join(LIVE)
     }
 
     /// The states that are snapshots here, ascending.
@@ -73,7 +97,7 @@ impl Snapshots {
     /// # Errors
     /// The folder cannot be read.
     pub fn states(&self) -> Result<Vec<CkptId>, BtrfsError> {
-        let all = subvolume::list(&self.folder)?;
+        let all = self.with(|held| subvolume::list(&held.at("")))?;
         let mut states: Vec<CkptId> = all.iter().filter_map(|path| named(path)).collect();
         states.sort();
         Ok(states)
@@ -84,10 +108,10 @@ impl Snapshots {
     /// # Errors
     /// The disk fails or is full.
     pub fn begin_empty(&self) -> Result<(), BtrfsError> {
-        match self.live().is_dir() {
+        self.with(|held| match held.has(LIVE) {
             true => Ok(()),
-            false => subvolume::create(&self.live()),
-        }
+            false => subvolume::create(&held.at(LIVE)),
+        })
     }
 
     /// Makes the folder of the service a copy of a state, in one step. What was in it is gone.
@@ -95,15 +119,19 @@ impl Snapshots {
     /// # Errors
     /// The state is no snapshot here, or the disk fails.
     pub fn begin_from(&self, state: CkptId) -> Result<(), BtrfsError> {
-        let (next, live) = (self.next()?, self.live());
-        subvolume::writable(&self.of(state), &next)?;
-        match renameat_with(CWD, &next, CWD, &live, RenameFlags::EXCHANGE) {
-            Err(rustix::io::Errno::NOENT) => fs::rename(&next, &live),
-            other => other.map_err(Into::into),
-        }
-        .and_then(|()| File::open(&self.folder)?.sync_all())
-        .map_err(name("replace", &live))?;
-        subvolume::delete(&next)
+        self.with(|held| {
+            let (next, folder) = (held.next()?, &held.0);
+            subvolume::writable(&held.of(state), &next)?;
+            match folder.exchange(NEXT, folder, LIVE) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    folder.rename(NEXT, folder, LIVE)
+                }
+                other => other,
+            }
+            .and_then(|()| folder.sync())
+            .map_err(name("replace", &self.live()))?;
+            subvolume::delete(&next)
+        })
     }
 
     /// Makes what is in the folder of the service at this instant the state `id`. The service must stand still
@@ -112,8 +140,10 @@ impl Snapshots {
     /// # Errors
     /// The disk fails or is full.
     pub fn take(&self, id: CkptId) -> Result<(), BtrfsError> {
-        subvolume::delete(&self.of(id))?;
-        subvolume::snapshot(&self.live(), &self.of(id))
+        self.with(|held| {
+            subvolume::delete(&held.of(id))?;
+            subvolume::snapshot(&held.at(LIVE), &held.of(id))
+        })
     }
 
     /// Reads the state that `options` name, and stores the chunks that `sink` lacks. Of `before`, the last state,
@@ -127,12 +157,13 @@ impl Snapshots {
         before: Option<&SealedManifest>,
         sink: &mut dyn ChunkSink,
     ) -> Result<(SealedManifest, CaptureReport), SnapshotError> {
-        let new = self.of(options.ckpt);
+        let held = self.hold()?;
+        let new = held.of(options.ckpt);
         let usable = |before: &&SealedManifest| {
-            before.page_bytes == options.page_bytes && !options.full && self.has(before.ckpt)
+            before.page_bytes == options.page_bytes && !options.full && held.has(before.ckpt)
         };
         if let Some(before) = before.filter(usable) {
-            let changes = changes(&self.of(before.ckpt), &new)?;
+            let changes = changes(&held.of(before.ckpt), &new)?;
             return Ok(capture_changes(&new, options.ckpt, before, &changes, sink)?);
         }
         let captured = capture(&new, options, sink)?;
@@ -150,31 +181,23 @@ impl Snapshots {
         chunks: &dyn ChunkSource,
         options: RestoreOptions,
     ) -> Result<(), SnapshotError> {
-        let next = self.next()?;
-        let from = from.filter(|from| self.has(from.ckpt));
+        let held = self.hold()?;
+        let next = held.next()?;
+        let write = |from: &SealedManifest| -> Result<(), SnapshotError> {
+            subvolume::writable(&held.of(from.ckpt), &next)?;
+            Ok(update(from, to, chunks, &next, options)?)
+        };
         // A snapshot may hold what is in no state, such as a socket in a folder that is to be removed.
-        if from.is_none_or(|from| self.write(&next, from, to, chunks, options).is_err()) {
-            self.next()?;
+        if from.filter(|from| held.has(from.ckpt)).is_none_or(|from| write(from).is_err()) {
+            held.next()?;
             subvolume::create(&next)?;
             let nothing =
                 ManifestBuilder::new(CkptId::default(), to.layer, to.page_bytes).seal()?;
             update(&nothing, to, chunks, &next, options)?;
         }
-        subvolume::delete(&self.of(to.ckpt))?;
-        subvolume::snapshot(&next, &self.of(to.ckpt))?;
+        subvolume::delete(&held.of(to.ckpt))?;
+        subvolume::snapshot(&next, &held.of(to.ckpt))?;
         Ok(subvolume::delete(&next)?)
-    }
-
-    fn write(
-        &self,
-        next: &Path,
-        from: &SealedManifest,
-        to: &SealedManifest,
-        chunks: &dyn ChunkSource,
-        options: RestoreOptions,
-    ) -> Result<(), SnapshotError> {
-        subvolume::writable(&self.of(from.ckpt), next)?;
-        Ok(update(from, to, chunks, next, options)?)
     }
 
     /// Deletes all states but these.
@@ -182,12 +205,33 @@ impl Snapshots {
     /// # Errors
     /// The disk fails.
     pub fn keep(&self, states: &[CkptId]) -> Result<(), BtrfsError> {
-        let old = self.states()?.into_iter().filter(|state| !states.contains(state));
-        old.map(|state| self.of(state)).try_for_each(|path| subvolume::delete(&path))
+        let mut old = self.states()?.into_iter().filter(|state| !states.contains(state));
+        self.with(|held| old.try_for_each(|state| subvolume::delete(&held.of(state))))
     }
 
-    fn has(&self, state: CkptId) -> bool {
-        self.of(state).is_dir()
+    /// Runs `work` in the folder. Its errors name the folder as users know it.
+    fn with<T>(&self, work: impl FnOnce(&Held) -> Result<T, BtrfsError>) -> Result<T, BtrfsError> {
+        let held = self.hold()?;
+        work(&held).map_err(|mut error| {
+            if let BtrfsError::Io { path, .. } = &mut error
+                && let Ok(below) = path.strip_prefix(held.0.proc_path())
+            {
+                *path = self.folder.join(below);
+            }
+            error
+        })
+    }
+
+    fn hold(&self) -> Result<Held, BtrfsError> {
+        let held = Folder::open_real(&self.real)
+            .and_then(|folder| owned_by(&Status::of(&folder)?, self.owner).map(|()| Held(folder)));
+        held.map_err(name("open", &self.folder))
+    }
+}
+
+impl Held {
+    fn has(&self, name: impl ToString) -> bool {
+        self.0.status(name.to_string()).is_ok_and(|found| found.is_folder())
     }
 
     fn of(&self, state: CkptId) -> PathBuf {
@@ -202,7 +246,7 @@ impl Snapshots {
     }
 
     fn at(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.0.proc_path().join(name)
     }
 }
 

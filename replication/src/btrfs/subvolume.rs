@@ -6,6 +6,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::beneath::Folder;
+
 use super::{BtrfsError, ioctl, is_btrfs, name};
 
 /// The inode number of the root of every subvolume.
@@ -40,7 +42,7 @@ pub fn writable(of: &Path, path: &Path) -> Result<(), BtrfsError> {
 }
 
 fn copy(of: &Path, path: &Path, read_only: bool) -> Result<(), BtrfsError> {
-    let source = File::open(of).map_err(name("open", of))?;
+    let source = open(of).map_err(name("open", of))?;
     let (folder, last) = opened_parent(path)?;
     ioctl::snapshot(&source, &folder, last, read_only).map_err(name("create the snapshot", path))
 }
@@ -93,7 +95,7 @@ pub fn list(folder: &Path) -> Result<Vec<PathBuf>, BtrfsError> {
 /// # Errors
 /// The disk fails, or is full.
 pub fn sync(path: &Path) -> Result<(), BtrfsError> {
-    let folder = File::open(path).map_err(name("open", path))?;
+    let folder = open(path).map_err(name("open", path))?;
     rustix::fs::syncfs(&folder).map_err(|error| name("sync the disk of", path)(error.into()))
 }
 
@@ -107,7 +109,7 @@ pub fn changed_in(path: &Path) -> Result<u64, BtrfsError> {
 }
 
 pub(super) fn info(path: &Path) -> Result<ioctl::SubvolumeInfo, BtrfsError> {
-    let folder = File::open(path).map_err(name("open", path))?;
+    let folder = open(path).map_err(name("open", path))?;
     ioctl::subvolume_info(&folder).map_err(name("look at the subvolume", path))
 }
 
@@ -116,5 +118,10 @@ fn opened_parent(path: &Path) -> Result<(File, &OsStr), BtrfsError> {
         return Err(name("use", path)(io::ErrorKind::InvalidInput.into()));
     };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-    Ok((File::open(parent).map_err(name("open", parent))?, last))
+    Ok((open(parent).map_err(name("open", parent))?, last))
+}
+
+/// Opens only a folder: a pipe in its place would make the caller wait.
+pub(super) fn open(folder: &Path) -> io::Result<File> {
+    Folder::open(folder)?.open_itself()
 }

@@ -1,5 +1,7 @@
 //! The files that processes can change without a trace, as `/proc` shows them.
 
+#![allow(clippy::disallowed_methods, reason = "the kernel makes these paths")]
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};

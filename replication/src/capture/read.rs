@@ -1,17 +1,19 @@
 //! Reads one file into chunks, skips holes, and says whether the file changed meanwhile.
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::thread::available_parallelism;
 
-use rustix::fs::{OFlags, SeekFrom};
+use hedgerow_sys::beneath::{Access, Status};
+use rustix::fs::SeekFrom;
 
 use super::{CaptureError, RACY_COARSE_NS, RACY_NS, RACY_OPEN_NS, name};
 use crate::chunk::{ChunkId, ChunkSink, is_zero};
+use crate::cursor::{Spot, is_gone};
 use crate::manifest::{Extent, FileBody, put_chunk};
 
 /// Files from this size on are read by several threads while a service waits.
@@ -37,13 +39,13 @@ pub(super) struct Read {
 }
 
 impl Stat {
-    fn of(meta: &Metadata) -> Self {
-        let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
+    pub(super) fn of(status: &Status) -> Self {
+        let ns = |(seconds, ns): (i64, u32)| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
         Self {
-            inode: meta.ino(),
-            size: meta.size(),
-            mtime_ns: ns(meta.mtime(), meta.mtime_nsec()),
-            ctime_ns: ns(meta.ctime(), meta.ctime_nsec()),
+            inode: status.inode,
+            size: status.len,
+            mtime_ns: ns(status.modified),
+            ctime_ns: ns(status.changed),
         }
     }
 
@@ -62,38 +64,26 @@ impl Stat {
     }
 }
 
-/// The stat of a regular file; `None` if it is gone or something else.
-pub(super) fn stat_of(place: &Path) -> Result<Option<Stat>, CaptureError> {
-    match std::fs::symlink_metadata(place) {
-        Ok(meta) if meta.is_file() => Ok(Some(Stat::of(&meta))),
-        Ok(_) => Ok(None),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(name("look at", place)(error)),
-    }
+/// Opens a regular file. `None` if it is gone, or if something else has taken its place since it was listed.
+fn open(spot: &Spot<'_>) -> Result<Option<(File, Stat)>, CaptureError> {
+    let pinned = match spot.folder.pin(spot.name) {
+        Ok(pinned) if pinned.status().is_file() => pinned,
+        Err(error) if !is_gone(&error) => return Err(name("open", &spot.shown)(error)),
+        _ => return Ok(None),
+    };
+    let file = pinned.open(Access::Read).map_err(name("open", &spot.shown))?;
+    Ok(Some((file, Stat::of(pinned.status()))))
 }
 
 /// Reads a file once. `None` if it is gone, or no longer a regular file. `all_cores`: a service waits.
 pub(super) fn read(
-    place: &Path,
+    spot: &Spot<'_>,
     chunk_bytes: u32,
     all_cores: bool,
     sink: &mut dyn ChunkSink,
 ) -> Result<Option<Read>, CaptureError> {
-    // A fifo or a symlink may have taken the file's place since it was listed.
-    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    let file = match OpenOptions::new().read(true).custom_flags(flags).open(place) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
-            return Ok(None);
-        }
-        Err(error) => return Err(name("open", place)(error)),
-    };
-    let before = file.metadata().map_err(name("look at", place))?;
-    if !before.is_file() {
-        return Ok(None);
-    }
-    let stat = Stat::of(&before);
+    let Some((file, stat)) = open(spot)? else { return Ok(None) };
+    let place = &*spot.shown;
     let content =
         Content { place, file: &file, size: stat.size, chunk: u64::from(chunk_bytes.max(1)) };
     let mut body = FileBody { size: stat.size, extents: Vec::new() };
@@ -134,7 +124,7 @@ pub(super) fn read(
             }
         }
     }
-    let after = Stat::of(&file.metadata().map_err(name("look at", place))?);
+    let after = Stat::of(&Status::of(&file).map_err(name("look at", place))?);
     Ok(Some(Read { body, stat, settled: stat == after, read_bytes }))
 }
 
@@ -266,14 +256,15 @@ impl Data<'_> {
 /// Reads the written parts of a file that stands still. The rest is as it was `before`. Returns how many bytes were
 /// read, too.
 pub(super) fn read_written(
-    place: &Path,
+    spot: &Spot<'_>,
     before: &FileBody,
     written: &[Range<u64>],
     chunk_bytes: u32,
     sink: &mut dyn ChunkSink,
 ) -> Result<(FileBody, u64), CaptureError> {
-    let file = File::open(place).map_err(name("open", place))?;
-    let size = file.metadata().map_err(name("look at", place))?.len();
+    let place = &*spot.shown;
+    let gone = || name("open", place)(ErrorKind::NotFound.into());
+    let (file, Stat { size, .. }) = open(spot)?.ok_or_else(gone)?;
     let chunk = u64::from(chunk_bytes.max(1));
     let (content, chunks) = (Content { place, file: &file, size, chunk }, size.div_ceil(chunk));
     let mut body = FileBody { size, extents: Vec::new() };

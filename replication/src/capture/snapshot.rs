@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{CaptureError, CaptureReport, name, read, walk};
 use crate::btrfs::Changes;
 use crate::chunk::ChunkSink;
+use crate::cursor::Cursor;
 use crate::manifest::{CkptId, Entry, FileBody, Kind, ManifestBuilder, Meta, SealedManifest};
 use crate::path::RelPath;
 
@@ -32,7 +32,7 @@ pub fn capture_changes(
         _ => None,
     };
     let mut job = Job {
-        root,
+        root: super::open(root)?,
         before,
         changes,
         sink,
@@ -46,7 +46,7 @@ pub fn capture_changes(
     job.follow_moved_folders()?;
     job.look()?;
     job.name_links();
-    let own = walk::meta_of(root, &walk::stat(root)?)?;
+    let own = super::meta_of(&job.root.top())?;
     let mut builder = ManifestBuilder::new(ckpt, before.layer, before.page_bytes)
         .root(own)
         .ancestor(before.hash());
@@ -58,7 +58,7 @@ pub fn capture_changes(
 }
 
 struct Job<'a> {
-    root: &'a Path,
+    root: Cursor,
     before: &'a SealedManifest,
     changes: &'a Changes,
     sink: &'a mut dyn ChunkSink,
@@ -100,12 +100,14 @@ impl Job<'_> {
         };
         let mut folders: Vec<_> = self.changes.entries.iter().filter_map(moved).collect();
         while let Some((folder, was)) = folders.pop() {
-            let place = folder.under(self.root);
-            if !walk::stat(&place)?.is_dir() {
+            let place = self.root.shown(&folder);
+            let spot = self.root.at(&folder).map_err(name("look at", &place))?;
+            if !walk::stat(&spot)?.is_folder() {
                 continue;
             }
-            for entry in std::fs::read_dir(&place).map_err(name("list", &place))? {
-                let last = entry.map_err(name("list", &place))?.file_name();
+            let names = spot.folder.folder(spot.name).and_then(|folder| folder.list());
+            for last in names.map_err(name("list", &place))? {
+                let last = last.map_err(name("list", &place))?;
                 let path = folder.join(last.as_bytes())?;
                 if self.changes.entries.contains_key(&path) {
                     continue;
@@ -146,8 +148,8 @@ impl Job<'_> {
     fn look(&mut self) -> Result<(), CaptureError> {
         let mut bodies: BTreeMap<u64, FileBody> = BTreeMap::new();
         while let Some((path, was)) = self.to_look.pop() {
-            let place = path.under(self.root);
-            let Some(walk::Seen { meta, kind }) = walk::look(&place)? else {
+            let seen = walk::look(&mut self.root, &path)?.map(|(_, seen)| seen);
+            let Some(walk::Seen { meta, kind, status }) = seen else {
                 self.report.unsettled.push(path);
                 continue;
             };
@@ -160,7 +162,7 @@ impl Job<'_> {
                     continue;
                 }
                 walk::Sort::File { inode } => {
-                    let number = walk::stat(&place)?.ino();
+                    let number = status.inode;
                     if inode.is_some() {
                         self.twins.entry(number).or_default().insert(path.clone());
                         self.look_at_first_name(was.as_ref(), number)?;
@@ -168,7 +170,7 @@ impl Job<'_> {
                     Kind::File(match bodies.get(&number) {
                         Some(body) => body.clone(),
                         None => {
-                            let body = self.read(&place, was.as_ref(), number)?;
+                            let body = self.read(&path, was.as_ref(), number)?;
                             if inode.is_some() {
                                 bodies.insert(number, body.clone());
                             }
@@ -190,7 +192,9 @@ impl Job<'_> {
     ) -> Result<(), CaptureError> {
         let Some(was) = was.filter(|was| self.found.contains_key(*was)) else { return Ok(()) };
         let known = self.twins.get(&number).is_some_and(|names| names.contains(was));
-        if !known && walk::stat(&was.under(self.root))?.ino() == number {
+        if !known
+            && walk::look(&mut self.root, was)?.is_some_and(|(_, it)| it.status.inode == number)
+        {
             self.found.remove(was);
             self.to_look.push((was.clone(), Some(was.clone())));
         }
@@ -200,7 +204,7 @@ impl Job<'_> {
     /// The content of a file: as before, but for what was written.
     fn read(
         &mut self,
-        place: &Path,
+        path: &RelPath,
         was: Option<&RelPath>,
         number: u64,
     ) -> Result<FileBody, CaptureError> {
@@ -219,8 +223,10 @@ impl Job<'_> {
         };
         let nothing = FileBody::default();
         let before = body.unwrap_or(&nothing);
+        let place = self.root.shown(path);
+        let spot = self.root.at(path).map_err(name("open", &place))?;
         let (body, read_bytes) =
-            read::read_written(place, before, written, self.before.chunk_bytes, self.sink)?;
+            read::read_written(&spot, before, written, self.before.chunk_bytes, self.sink)?;
         self.report.read_bytes += read_bytes;
         Ok(body)
     }

@@ -18,16 +18,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use hedgerow_sys::beneath::Folder;
 
 use super::open::OpenFiles;
 use super::read::{self, Read, Stat};
 use super::watch::{Changes, Watch};
 use super::{CaptureError, CaptureReport, name, walk};
 use crate::chunk::{ChunkSink, chunk_bytes_for};
+use crate::cursor::{Cursor, Spot, is_gone};
 use crate::hash::ManifestHash;
 use crate::manifest::{
     CkptId, FileBody, Kind, Layer, ManifestBuilder, ManifestError, Meta, SealedManifest,
@@ -57,6 +58,7 @@ pub struct Look<'a> {
 /// A folder, and all that is known about it.
 #[derive(Debug)]
 pub struct TrackedFolder {
+    /// It has no links. The folder is open only during a look, so that its disk can be unmounted.
     root: PathBuf,
     /// Device and inode of the root: a disk may be mounted there.
     place: (u64, u64),
@@ -113,15 +115,33 @@ impl TrackedFolder {
     /// # Errors
     /// The folder cannot be looked at.
     pub fn new(root: &Path, page_bytes: u32, watched: bool) -> Result<Self, CaptureError> {
-        let root = fs::canonicalize(root).map_err(name("look at", root))?;
-        let stat = walk::stat(&root)?;
+        #[expect(clippy::disallowed_methods, reason = "the caller chooses this path")]
+        let real = fs::canonicalize(root).map_err(name("look at", root))?;
+        Self::without_links(&real, page_bytes, watched)
+    }
+
+    /// As [`TrackedFolder::new`], for an absolute path in which no link is followed.
+    ///
+    /// # Errors
+    /// The folder cannot be looked at, or the path has a link.
+    pub fn without_links(
+        real: &Path,
+        page_bytes: u32,
+        watched: bool,
+    ) -> Result<Self, CaptureError> {
+        Self::of(&open(real)?, page_bytes, watched)
+    }
+
+    pub(super) fn of(root: &Cursor, page_bytes: u32, watched: bool) -> Result<Self, CaptureError> {
+        let top = root.top();
+        let stat = walk::stat(&top)?;
         Ok(Self {
-            place: (stat.dev(), stat.ino()),
+            place: (stat.device, stat.inode),
             watch: None,
             watched,
-            times_tell: times_tell(&root),
-            own: walk::meta_of(&root, &stat)?,
-            root,
+            times_tell: times_tell(top.folder),
+            own: walk::meta_of(&top, &stat)?,
+            root: top.shown,
             page_bytes,
             chunk_bytes: chunk_bytes_for(page_bytes),
             entries: BTreeMap::new(),
@@ -134,6 +154,7 @@ impl TrackedFolder {
     }
 
     /// Whether this is still the path of the folder: a link on the way may have changed.
+    #[expect(clippy::disallowed_methods, reason = "nothing is opened")]
     pub fn is_at(&self, root: &Path) -> bool {
         fs::canonicalize(root).is_ok_and(|root| root == self.root)
     }
@@ -143,19 +164,28 @@ impl TrackedFolder {
     /// # Errors
     /// A file cannot be read, or the sink refuses. Call [`TrackedFolder::doubt`] then.
     pub fn look(&mut self, look: Look<'_>, sink: &mut dyn ChunkSink) -> Result<(), CaptureError> {
+        self.look_in(open(&self.root)?, look, sink)
+    }
+
+    pub(super) fn look_in(
+        &mut self,
+        root: Cursor,
+        look: Look<'_>,
+        sink: &mut dyn ChunkSink,
+    ) -> Result<(), CaptureError> {
         self.report = CaptureReport::default();
         let changes = self.watch.as_mut().map_or(Changes::Unknown, Watch::take);
         let were_open = std::mem::replace(&mut self.open, look.open.clone());
-        let stat = walk::stat(&self.root)?;
-        let own = walk::meta_of(&self.root, &stat)?;
+        let stat = walk::stat(&root.top())?;
+        let own = walk::meta_of(&root.top(), &stat)?;
         self.changed |= own != self.own;
         self.own = own;
         // The watch is still on the former folder.
-        let is_other = std::mem::replace(&mut self.place, (stat.dev(), stat.ino())) != self.place;
+        let is_other = std::mem::replace(&mut self.place, (stat.device, stat.inode)) != self.place;
         if std::mem::take(&mut self.doubted) {
             self.read_again_what_is_missing(sink);
         }
-        let mut job = Job { look, sink, twins: BTreeMap::new() };
+        let mut job = Job { root, look, sink, twins: BTreeMap::new() };
         let (folders, mut paths) = match changes {
             Changes::Known { folders, paths, written } if !is_other => {
                 self.distrust(&written);
@@ -308,26 +338,28 @@ impl TrackedFolder {
         };
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
-            let place =
-                folder.as_ref().map_or_else(|| self.root.clone(), |path| path.under(&self.root));
+            let place = folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
+            let spot = match job.root.enter(folder.as_ref()) {
+                // It has just vanished, and its own folder reports that.
+                Err(error) if is_gone(&error) => continue,
+                other => other.map_err(name("list", &place))?,
+            };
             // Changes that come after this line are reported, and those before it are seen.
-            if self.watch.as_mut().is_some_and(|watch| !watch.add(&place, folder.clone())) {
+            if self.watch.as_mut().is_some_and(|watch| !watch.add(spot.folder, folder.clone())) {
                 (self.watch, self.watched) = (None, false);
             }
-            if let Some(folder) = &folder
-                && let Ok(Some(walk::Seen { meta, .. })) = walk::look(&place)
-                && let Some(known) = self.entries.get_mut(folder)
+            if let Some(known) = folder.as_ref().and_then(|folder| self.entries.get_mut(folder))
+                && let Ok(meta) = super::meta_of(&spot)
             {
                 self.changed |= known.meta != meta;
                 known.meta = meta;
             }
-            let listed = match fs::read_dir(&place) {
-                // It has just vanished, and its own folder reports that.
+            let listed = match spot.folder.list() {
                 Err(error) if folder.is_some() && is_gone(&error) => continue,
                 other => other.map_err(name("list", &place))?,
             };
             for entry in listed {
-                let entry = entry.map_err(name("list", &place))?.file_name();
+                let entry = entry.map_err(name("list", &place))?;
                 let path = match &folder {
                     Some(folder) => folder.join(entry.as_bytes())?,
                     None => RelPath::new(entry.as_bytes())?,
@@ -379,8 +411,8 @@ impl TrackedFolder {
         if !path.parent().is_none_or(is_folder) {
             return Ok(None);
         }
-        let place = path.under(&self.root);
-        let Some(walk::Seen { meta, kind }) = walk::look(&place)? else { return Ok(None) };
+        let Some((spot, seen)) = walk::look(&mut job.root, path)? else { return Ok(None) };
+        let walk::Seen { meta, kind, status } = seen;
         let kind = match kind {
             walk::Sort::Folder => Kind::Folder,
             walk::Sort::Symlink(text) => Kind::Symlink(text),
@@ -393,7 +425,9 @@ impl TrackedFolder {
                 let other = twin.and_then(|twin| self.entries.get(job.twins.get(&twin)?));
                 let file = match other {
                     Some(other) => Some(other.clone()),
-                    None => self.file(path, &place, known, job)?,
+                    None => {
+                        self.file(path, (&spot, Stat::of(&status)), known, job.look, job.sink)?
+                    }
                 };
                 job.twins.extend(twin.map(|twin| (twin, path.clone())));
                 return Ok(file.map(|file| Known { meta, twin, ..file }));
@@ -406,11 +440,11 @@ impl TrackedFolder {
     fn file(
         &mut self,
         path: &RelPath,
-        place: &Path,
+        (spot, seen): (&Spot<'_>, Stat),
         known: Option<&Known>,
-        job: &mut Job<'_, '_>,
+        Look { now_ns, open, still, full }: Look<'_>,
+        sink: &mut dyn ChunkSink,
     ) -> Result<Option<Known>, CaptureError> {
-        let Look { now_ns, open, still, full } = job.look;
         let mut busy = false;
         let mut before: Option<FileBody> = None;
         if let Some(known) = known
@@ -419,8 +453,8 @@ impl TrackedFolder {
             let unchanged = known.provable
                 && (self.times_tell || self.watch.is_none())
                 && known.stat.as_ref().is_some_and(|stat| !open.are_mapped(stat.inode))
-                && read::stat_of(place)? == known.stat
-                && body.chunks(self.chunk_bytes).all(|at| job.sink.holds(&at.id));
+                && known.stat == Some(seen)
+                && body.chunks(self.chunk_bytes).all(|at| sink.holds(&at.id));
             if unchanged && !full {
                 return Ok(Some(Known { busy: false, ..known.clone() }));
             }
@@ -436,7 +470,7 @@ impl TrackedFolder {
         }
         let attempts = if still { READ_ATTEMPTS } else { 1 };
         for attempt in 1..=attempts {
-            let Some(read) = read::read(place, self.chunk_bytes, still, job.sink)? else { break };
+            let Some(read) = read::read(spot, self.chunk_bytes, still, sink)? else { break };
             let Read { body, stat, settled, read_bytes } = read;
             self.report.read_bytes += read_bytes;
             if !settled && attempt < attempts {
@@ -469,24 +503,25 @@ impl TrackedFolder {
 }
 
 struct Job<'a, 's> {
+    root: Cursor,
     look: Look<'a>,
     sink: &'s mut dyn ChunkSink,
     /// Files with several names that this look has seen.
     twins: BTreeMap<(u64, u64), RelPath>,
 }
 
-fn is_gone(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+fn open(real: &Path) -> Result<Cursor, CaptureError> {
+    Ok(Cursor::new(Folder::open_real(real).map_err(name("look at", real))?, real))
 }
 
 /// Whether the file system at `root` changes the times of a file when a mapping of it is first written to.
-fn times_tell(root: &Path) -> bool {
+fn times_tell(root: &Folder) -> bool {
     const EXT4: u64 = 0xEF53;
     const XFS: u64 = 0x5846_5342;
     const BTRFS: u64 = 0x9123_683E;
     const F2FS: u64 = 0xF2F5_2010;
     const UBIFS: u64 = 0x2405_1905;
     const BCACHEFS: u64 = 0xCA45_1A4E;
-    let kind = rustix::fs::statfs(root).map(|found| found.f_type as u64 & 0xFFFF_FFFF);
+    let kind = rustix::fs::fstatfs(root).map(|found| found.f_type as u64 & 0xFFFF_FFFF);
     kind.is_ok_and(|kind| [EXT4, XFS, BTRFS, F2FS, UBIFS, BCACHEFS].contains(&kind))
 }

@@ -1,14 +1,15 @@
 //! One entry of a folder: its kind and its metadata. Symlinks are never followed.
 
-use std::fs::{self, Metadata};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
+use hedgerow_sys::beneath::{Kind, Status};
+
 use super::{CaptureError, name};
+use crate::cursor::{Cursor, Spot, is_gone};
 use crate::manifest::{Meta, XATTR_BYTES_MAX, XATTRS_MAX, Xattr};
-use crate::path::Blob;
+use crate::path::{Blob, RelPath};
 use crate::place::MARK;
 
 /// Attributes that belong to a state: the user's own, file capabilities, access lists, and
@@ -23,6 +24,7 @@ const XATTR_LIST_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Seen {
     pub(super) meta: Meta,
     pub(super) kind: Sort,
+    pub(super) status: Status,
 }
 
 pub(super) enum Sort {
@@ -36,43 +38,48 @@ pub(super) enum Sort {
     Special,
 }
 
-/// The entry at `place`; `None` if it has vanished.
-pub(super) fn look(place: &Path) -> Result<Option<Seen>, CaptureError> {
-    let stat = match fs::symlink_metadata(place) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        other => other.map_err(name("look at", place))?,
+/// The entry at `path`, and its place; `None` if it has vanished.
+pub(super) fn look<'a>(
+    root: &'a mut Cursor,
+    path: &'a RelPath,
+) -> Result<Option<(Spot<'a>, Seen)>, CaptureError> {
+    let shown = root.shown(path);
+    let (status, spot) = match root.at(path).and_then(|spot| Ok((spot.status()?, spot))) {
+        Err(error) if is_gone(&error) => return Ok(None),
+        other => other.map_err(name("look at", &shown))?,
     };
-    let sort = stat.file_type();
-    let kind = if sort.is_file() {
-        Sort::File { inode: (stat.nlink() > 1).then(|| (stat.dev(), stat.ino())) }
-    } else if sort.is_dir() {
-        Sort::Folder
-    } else if sort.is_symlink() {
-        let text = fs::read_link(place).map_err(name("read link", place))?;
-        Sort::Symlink(Blob(text.into_os_string().into_vec()))
-    } else if sort.is_char_device() && stat.rdev() == 0 {
-        Sort::Whiteout
-    } else {
-        Sort::Special
+    let kind = match status.kind {
+        Kind::File => {
+            Sort::File { inode: (status.names > 1).then_some((status.device, status.inode)) }
+        }
+        Kind::Folder => Sort::Folder,
+        Kind::Link => {
+            let text = spot.folder.read_link(spot.name).map_err(name("read link", &shown))?;
+            Sort::Symlink(Blob(text.into_os_string().into_vec()))
+        }
+        _ if status.whiteout => Sort::Whiteout,
+        _ => Sort::Special,
     };
-    Ok(Some(Seen { meta: meta_of(place, &stat)?, kind }))
+    let meta = meta_of(&spot, &status)?;
+    Ok(Some((spot, Seen { meta, kind, status })))
 }
 
-pub(super) fn stat(place: &Path) -> Result<Metadata, CaptureError> {
-    fs::symlink_metadata(place).map_err(name("look at", place))
+pub(super) fn stat(spot: &Spot<'_>) -> Result<Status, CaptureError> {
+    spot.status().map_err(name("look at", &spot.shown))
 }
 
-pub(super) fn meta_of(place: &Path, stat: &Metadata) -> Result<Meta, CaptureError> {
-    let seconds = stat.mtime().saturating_mul(1_000_000_000);
+pub(super) fn meta_of(spot: &Spot<'_>, status: &Status) -> Result<Meta, CaptureError> {
+    let (seconds, ns) = status.modified;
     Ok(Meta {
-        mode: stat.mode() & 0o7777,
-        uid: stat.uid(),
-        gid: stat.gid(),
-        mtime_ns: seconds.saturating_add(stat.mtime_nsec()),
-        xattrs: xattrs(place).map_err(name("read the attributes of", place))?,
+        mode: status.mode,
+        uid: status.uid,
+        gid: status.gid,
+        mtime_ns: seconds.saturating_mul(1_000_000_000).saturating_add(ns.into()),
+        xattrs: xattrs(&spot.proc_path()).map_err(name("read the attributes of", &spot.shown))?,
     })
 }
 
+#[expect(clippy::disallowed_methods, reason = "one name in a held folder, which is not followed")]
 fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
     let mut all = Vec::new();
     let list = match sized(XATTR_LIST_BYTES_MAX, |into| rustix::fs::llistxattr(place, into)) {

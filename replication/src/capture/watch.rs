@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 
+use hedgerow_sys::beneath::Folder;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
@@ -47,7 +47,7 @@ impl Watch {
     }
 
     /// Watches a folder, but not the folders in it. False if the system has no room for more.
-    pub(super) fn add(&mut self, place: &Path, folder: Option<RelPath>) -> bool {
+    pub(super) fn add(&mut self, place: &Folder, folder: Option<RelPath>) -> bool {
         let flags = WatchFlags::MODIFY
             | WatchFlags::ATTRIB
             | WatchFlags::CLOSE_WRITE
@@ -56,17 +56,9 @@ impl Watch {
             | WatchFlags::MOVE
             | WatchFlags::DELETE_SELF
             | WatchFlags::MOVE_SELF
-            | WatchFlags::ONLYDIR
-            | WatchFlags::DONT_FOLLOW;
-        match inotify::add_watch(&self.queue, place, flags) {
-            Ok(number) => {
-                self.folders.insert(number, folder);
-                true
-            }
-            // It vanished, and its own folder reports that.
-            Err(Errno::NOENT | Errno::NOTDIR) => folder.is_some(),
-            Err(_) => false,
-        }
+            | WatchFlags::ONLYDIR;
+        let added = inotify::add_watch(&self.queue, place.proc_path(), flags);
+        added.map(|number| self.folders.insert(number, folder)).is_ok()
     }
 
     /// Everything that was reported since the last call.

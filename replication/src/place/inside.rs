@@ -11,13 +11,13 @@
 //!
 //! Each file moves by a rename, so at every moment it is in exactly one of these folders.
 
-use std::fs::{self, Permissions};
+use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 
-use super::{exists, remove_tree, sync_folder};
+use hedgerow_sys::beneath::Folder;
+
 use crate::capture::{LOST_AND_FOUND, meta_of};
+use crate::cursor::Spot;
 use crate::restore::resemble;
 
 /// The folder for the next content.
@@ -29,75 +29,88 @@ const OLD: &str = ".hedgerow-old";
 const STAY: [&str; 5] = [NEXT, WHOLE, RISING, OLD, LOST_AND_FOUND];
 
 /// Replaces the content of `folder` by that of `NEXT`, which must be durable.
-pub(super) fn put(folder: &Path) -> io::Result<()> {
-    fs::rename(folder.join(NEXT), folder.join(WHOLE))?;
-    sync_folder(folder)?;
+pub(super) fn put(folder: &Folder) -> io::Result<()> {
+    folder.rename(NEXT, folder, WHOLE)?;
+    folder.sync()?;
     settle(folder)
 }
 
 /// Finishes a replacement that a crash has interrupted, or forgets it if the next content was not whole.
-pub(super) fn settle(folder: &Path) -> io::Result<()> {
-    let [next, whole, rising, old] = [NEXT, WHOLE, RISING, OLD].map(|name| folder.join(name));
-    if exists(&whole) {
-        match fs::create_dir(&old) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
+pub(super) fn settle(folder: &Folder) -> io::Result<()> {
+    // The service can use these names, too. Anything but a folder is not ours.
+    for name in [WHOLE, RISING, OLD] {
+        if folder.status(name).is_ok_and(|found| !found.is_folder()) {
+            folder.remove_file(name)?;
         }
-        move_all(folder, &old)?;
-        fs::rename(&whole, &rising)?;
-        sync_folder(folder)?;
     }
-    if exists(&rising) {
-        make_writable(&rising)?;
+    if folder.has(WHOLE) {
+        move_all(folder, &folder.make_folders(OLD, 0o700)?)?;
+        folder.rename(WHOLE, folder, RISING)?;
+        folder.sync()?;
+    }
+    if folder.has(RISING) {
+        make_writable(folder, OsStr::new(RISING))?;
+        let rising = folder.folder(RISING)?;
         move_all(&rising, folder)?;
         // Some disks have no owners or modes, and the folder may belong to another user. Then it stays as its
         // user made it.
-        if let Ok(meta) = meta_of(&rising) {
-            let _ = resemble(folder, &meta);
+        let itself = |folder| Spot { folder, name: OsStr::new(""), shown: RISING.into() };
+        if let Ok(meta) = meta_of(&itself(&rising)) {
+            let _ = resemble(&itself(folder), &meta);
         }
-        remove_tree(&rising)?;
-        sync_folder(folder)?;
+        folder.remove_tree(RISING)?;
+        folder.sync()?;
     }
-    remove_tree(&next)?;
-    remove_tree(&old)
+    folder.remove_tree(NEXT)?;
+    folder.remove_tree(OLD)
 }
 
 /// Moves everything in `from` to `to`, durably.
-fn move_all(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name();
+fn move_all(from: &Folder, to: &Folder) -> io::Result<()> {
+    for name in from.list()? {
+        let name = name?;
         if STAY.iter().all(|stays| name != **stays) {
-            shift(&from.join(&name), &to.join(&name))?;
+            shift(from, to, &name)?;
         }
     }
-    sync_folder(to)?;
-    sync_folder(from)
+    to.sync()?;
+    from.sync()
 }
 
 /// Renames a file or a folder. To get another parent, a folder must be writable, unless root moves it.
-fn shift(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
+fn shift(from: &Folder, to: &Folder, name: &OsStr) -> io::Result<()> {
+    match from.rename(name, to, name) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            let mode = make_writable(from)?;
-            fs::rename(from, to)?;
-            fs::set_permissions(to, mode)
+            let mode = make_writable(from, name)?;
+            from.rename(name, to, name)?;
+            to.set_mode(name, mode)
         }
         other => other,
     }
 }
 
-/// Returns the permissions that the folder had.
-fn make_writable(folder: &Path) -> io::Result<Permissions> {
-    let had = fs::symlink_metadata(folder)?.permissions();
-    if had.mode() & 0o700 != 0o700 {
-        fs::set_permissions(folder, Permissions::from_mode(had.mode() | 0o700))?;
+/// Returns the mode that the folder had.
+fn make_writable(above: &Folder, name: &OsStr) -> io::Result<u32> {
+    let folder = above.pin(name)?;
+    let had = folder.status().mode;
+    if had & 0o700 != 0o700 {
+        folder.set_mode(had | 0o700)?;
     }
     Ok(had)
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests own their folders")]
 mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
+
     use super::*;
+
+    fn open(folder: &Path) -> Folder {
+        Folder::open(folder).unwrap()
+    }
 
     /// A folder with the old file, and the next content in a folder of this name.
     fn folder(next: &str) -> tempfile::TempDir {
@@ -129,11 +142,11 @@ mod tests {
         };
         let all_set_aside: Crash = |folder| {
             fs::create_dir(folder.join(OLD)).unwrap();
-            move_all(folder, &folder.join(OLD)).unwrap();
+            move_all(&open(folder), &open(&folder.join(OLD))).unwrap();
         };
         let risen: Crash = |folder| {
             fs::create_dir(folder.join(OLD)).unwrap();
-            move_all(folder, &folder.join(OLD)).unwrap();
+            move_all(&open(folder), &open(&folder.join(OLD))).unwrap();
             fs::rename(folder.join(RISING).join("both"), folder.join("both")).unwrap();
         };
         let crashes: [(&str, Crash, &str); 6] = [
@@ -148,8 +161,8 @@ mod tests {
             let scratch = folder(next);
             let folder = scratch.path();
             crash(folder);
-            settle(folder).unwrap();
-            settle(folder).unwrap();
+            settle(&open(folder)).unwrap();
+            settle(&open(folder)).unwrap();
             assert_eq!(fs::read_to_string(folder.join("both")).unwrap(), expected, "step {step}");
             let left = if expected == "old" { "old" } else { "sub" };
             assert_eq!(names(folder), ["both", LOST_AND_FOUND, left], "step {step}");

@@ -3,87 +3,105 @@
 //! Some file systems keep neither owners nor modes nor attributes, such as exFAT: the options of the mount
 //! decide about them. A state gets there without them, and a hard link gets there as a second file.
 
-use std::fs::{self, File, OpenOptions};
+use std::ffi::OsStr;
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::fs::{FileExt, PermissionsExt, fchown};
 
+use hedgerow_sys::beneath::Status;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
 use super::{RestoreError, RestoreOptions, name};
 use crate::chunk::ChunkSource;
+use crate::cursor::{Cursor, Spot};
 use crate::manifest::{ChunkAt, Entry, FileBody, Kind, Meta, SealedManifest};
+use crate::path::RelPath;
+use crate::place::Place;
 
+/// Writes the next content of `place`.
 pub(super) fn apply(
     state: &SealedManifest,
     chunks: &dyn ChunkSource,
-    root: &Path,
+    place: &Place,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let mut folder = fs::DirBuilder::new();
-    folder.mode(0o700);
-    folder.create(root).map_err(name("create", root))?;
+    let top = place.create_next().map_err(name("create", place.next()))?;
+    let mut root = Cursor::new(top.try_clone().map_err(name("open", place.next()))?, place.next());
     for entry in &state.entries {
-        let place = entry.path.under(root);
-        match &entry.kind {
-            Kind::Folder => folder.create(&place).map_err(name("create", &place))?,
-            Kind::File(body) => {
-                let file = write_file(entry, body, state.chunk_bytes, chunks, &place)?;
-                set_meta(&entry.meta, &place, options)?;
-                file.sync_all().map_err(name("sync", &place))?;
+        let spot = at(&mut root, &entry.path)?;
+        let file = match &entry.kind {
+            Kind::Folder => {
+                spot.folder.create_folder(spot.name, 0o700).map_err(name("create", &spot.shown))?;
+                continue;
             }
-            Kind::HardLink(target) => {
-                let target = target.under(root);
-                if fs::hard_link(&target, &place).is_err() {
-                    fs::copy(&target, &place).map_err(name("link", &place))?;
-                    set_meta(&entry.meta, &place, options)?;
-                    File::open(&place)
-                        .and_then(|file| file.sync_all())
-                        .map_err(name("sync", &place))?;
+            Kind::File(body) => write_file(entry, body, state.chunk_bytes, chunks, &spot)?,
+            Kind::HardLink(first) => {
+                let first = OsStr::from_bytes(first.as_bytes());
+                if top.hard_link(first, spot.folder, spot.name).is_ok() {
+                    continue;
                 }
+                let copy = spot
+                    .folder
+                    .create(spot.name, 0o600)
+                    .and_then(|mut copy| io::copy(&mut top.file(first)?, &mut copy).map(|_| copy));
+                copy.map_err(name("link", &spot.shown))?
             }
-            Kind::Symlink(_) | Kind::Whiteout => {}
-        }
-    }
-    // Symlinks come last, when nothing more is written through any path.
-    for entry in &state.entries {
-        write_special(entry, root, options)?;
+            Kind::Symlink(_) | Kind::Whiteout => {
+                write_special(entry, &spot, options)?;
+                continue;
+            }
+        };
+        set_meta(&entry.meta, &spot, Some(&file), options)?;
+        file.sync_all().map_err(name("sync", &spot.shown))?;
     }
     // Innermost folders first: making a folder read-only and setting its time must be its last changes.
     for entry in state.entries.iter().rev().filter(|entry| entry.kind == Kind::Folder) {
-        finish_folder(&entry.meta, &entry.path.under(root), options)?;
+        let shown = root.shown(&entry.path);
+        let folder = root.enter(Some(&entry.path)).map_err(name("open", &shown))?;
+        finish_folder(&entry.meta, &folder, options)?;
     }
-    finish_folder(&state.root, root, options)
+    finish_folder(&state.root, &root.top(), options)
+}
+
+pub(super) fn at<'a>(root: &'a mut Cursor, path: &'a RelPath) -> Result<Spot<'a>, RestoreError> {
+    let shown = root.shown(path);
+    root.at(path).map_err(name("open the folder of", &shown))
 }
 
 /// Sets a folder's metadata and makes it and its names durable.
-fn finish_folder(meta: &Meta, place: &Path, options: RestoreOptions) -> Result<(), RestoreError> {
+fn finish_folder(
+    meta: &Meta,
+    spot: &Spot<'_>,
+    options: RestoreOptions,
+) -> Result<(), RestoreError> {
     // The folder is opened first, since its mode may forbid that later.
-    let folder = File::open(place).map_err(name("open", place))?;
-    set_meta(meta, place, options)?;
-    folder.sync_all().map_err(name("sync", place))
+    let folder = spot.folder.open_itself().map_err(name("open", &spot.shown))?;
+    set_meta(meta, spot, Some(&folder), options)?;
+    folder.sync_all().map_err(name("sync", &spot.shown))
 }
 
 pub(super) fn write_special(
     entry: &Entry,
-    root: &Path,
+    spot: &Spot<'_>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let place = entry.path.under(root);
-    match &entry.kind {
+    let made = match &entry.kind {
         Kind::Symlink(text) => {
-            std::os::unix::fs::symlink(std::ffi::OsStr::from_bytes(&text.0), &place)
-                .map_err(|error| if keeps_modes(root) { error } else { io::Error::other(NO_LINKS) })
-                .map_err(name("create", &place))?;
+            let folder =
+                Spot { folder: spot.folder, name: OsStr::new(""), shown: spot.shown.clone() };
+            spot.folder.symlink(OsStr::from_bytes(&text.0), spot.name).map_err(|error| {
+                if keeps_modes(&folder) { error } else { io::Error::other(NO_LINKS) }
+            })
         }
         Kind::Whiteout => {
-            rustix::fs::mknodat(CWD, &place, FileType::CharacterDevice, Mode::empty(), 0)
-                .map_err(|error| name("create", &place)(error.into()))?;
+            rustix::fs::mknodat(spot.folder, spot.name, FileType::CharacterDevice, Mode::empty(), 0)
+                .map_err(Into::into)
         }
         Kind::File(_) | Kind::Folder | Kind::HardLink(_) => return Ok(()),
-    }
-    set_meta(&entry.meta, &place, options)
+    };
+    made.map_err(name("create", &spot.shown))?;
+    set_meta(&entry.meta, spot, None, options)
 }
 
 pub(super) fn write_file(
@@ -91,14 +109,10 @@ pub(super) fn write_file(
     body: &FileBody,
     chunk_bytes: u32,
     chunks: &dyn ChunkSource,
-    place: &Path,
+    spot: &Spot<'_>,
 ) -> Result<File, RestoreError> {
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(place)
-        .map_err(name("create", place))?;
+    let place = &spot.shown;
+    let file = spot.folder.create(spot.name, 0o600).map_err(name("create", place))?;
     file.set_len(body.size).map_err(name("size", place))?;
     for at in body.chunks(chunk_bytes) {
         let bytes = read_chunk(&at, entry, chunks)?;
@@ -124,32 +138,38 @@ pub(super) fn read_chunk(
     }
 }
 
+/// `open` is the file or folder at `spot`, if the caller has it open: that saves system calls.
 pub(super) fn set_meta(
     meta: &Meta,
-    place: &Path,
+    spot: &Spot<'_>,
+    open: Option<&File>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
-    let now = fs::symlink_metadata(place).map_err(name("look at", place))?;
-    // The mode of a link would be the one of its target.
-    let unless_kept = |error| match now.is_symlink() || keeps_modes(place) {
+    let place = &spot.shown;
+    let now = open.map_or_else(|| spot.status(), Status::of).map_err(name("look at", place))?;
+    // A link has no mode.
+    let unless_kept = |error| match now.is_link() || keeps_modes(spot) {
         true => Err(error),
         false => Ok(()),
     };
-    let owner = (meta.uid, meta.gid);
-    if !options.ignore_owners && (now.uid(), now.gid()) != owner {
-        std::os::unix::fs::lchown(place, Some(meta.uid), Some(meta.gid))
+    if !options.ignore_owners && (now.uid, now.gid) != (meta.uid, meta.gid) {
+        let (uid, gid) = (Some(meta.uid), Some(meta.gid));
+        open.map_or_else(|| spot.folder.set_owner(spot.name, uid, gid), |it| fchown(it, uid, gid))
             .or_else(unless_kept)
             .map_err(name("change the owner of", place))?;
     }
-    if !now.is_symlink() {
+    if !now.is_link() {
         // This comes after the owner, since changing the owner clears setuid and file capabilities.
-        fs::set_permissions(place, fs::Permissions::from_mode(meta.mode))
-            .or_else(unless_kept)
-            .map_err(name("change the mode of", place))?;
+        let set = match open {
+            Some(file) => file.set_permissions(Permissions::from_mode(meta.mode)),
+            None => spot.folder.set_mode(spot.name, meta.mode),
+        };
+        set.or_else(unless_kept).map_err(name("change the mode of", place))?;
     }
     for xattr in &meta.xattrs {
         let (key, value) = (xattr.name.0.as_slice(), &xattr.value.0);
-        rustix::fs::lsetxattr(place, key, value, XattrFlags::empty())
+        #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
+        rustix::fs::lsetxattr(spot.proc_path(), key, value, XattrFlags::empty())
             .or_else(|error| unless_kept(error.into()))
             .map_err(name("set an attribute of", place))?;
     }
@@ -158,15 +178,18 @@ pub(super) fn set_meta(
         tv_nsec: meta.mtime_ns.rem_euclid(1_000_000_000) as _,
     };
     let times = Timestamps { last_access: time, last_modification: time };
-    rustix::fs::utimensat(CWD, place, &times, AtFlags::SYMLINK_NOFOLLOW)
-        .map_err(|error| name("set the time of", place)(error.into()))
+    let set = match open {
+        Some(file) => rustix::fs::futimens(file, &times),
+        None => rustix::fs::utimensat(CWD, spot.proc_path(), &times, AtFlags::SYMLINK_NOFOLLOW),
+    };
+    set.map_err(|error| name("set the time of", place)(error.into()))
 }
 
-/// Whether the file system keeps the modes of files. If it does, `place` has another mode afterwards.
-fn keeps_modes(place: &Path) -> bool {
+/// Whether the file system keeps the modes of files. If it does, `spot` has another mode afterwards.
+fn keeps_modes(spot: &Spot<'_>) -> bool {
     // exFAT and its like accept such a change, and ignore it.
-    fs::set_permissions(place, fs::Permissions::from_mode(UNUSUAL_MODE)).is_err()
-        || fs::metadata(place).is_ok_and(|meta| meta.mode() & 0o777 == UNUSUAL_MODE)
+    spot.folder.set_mode(spot.name, UNUSUAL_MODE).is_err()
+        || spot.status().is_ok_and(|status| status.mode & 0o777 == UNUSUAL_MODE)
 }
 
 /// A mode that no mount option gives to all files.

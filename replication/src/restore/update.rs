@@ -3,14 +3,18 @@
 //! This is not atomic, and nothing is synced: use it for a copy that nobody reads yet, such as a writable snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use hedgerow_sys::beneath::{Access, Folder};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{RestoreError, RestoreOptions, apply, name};
 use crate::chunk::ChunkSource;
+use crate::cursor::{Cursor, Spot};
 use crate::manifest::{Entry, FileBody, Kind, Meta, SealedManifest};
 use crate::path::RelPath;
 
@@ -25,36 +29,28 @@ pub fn update(
     folder: &Path,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
+    let top = Folder::open(folder).map_err(name("open", folder))?;
+    let mut root = Cursor::new(top.try_clone().map_err(name("open", folder))?, folder);
     let staying = staying(from, to);
     // Folders whose metadata must be set again, since an entry in them came or went. `None` is the root.
     let mut touched = BTreeSet::from([None]);
     for entry in from.entries.iter().rev().filter(|entry| !staying.contains_key(&entry.path)) {
-        let place = entry.path.under(folder);
+        let spot = apply::at(&mut root, &entry.path)?;
         let removed = match entry.kind {
-            Kind::Folder => fs::remove_dir(&place),
-            _ => fs::remove_file(&place),
+            Kind::Folder => spot.folder.remove_folder(spot.name),
+            _ => spot.folder.remove_file(spot.name),
         };
-        removed.map_err(name("remove", &place))?;
+        removed.map_err(name("remove", &spot.shown))?;
         touched.insert(entry.path.parent());
     }
     for entry in &to.entries {
-        let place = entry.path.under(folder);
+        let spot = apply::at(&mut root, &entry.path)?;
         let Some(before) = staying.get(&entry.path) else {
             touched.insert(entry.path.parent());
-            match &entry.kind {
-                Kind::Folder => {
-                    fs::create_dir(&place).map_err(name("create", &place))?;
-                    touched.insert(Some(entry.path.clone()));
-                }
-                Kind::File(body) => {
-                    apply::write_file(entry, body, to.chunk_bytes, chunks, &place)?;
-                    apply::set_meta(&entry.meta, &place, options)?;
-                }
-                Kind::HardLink(first) => {
-                    fs::hard_link(first.under(folder), &place).map_err(name("link", &place))?;
-                }
-                Kind::Symlink(_) | Kind::Whiteout => apply::write_special(entry, folder, options)?,
+            if entry.kind == Kind::Folder {
+                touched.insert(Some(entry.path.clone()));
             }
+            create(entry, (&top, &spot), to.chunk_bytes, chunks, options)?;
             continue;
         };
         if *before == entry {
@@ -66,27 +62,54 @@ pub fn update(
                 continue;
             }
             (Kind::File(old), Kind::File(new)) if old != new => {
-                let file = OpenOptions::new().write(true).open(&place);
-                let file = file.map_err(name("open", &place))?;
-                let change =
-                    Change { file: &file, place: &place, entry, chunk_bytes: to.chunk_bytes };
+                let place = &spot.shown;
+                let file = spot.folder.pin(spot.name).and_then(|file| file.open(Access::Write));
+                let file = file.map_err(name("open", place))?;
+                let change = Change { file: &file, place, entry, chunk_bytes: to.chunk_bytes };
                 change.write(old, new, chunks)?;
             }
             _ => {}
         }
-        change_meta(&before.meta, &entry.meta, &place, options)?;
+        change_meta(&before.meta, &entry.meta, &spot, options)?;
     }
     // Innermost folders first: a change in a folder changes its time.
     for path in touched.iter().rev() {
-        let place = path.as_ref().map_or_else(|| folder.to_owned(), |path| path.under(folder));
         let of = |state: &SealedManifest| match path {
             Some(path) => state.entry(path).map(|entry| entry.meta.clone()),
             None => Some(state.root.clone()),
         };
-        let Some(meta) = of(to).filter(|_| place.is_dir()) else { continue };
-        change_meta(&of(from).unwrap_or_default(), &meta, &place, options)?;
+        let is_folder = |path| to.entry(path).is_some_and(|entry| entry.kind == Kind::Folder);
+        let Some(meta) = of(to).filter(|_| path.as_ref().is_none_or(is_folder)) else { continue };
+        let spot = match path {
+            Some(path) => apply::at(&mut root, path)?,
+            None => root.top(),
+        };
+        change_meta(&of(from).unwrap_or_default(), &meta, &spot, options)?;
     }
     Ok(())
+}
+
+/// Creates an entry at `spot`, below `top`. A folder gets its metadata later.
+fn create(
+    entry: &Entry,
+    (top, spot): (&Folder, &Spot<'_>),
+    chunk_bytes: u32,
+    chunks: &dyn ChunkSource,
+    options: RestoreOptions,
+) -> Result<(), RestoreError> {
+    match &entry.kind {
+        Kind::Folder => {
+            spot.folder.create_folder(spot.name, 0o700).map_err(name("create", &spot.shown))
+        }
+        Kind::File(body) => {
+            let file = apply::write_file(entry, body, chunk_bytes, chunks, spot)?;
+            apply::set_meta(&entry.meta, spot, Some(&file), options)
+        }
+        Kind::HardLink(first) => top
+            .hard_link(OsStr::from_bytes(first.as_bytes()), spot.folder, spot.name)
+            .map_err(name("link", &spot.shown)),
+        Kind::Symlink(_) | Kind::Whiteout => apply::write_special(entry, spot, options),
+    }
 }
 
 /// The entries of `from` that need not be removed, because at most their content or metadata differ in `to`.
@@ -126,16 +149,20 @@ fn names(state: &SealedManifest) -> BTreeMap<&RelPath, Vec<&RelPath>> {
 fn change_meta(
     old: &Meta,
     new: &Meta,
-    place: &Path,
+    spot: &Spot<'_>,
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     for xattr in &old.xattrs {
         if !new.xattrs.iter().any(|kept| kept.name == xattr.name) {
-            rustix::fs::lremovexattr(place, xattr.name.0.as_slice())
-                .map_err(|error| name("remove an attribute of", place)(error.into()))?;
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "one name in a held folder, not followed"
+            )]
+            rustix::fs::lremovexattr(spot.proc_path(), xattr.name.0.as_slice())
+                .map_err(|error| name("remove an attribute of", &spot.shown)(error.into()))?;
         }
     }
-    apply::set_meta(new, place, options)
+    apply::set_meta(new, spot, None, options)
 }
 
 /// A file whose content differs.
