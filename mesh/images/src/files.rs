@@ -2,13 +2,15 @@
 //!
 //! The part is a tar archive, compressed with zstd. It keeps owners, modes, times and links. The same files give the same digest.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::collections::HashMap;
-use std::fs::{self, File, Metadata};
+use std::fs;
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use hedgerow_sys::beneath::{self, Kind, Status};
+use rustix::fs::FileType;
 use tar::{Builder, EntryType, Header};
 
 use crate::room::Room;
@@ -29,26 +31,32 @@ pub struct Packed {
 }
 
 pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
-    let top = fs::canonicalize(path).map_err(ImageError::disk("read", path))?;
-    if fs::canonicalize(&folder.path).is_ok_and(|store| store.starts_with(&top)) {
+    #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
+    let [top, store] = [path, &folder.path].map(fs::canonicalize);
+    let top = top.map_err(ImageError::disk("read", path))?;
+    if store.is_ok_and(|store| store.starts_with(&top)) {
         return Err(ImageError::HoldsTheStore(top));
     }
-    let entries = list(&top)?;
-    Room::of(&folder.path, entries.iter().map(|(_, meta)| meta.blocks() * 512).sum())?;
+    // A program may swap anything below `top` meanwhile, so no further link is followed.
+    let root = beneath::Folder::open("/").map_err(ImageError::disk("read", path))?;
+    let entries = list(&root, &top)?;
+    let is_folder = entries.first().is_some_and(|(_, top)| top.is_folder());
+    Room::of(&folder.path, entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
     let temporary = folder.temporary();
     let mut file = temporary.file()?;
     let unwritten = || ImageError::disk::<io::Error>("write", &temporary.0);
     let mut archive = Builder::new(zstd::Encoder::new(&file, 1).map_err(unwritten())?);
     let mut names = HashMap::new();
     let appended = entries.iter().try_for_each(|(entry, meta)| {
-        let name = match top.is_dir() {
+        let name = match is_folder {
             true => Path::new(".").join(entry.strip_prefix(&top).unwrap_or(entry)),
             false => path.file_name().unwrap_or_default().into(),
         };
-        append(&mut archive, &mut names, entry, meta, name).map_err(ImageError::disk("copy", entry))
+        append(&mut archive, &mut names, (&root, entry), meta, name)
+            .map_err(ImageError::disk("copy", entry))
     });
     // The files of a database fit together only if they are of one moment.
-    if let Some((entry, _)) = entries.iter().find(|(entry, meta)| has_changed(entry, meta)) {
+    if let Some((entry, _)) = entries.iter().find(|(entry, meta)| has_changed(&root, entry, meta)) {
         return Err(ImageError::Changing(entry.clone()));
     }
     appended?;
@@ -60,17 +68,18 @@ pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
 }
 
 /// `top` and all files, folders and links below it. Sockets, pipes and devices hold no data.
-fn list(top: &Path) -> Result<Vec<(PathBuf, Metadata)>, ImageError> {
+fn list(root: &beneath::Folder, top: &Path) -> Result<Vec<(PathBuf, Status)>, ImageError> {
     let (mut entries, mut waiting, mut bytes) = (Vec::new(), vec![top.to_owned()], 0);
     while let Some(path) = waiting.pop() {
-        let meta = fs::symlink_metadata(&path).map_err(ImageError::disk("read", &path))?;
-        if meta.is_dir() {
-            for entry in fs::read_dir(&path).map_err(ImageError::disk("read", &path))? {
-                waiting.push(entry.map_err(ImageError::disk("read", &path))?.path());
+        let meta = root.status(below(&path)).map_err(ImageError::disk("read", &path))?;
+        if meta.is_folder() {
+            let names = root.folder(below(&path)).and_then(|folder| folder.list());
+            for name in names.map_err(ImageError::disk("read", &path))? {
+                waiting.push(path.join(name.map_err(ImageError::disk("read", &path))?));
             }
         }
-        if meta.is_dir() || meta.is_file() || meta.is_symlink() {
-            bytes += meta.len();
+        if meta.kind != Kind::Special {
+            bytes += meta.len;
             entries.push((path, meta));
         }
         if entries.len() > ENTRIES_MAX || bytes > GIGABYTES_MAX * 1_000_000_000 {
@@ -86,33 +95,53 @@ fn list(top: &Path) -> Result<Vec<(PathBuf, Metadata)>, ImageError> {
 fn append(
     archive: &mut Builder<impl Write>,
     names: &mut HashMap<(u64, u64), PathBuf>,
-    path: &Path,
-    meta: &Metadata,
+    (root, path): (&beneath::Folder, &Path),
+    meta: &Status,
     name: PathBuf,
 ) -> io::Result<()> {
-    let mut header = Header::new_gnu();
-    header.set_metadata(meta);
-    if meta.is_dir() {
+    let mut header = header_of(meta)?;
+    if meta.is_folder() {
         return archive.append_data(&mut header, name, io::empty());
     }
-    if meta.is_symlink() {
-        return archive.append_link(&mut header, name, fs::read_link(path)?);
+    if meta.is_link() {
+        return archive.append_link(&mut header, name, root.read_link(below(path))?);
     }
-    if meta.nlink() > 1 {
-        let first = names.entry((meta.dev(), meta.ino())).or_insert_with(|| name.clone());
+    if meta.names > 1 {
+        let first = names.entry((meta.device, meta.inode)).or_insert_with(|| name.clone());
         if *first != name {
             header.set_entry_type(EntryType::Link);
             header.set_size(0);
             return archive.append_link(&mut header, name, first);
         }
     }
-    // A program may have put a link or a pipe in the place of the file.
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
-    archive.append_data(&mut header, name, file.take(meta.len()))
+    archive.append_data(&mut header, name, root.file(below(path))?.take(meta.len))
 }
 
-fn has_changed(path: &Path, listed: &Metadata) -> bool {
-    let stamp = |meta: &Metadata| (meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec());
-    !fs::symlink_metadata(path).is_ok_and(|now| stamp(&now) == stamp(listed))
+/// The same bytes as `Header::set_metadata` writes: they are a part of the digest.
+fn header_of(meta: &Status) -> io::Result<Header> {
+    let (entry, sort, len) = match meta.kind {
+        Kind::Folder => (EntryType::Directory, FileType::Directory, 0),
+        Kind::Link => (EntryType::Symlink, FileType::Symlink, 0),
+        _ => (EntryType::Regular, FileType::RegularFile, meta.len),
+    };
+    let mut header = Header::new_gnu();
+    header.set_entry_type(entry);
+    header.set_size(len);
+    header.set_mode(sort.as_raw_mode() | meta.mode);
+    header.set_mtime(meta.modified.0.cast_unsigned());
+    header.set_uid(meta.uid.into());
+    header.set_gid(meta.gid.into());
+    header.set_device_major(0)?;
+    header.set_device_minor(0)?;
+    Ok(header)
+}
+
+fn has_changed(root: &beneath::Folder, path: &Path, listed: &Status) -> bool {
+    let stamp = |meta: &Status| (meta.inode, meta.len, meta.changed);
+    !root.status(below(path)).is_ok_and(|now| stamp(&now) == stamp(listed))
+}
+
+/// An absolute path, as seen from the root.
+fn below(path: &Path) -> &Path {
+    path.strip_prefix("/").unwrap_or(path)
 }

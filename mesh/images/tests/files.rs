@@ -10,6 +10,7 @@ use std::os::unix::net::UnixListener;
 
 use common::{Folder, Parts};
 use hedgerow_images::{ImageError, Store};
+use rustix::fs::inotify;
 
 #[test]
 fn another_board_gets_the_files_with_their_modes_and_links() {
@@ -55,4 +56,30 @@ fn files_that_a_program_writes_are_refused() {
     }
     let error = packing.join().unwrap().expect("a change is noticed");
     assert!(error.to_string().contains("journal changed"), "{error}");
+}
+
+#[test]
+fn a_folder_that_is_swapped_for_a_link_meanwhile_brings_no_other_files() {
+    use rustix::fs::{CWD, FileType, Mode, RenameFlags, mknodat, renameat_with};
+    let home = Folder::new("swapped");
+    let (from, outside) = (home.0.join("from"), home.0.join("outside"));
+    common::write(&from, &["deep/folder/file", "deep/file"].map(|it| (it.to_owned(), vec![1])));
+    common::write(&outside, &[("secret".to_owned(), vec![2]), ("file".to_owned(), vec![2])]);
+    let at = |name: &str| from.join("deep").join(name);
+    symlink(&outside, at("link")).unwrap();
+    mknodat(CWD, at("pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    let reads = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
+    inotify::add_watch(&reads, &outside, inotify::WatchFlags::ACCESS).unwrap();
+    let store = Store::open(&home.0.join("store")).unwrap();
+    std::thread::scope(|scope| {
+        let packer = scope.spawn(|| (0..300).for_each(|_| drop(store.pack_files(&from))));
+        for (one, other) in [("folder", "link"), ("file", "pipe")].iter().cycle() {
+            renameat_with(CWD, at(one), CWD, at(other), RenameFlags::EXCHANGE).unwrap();
+            if packer.is_finished() {
+                break;
+            }
+        }
+    });
+    assert_eq!(rustix::io::ioctl_fionread(&reads).unwrap(), 0, "something outside was read");
+    store.pack_files(&from).unwrap();
 }
