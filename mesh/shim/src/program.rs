@@ -7,6 +7,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use hedgerow_sys::beneath::Way;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +99,7 @@ fn find(
             return Ok(());
         };
         return match along(path, folder, Path::new(command)) {
+            Some(found) if is_behind_own_link(&found, folder) => Ok(()),
             Some(_) => without_fault(command, folder, Some(path)),
             None => {
                 Err(ProgramError::NotInPath { command: command.to_owned(), path: path.to_owned() })
@@ -113,7 +115,17 @@ fn find(
         folder: (!command.starts_with('/')).then(|| folder.to_owned()),
         source,
     })?;
+    if is_behind_own_link(&folder.join(command), folder) {
+        return Ok(());
+    }
     without_fault(command, folder, path)
+}
+
+/// Whether a link in the service's folder leads to `program`. The agent sees more than the service, so it does not read
+/// such a file. The start does, in the view of the service.
+fn is_behind_own_link(program: &Path, folder: &Path) -> bool {
+    let (Ok(way), Ok(own)) = (Way::of(program), Way::of(folder)) else { return true };
+    way.links.iter().any(|link| link.path.starts_with(&own.real))
 }
 
 /// Checks that the program is no script without an interpreter. `path` is as for [`find`].

@@ -3,13 +3,15 @@
 //! The system looks for the interpreter that the first line names. If that is missing, the system says "No
 //! such file" of the script, and `env` says it only in the service's output.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use hedgerow_core::words::shell;
+use hedgerow_sys::beneath::{Folder, Way};
 
 /// So much of a script does the system read to find its interpreter.
 const HEAD_BYTES: u64 = 256;
@@ -19,13 +21,19 @@ const HEAD_BYTES: u64 = 256;
 /// `is_program` says whether there is a program of that name along the `PATH` of the service.
 pub(super) fn fault(path: &Path, is_program: impl Fn(&Path) -> bool) -> Option<String> {
     let mut head = Vec::new();
-    File::open(path).ok()?.take(HEAD_BYTES).read_to_end(&mut head).ok()?;
+    let root = Folder::open_root("/").ok()?;
+    // The service may have put a pipe in the place of its program.
+    root.file(std::path::absolute(path).ok()?)
+        .ok()?
+        .take(HEAD_BYTES)
+        .read_to_end(&mut head)
+        .ok()?;
     let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
     // A carriage return is a part of the last word for the system.
     let mut words = line.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
     let interpreter = Path::new(OsStr::from_bytes(words.next()?));
     let named = match (words.next(), words.next()) {
-        _ if !interpreter.exists() => interpreter,
+        _ if !Way::of(interpreter).is_ok_and(|way| root.has(way.real)) => interpreter,
         // `env` looks for the program itself. With an option or a variable, it may do something else.
         (Some(word), None) if interpreter.ends_with("env") && !word.contains(&b'=') => {
             let program = Path::new(OsStr::from_bytes(word));
@@ -51,6 +59,7 @@ pub(super) fn fault(path: &Path, is_program: impl Fn(&Path) -> bool) -> Option<S
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests own their folders")]
 mod tests {
     use std::fs;
 

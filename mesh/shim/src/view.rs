@@ -4,18 +4,18 @@
 //! list of secrets can be incomplete, and absolute paths keep their meaning. This happens in the service's
 //! mount namespace: the agent and its captures see the whole folder.
 
-use std::fs::{self, DirBuilder, File};
+#![warn(clippy::disallowed_methods)]
+
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use hedgerow_sys::files::IMAGES;
-use rustix::fs::{CWD, Mode, OFlags, StatVfsMountFlags, openat, statvfs};
+use hedgerow_sys::beneath::{Folder, Link, Pinned, Way};
+use hedgerow_sys::files::{IMAGES, READ_ONLY, RESERVED};
+use rustix::fs::{StatVfsMountFlags, fstatvfs};
 use rustix::mount::{
     MountFlags, UnmountFlags, mount, mount_bind_recursive, mount_remount, unmount,
 };
-use rustix::process::umask;
 use serde::{Deserialize, Serialize};
 
 use super::instance::{DataFolder, Files};
@@ -30,9 +30,10 @@ pub const RUNS_CONTAINERS: &str = "shim-containers";
 pub(crate) struct View {
     /// They exist, their paths have no links, and none is inside another one.
     hidden: Vec<PathBuf>,
+    /// These paths have no links either.
     shown: Vec<PathBuf>,
-    /// Shown too, but the service cannot change it.
-    read_only: Option<PathBuf>,
+    /// Shown too, but the service cannot change them.
+    read_only: Vec<PathBuf>,
     /// Links and their targets. They cannot lead to what is hidden.
     links: Vec<(PathBuf, PathBuf)>,
 }
@@ -40,44 +41,85 @@ pub(crate) struct View {
 impl View {
     /// Hides a folder that every board has, to find out whether that works.
     pub(crate) fn trial() -> Self {
-        Self { hidden: vec![std::env::temp_dir()], ..Self::default() }
+        Self { hidden: vec![real(&std::env::temp_dir())], ..Self::default() }
     }
 
     /// What a service with this folder and command sees.
     pub(crate) fn of(data: &DataFolder, folder: &Path, files: &Files, argv: &[String]) -> Self {
         let home = real(&data.path);
-        let own: Vec<PathBuf> = data.own.iter().map(|name| real(&home.join(name))).collect();
+        let top = Folder::open_real(&home);
+        let names = top.as_ref().ok().and_then(|top| top.list().ok());
+        let (reserved, names): (Vec<_>, Vec<_>) = names
+            .into_iter()
+            .flatten()
+            .flatten()
+            .partition(|name| name.as_bytes().starts_with(RESERVED.as_bytes()));
+        let own = data.own.iter().map(Path::new).chain(reserved.iter().map(Path::new));
+        let own: Vec<PathBuf> = own.map(|name| real(&home.join(name))).collect();
         let mut hidden = own.clone();
         hidden.push(home.clone());
-        hidden.retain(|folder| folder.is_dir());
+        hidden.retain(|folder| Folder::open_real(folder).is_ok());
         hidden.sort();
         hidden.dedup_by(|inner, outer| inner.starts_with(outer));
+        let read_only = READ_ONLY.iter().map(|name| home.join(name)).chain([files.lease()]);
         let mut view = Self {
             hidden,
-            shown: vec![folder.to_owned(), files.control()],
-            // There is none before the start.
-            read_only: Some(files.lease()).filter(|lease| lease.exists()),
+            shown: Vec::new(),
+            read_only: read_only.map(|path| real(&path)).collect(),
             links: Vec::new(),
         };
+        view.show(folder);
+        view.show(&files.control());
         if argv.get(1).is_some_and(|word| word == RUNS_CONTAINERS) {
-            view.shown.push(home.join(IMAGES));
+            view.show(&home.join(IMAGES));
         }
-        for entry in fs::read_dir(&home).into_iter().flatten().flatten() {
-            let path = entry.path();
-            if let Ok(target) = fs::read_link(&path) {
+        for name in names {
+            let (Ok(top), path) = (&top, home.join(&name)) else { break };
+            if let Ok(target) = top.read_link(&name) {
                 view.links.push((path, target));
-            } else if path.is_dir() {
+            } else if top.folder(&name).is_ok() && !view.read_only.contains(&path) {
                 // Services may need programs and libraries there.
                 if !own.iter().any(|own| path.starts_with(own) || own.starts_with(&path)) {
                     view.shown.push(path);
                 }
             }
         }
-        // Any other file may be a copy of a key. These are the last ones, since a folder that is shown may have
-        // them already.
-        let named = argv.iter().map(|word| real(&folder.join(word)));
-        view.shown.extend(named.filter(|path| path.is_file() && is_open_to_all(path)));
+        view.show_named(argv, &real(folder), &home, &own);
+        // A folder comes before what is in it.
+        view.shown.sort();
+        view.read_only.sort();
         view
+    }
+
+    /// Shows a path that no service can change. The links on its way come along, so it keeps its meaning.
+    fn show(&mut self, trusted: &Path) {
+        let Ok(way) = Way::of(trusted) else { return };
+        self.links.extend(way.links.into_iter().filter_map(with_text));
+        self.shown.push(way.real);
+    }
+
+    /// Shows the files that a command names. Any other file may be a copy of a key.
+    fn show_named(&mut self, argv: &[String], folder: &Path, home: &Path, own: &[PathBuf]) {
+        let is_own = |path: &Path| own.iter().any(|own| path.starts_with(own));
+        // With a link of its own, a service could choose any file.
+        let is_trusted = |Link { path, status, .. }: &Link| {
+            let is_hidden = path.parent() == Some(home) || is_own(path);
+            !path.starts_with(folder)
+                && (status.uid == 0 || is_hidden || home.starts_with(real(path)))
+        };
+        for way in argv.iter().filter_map(|word| Way::from(folder, Path::new(word)).ok()) {
+            let is_open = |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
+            if way.real.starts_with(folder)
+                || !self.hidden.iter().any(|hidden| way.real.starts_with(hidden))
+                || !way.links.iter().all(is_trusted)
+                || !pin(&way.real).is_ok_and(is_open)
+            {
+                continue;
+            }
+            self.links.extend(way.links.into_iter().filter_map(with_text));
+            // It may be the program of the board.
+            if is_own(&way.real) { &mut self.read_only } else { &mut self.shown }.push(way.real);
+        }
     }
 
     /// Hides the folders from the caller and from all processes that it starts. The caller must have a mount
@@ -86,11 +128,8 @@ impl View {
     /// # Errors
     /// The board does not allow it. Then nothing is hidden.
     pub(crate) fn apply(&self) -> io::Result<()> {
-        // Folders that lead to the service's own must be open to a service that changes its user.
-        let mask = umask(Mode::WGRP | Mode::WOTH);
         let mut covered = Vec::new();
         let applied = self.cover(&mut covered);
-        umask(mask);
         if applied.is_err() {
             for folder in covered {
                 let _ = unmount(folder, UnmountFlags::DETACH);
@@ -100,61 +139,75 @@ impl View {
     }
 
     fn cover<'a>(&'a self, covered: &mut Vec<&'a PathBuf>) -> io::Result<()> {
-        let all = self.shown.iter().chain(&self.read_only);
-        let sources: Vec<(&PathBuf, OwnedFd)> =
-            all.filter_map(|path| Some((path, handle(path).ok()?))).collect();
+        let held = |path: &'a PathBuf| Some((path, pin(path).ok()?));
+        let [shown, read_only] = [&self.shown, &self.read_only]
+            .map(|all| all.iter().filter_map(held).collect::<Vec<_>>());
         for folder in &self.hidden {
             mount("hedgerow", folder, "tmpfs", PLAIN, c"mode=0755")?;
             covered.push(folder);
         }
-        for (path, target) in &self.links {
-            symlink(target, path)?;
-        }
-        for (path, source) in &sources {
-            // It may be outside of all hidden folders, or in something that is shown already.
-            if !path.exists() {
-                bring_back(source, path)?;
+        let root = Folder::open("/")?;
+        // A path may be outside of all hidden folders, or in something that is shown already.
+        for (path, source) in &shown {
+            if make_place(&root, source, below(path))? {
+                mount_bind_recursive(source.proc_path(), pin(path)?.proc_path())?;
             }
         }
-        self.read_only.iter().chain(&self.hidden).try_for_each(|path| make_read_only(path))
+        for (path, source) in &read_only {
+            make_place(&root, source, below(path))?;
+            mount_bind_recursive(source.proc_path(), pin(path)?.proc_path())?;
+            make_read_only(path)?;
+        }
+        for (path, target) in self.links.iter().filter(|(path, _)| !root.has(below(path))) {
+            root.make_folders(below(path.parent().unwrap_or(path)), 0o755)?;
+            root.symlink(target, below(path))?;
+        }
+        self.hidden.iter().try_for_each(|path| make_read_only(path))
     }
 }
 
-fn is_open_to_all(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o004 != 0)
-}
-
-/// The path without links; unchanged if it leads nowhere.
+/// The path without links; unchanged if that cannot be found out.
 fn real(path: &Path) -> PathBuf {
-    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
+    Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real)
 }
 
-/// Mounts `source` at `path`, where nothing is.
-fn bring_back(source: &OwnedFd, path: &Path) -> io::Result<()> {
-    let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
-    let above = path.parent().unwrap_or(Path::new("/"));
-    DirBuilder::new().recursive(true).mode(0o755).create(above)?;
-    if source.is_dir() {
-        fs::create_dir(path)?;
-    } else {
-        File::create(path)?;
+fn with_text(link: Link) -> Option<(PathBuf, PathBuf)> {
+    let text = Folder::open("/").ok()?.read_link(below(&link.path)).ok()?;
+    Some((link.path, text))
+}
+
+fn pin(real: &Path) -> io::Result<Pinned> {
+    Folder::open("/")?.pin(below(real))
+}
+
+/// An absolute path, as seen from the root.
+fn below(path: &Path) -> &Path {
+    path.strip_prefix("/").unwrap_or(path)
+}
+
+/// Makes something on which `source` can be mounted. False if something is there already.
+fn make_place(root: &Folder, source: &Pinned, path: &Path) -> io::Result<bool> {
+    if root.has(path) {
+        return Ok(false);
     }
-    Ok(mount_bind_recursive(source, path)?)
+    root.make_folders(path.parent().unwrap_or(path), 0o755)?;
+    match source.status().is_folder() {
+        true => root.create_folder(path, 0o755)?,
+        false => drop(root.create(path, 0o644)?),
+    }
+    Ok(true)
 }
 
 /// Makes the mount at `path` read-only, and leaves the mounts below it as they are.
 fn make_read_only(path: &Path) -> io::Result<()> {
+    let place = pin(path)?;
     // In a user namespace, a mount must keep the restrictions that it came with.
-    let kept = statvfs(path)?.f_flag;
+    let kept = fstatvfs(&place)?.f_flag;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY;
     flags.set(MountFlags::NOSUID, kept.contains(StatVfsMountFlags::NOSUID));
     flags.set(MountFlags::NODEV, kept.contains(StatVfsMountFlags::NODEV));
     flags.set(MountFlags::NOEXEC, kept.contains(StatVfsMountFlags::NOEXEC));
-    Ok(mount_remount(path, flags, c"")?)
-}
-
-fn handle(path: &Path) -> io::Result<OwnedFd> {
-    Ok(openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
+    Ok(mount_remount(place.proc_path(), flags, c"")?)
 }
 
 const PLAIN: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);

@@ -50,8 +50,14 @@ pub(crate) const LIVE: &str = "live";
 pub(crate) const UPDATES: &str = "updates";
 /// The folder with data that no service uses, and that only an operator removes.
 pub(crate) const SET_ASIDE: &str = "set-aside";
-/// The folders of the node. Services must not see them, except for their own part.
-pub(crate) const FOLDERS: [&str; 7] = [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES, SET_ASIDE];
+/// The folder with the releases of the program itself.
+const PROGRAM: &str = "program";
+/// The folder that tells from which compose file each service came.
+pub(crate) const ORIGINS: &str = "compose";
+/// The folders of the node. Services must not see them, except for their own part. The name of each further folder
+/// begins with [`RESERVED`](hedgerow_sys::files::RESERVED), so that this release hides it, too.
+pub(crate) const FOLDERS: [&str; 9] =
+    [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES, PROGRAM, ORIGINS, SET_ASIDE];
 /// The files of the node and of the `hedgerow` program.
 const FILES: [&str; 9] = [
     "identity.key",

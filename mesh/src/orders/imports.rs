@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Compose, Import};
 use hedgerow_core::service::containers::Containers;
+use hedgerow_sys::beneath::{Folder, Way};
 
 use super::{Error, Orders, Progress, Result, images};
+use crate::board::home::ORIGINS;
 
 /// The most text that an order carries, with the names of its files, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
-/// The folder in the data folder that tells from which compose file each service came.
-const ORIGINS: &str = "compose";
 
 /// Packs the `imports`, and the folders of `--import VOLUME=PATH`.
 ///
@@ -61,18 +61,26 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
 }
 
 /// All files of an import, if they are texts and fit into `room`.
+#[warn(clippy::disallowed_methods)]
 fn texts(Import { volume, path }: &Import, room: &mut usize) -> Option<BTreeMap<String, String>> {
-    let above = if path.is_dir() { path } else { path.parent()? };
-    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *room, vec![path.clone()]);
+    // The operator has chosen `path`. A program may change what is below it.
+    let real = Way::of(path).ok()?.real;
+    let (top, last) = (Folder::open_real(real.parent()?).ok()?, Path::new(real.file_name()?));
+    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *room, vec![last.to_owned()]);
     while let Some(file) = waiting.pop() {
-        let meta =
-            if file == *path { fs::metadata(&file) } else { fs::symlink_metadata(&file) }.ok()?;
-        let name = format!("{volume}/{}", file.strip_prefix(above).ok()?.to_str()?);
-        if meta.is_dir() {
-            waiting.extend(fs::read_dir(&file).ok()?.flatten().map(|entry| entry.path()));
-        } else if meta.is_file() {
-            left.checked_sub(meta.len().try_into().ok()?)?;
-            let text = fs::read_to_string(&file).ok().filter(|text| !text.contains('\0'))?;
+        let found = top.status(&file).ok()?;
+        if found.is_folder() {
+            let names = top.folder(&file).ok()?.list().ok()?;
+            waiting.extend(names.flatten().map(|name| file.join(name)));
+        } else if found.is_file() {
+            let inside = if file == last {
+                Path::new(path.file_name()?)
+            } else {
+                file.strip_prefix(last).ok()?
+            };
+            let name = format!("{volume}/{}", inside.to_str()?);
+            let text =
+                top.read_to_string(&file, left as u64).ok().filter(|it| !it.contains('\0'))?;
             left = left.checked_sub(serde_json::to_string(&(&name, &text)).ok()?.len())?;
             texts.insert(name, text);
         }

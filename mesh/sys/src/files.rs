@@ -8,14 +8,21 @@ use std::path::Path;
 /// The folder of container images in a data folder. The agent fills it, and the shim shows it to the supervisor.
 pub const IMAGES: &str = "images";
 
-/// Writes a whole file. After a crash, either the old file or the new one is there.
+/// The folders of a data folder that services see and cannot change: the control socket, and released files.
+pub const READ_ONLY: [&str; 2] = ["api", "files"];
+
+/// Names in a data folder that begin so belong to Hedgerow, also those of later releases. Services do not see them.
+pub const RESERVED: &str = ".hedgerow";
+
+/// Writes a whole file. After a crash, either the old file or the new one is there. In a folder that a service can
+/// change, use [`Folder::replace`](crate::beneath::Folder::replace).
 ///
 /// # Errors
 /// Any step failed; the old file is untouched then.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("tmp");
     let written = (|| {
-        // A crash may have left it. A service may write into its folder, and put a link here.
+        // A crash may have left it.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&new)?;
         file.write_all(bytes)?;
