@@ -67,6 +67,7 @@ use self::versions::Versions;
 use self::workers::Order;
 pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
+use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorkers;
 
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
@@ -105,6 +106,16 @@ pub(crate) struct Start {
     pub(crate) on_trial: bool,
     /// Whether the former active has failed.
     pub(crate) taken_over: bool,
+}
+
+/// Whether this shim may run the service whose folder has this name.
+fn may_run(found: &process::Found, name: &str) -> bool {
+    let files = match found {
+        process::Found::Running(handle) => handle.files(),
+        process::Found::Unclear { files, .. } => files,
+        _ => return false,
+    };
+    instance::Instance::load(files).map_or(true, |what| what.folder.ends_with(name))
 }
 
 impl Workloads {
@@ -151,7 +162,9 @@ impl Workloads {
             versions: Versions::default(),
             drills,
         };
-        for found in workloads.backends.shims.launcher.adopt()? {
+        let all = workloads.backends.shims.launcher.adopt()?;
+        links::review(&workloads.services, |name| all.iter().any(|found| may_run(found, name)));
+        for found in all {
             workloads.go_on(found);
         }
         Ok((workloads, reported))
@@ -193,7 +206,9 @@ impl Workloads {
                     let _ = handle.status();
                     let backend = self.backends.of_shim(&what);
                     workers.spawn((key, epoch), true, move |thread| {
-                        Ok(backend.adopt(thread, &what, *handle))
+                        let exit = backend.adopt(thread, &what, *handle);
+                        links::ended(&what.folder);
+                        Ok(exit)
                     });
                 }
             }
@@ -215,7 +230,9 @@ impl Workloads {
             let (backend, job) = job?;
             let _gate = (on_trial && !job.spec.later.health.is_given())
                 .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
-            backend.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state)
+            let run = backend.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state);
+            links::ended(&job.folder);
+            run
         });
     }
 

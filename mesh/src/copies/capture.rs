@@ -4,6 +4,8 @@
 //! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own
 //! thread takes no part, since it must go on passing on extensions of the lease.
 
+#![warn(clippy::disallowed_methods)]
+
 mod priority;
 mod snapshot;
 
@@ -172,7 +174,7 @@ pub(crate) fn capture_as(
     let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(&root)) {
         Some(tracked) => kept.insert(tracked),
         None => kept.insert(Tracked {
-            folder: TrackedFolder::new(&root, page_bytes(), true)?,
+            folder: TrackedFolder::without_links(&root, page_bytes(), true)?,
             state: None,
         }),
     };

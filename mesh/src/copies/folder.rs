@@ -9,12 +9,14 @@
 //! counts.
 //!
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
-//! start while that disk is missing ([`identity`]).
+//! start while that disk is missing ([`identity`]). A link that the service has made is not followed ([`links`]).
 
 #[cfg(feature = "containers")]
 pub(crate) mod again;
 mod identity;
 pub(crate) mod left;
+pub(crate) mod links;
+mod notes;
 mod seen;
 
 use std::fs::{self, File};
@@ -26,7 +28,6 @@ use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
 use hedgerow_sys::clock;
-use hedgerow_sys::files::write_durably;
 
 pub(crate) use self::identity::forget_disk;
 use self::identity::{Fit, StateFolder, is_empty};
@@ -37,8 +38,6 @@ use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
 /// The mark's name in the service's folder.
 const MARK: &str = ".hedgerow-epoch";
-/// No valid mark is longer.
-const MARK_BYTES_MAX: usize = 512;
 
 /// The content of a mark.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,6 +76,9 @@ pub(crate) enum FolderError {
     /// The folder is not the one in which the service ran.
     #[error("{0}")]
     Missing(String),
+    /// A link on the way to the folder is not followed.
+    #[error(transparent)]
+    Link(#[from] links::LinkError),
     /// The folder is not there for a start that is still to come.
     #[error("its state cannot get to its place: {0}")]
     Unreachable(String),
@@ -113,12 +115,8 @@ pub(crate) fn begin(
     let link = service.join(state);
     let mark = Mark::read(service)?;
     let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
-    if let Err(error) = worker.snapshots() {
-        if is_own_link(&link) && (begun.is_some() || matches!(begin, Begin::GoOn { .. })) {
-            return Ok(Begun::Missing(format!("its state folder cannot be mounted: {error}")));
-        }
-        tracing::error!(%error, "the snapshots of a service cannot be used: it begins without them");
-        worker.abandon_snapshots(&link)?;
+    if let Some(why) = reach(worker, service, state, begin, begun.is_some())? {
+        return Ok(Begun::Missing(why));
     }
     worker.unlink_if_dangling(&link)?;
     settle(&link).map_err(|source| FolderError::Io { path: link.clone(), source })?;
@@ -192,8 +190,32 @@ fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderErro
     Ok(Begun::Ready)
 }
 
+/// Checks the links on the way to the state folder, and mounts its snapshots. Returns why the service must wait.
+fn reach(
+    worker: &mut StoreWorker,
+    service: &Path,
+    state: &str,
+    begin: Begin,
+    has_begun: bool,
+) -> Result<Option<String>, FolderError> {
+    match links::way(service, state) {
+        Err(FolderError::Link(why)) if has_begun || !matches!(begin, Begin::From(_)) => {
+            return Ok(Some(why.to_string()));
+        }
+        way => drop(way?),
+    }
+    let Err(error) = worker.snapshots() else { return Ok(None) };
+    let link = service.join(state);
+    if is_own_link(&link) && (has_begun || matches!(begin, Begin::GoOn { .. })) {
+        return Ok(Some(format!("its state folder cannot be mounted: {error}")));
+    }
+    tracing::error!(%error, "the snapshots of a service cannot be used: it begins without them");
+    worker.abandon_snapshots(&link)?;
+    Ok(None)
+}
+
 /// The state folder that `mark` names, if it is still the one in which the service runs. Its disk may have been
-/// pulled out, or the program may have made the folder anew.
+/// pulled out, or the program may have made the folder anew. The path has no links.
 pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError> {
     let mut found = StateFolder::find(service, &mark.state)?;
     if let Fit::Missing(why) | Fit::New(why) = found.fit() {
@@ -203,7 +225,7 @@ pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError
         return Err(FolderError::Missing(why));
     }
     found.keep()?;
-    Ok(found.path().to_owned())
+    Ok(found.real)
 }
 
 /// Whether the folder in which the service ran has no files. It fails if that folder is missing.
@@ -334,17 +356,19 @@ impl Mark {
     /// Reads the mark in a service's folder. An invalid mark counts as none.
     pub(crate) fn read(service: &Path) -> Result<Option<Self>, FolderError> {
         let path = service.join(MARK);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        let bytes = match notes::read(service, MARK) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Ok(None),
             Err(source) => return Err(FolderError::Io { path, source }),
         };
-        let text = std::str::from_utf8(&bytes).ok().filter(|text| text.len() <= MARK_BYTES_MAX);
+        let text = std::str::from_utf8(&bytes).ok();
+        // The service can write the mark.
+        let is_inside =
+            |state: &&str| state.split('/').all(|part| !matches!(part, "" | "." | ".."));
         let mark = text.and_then(|text| {
             let (epoch, state) = text.strip_prefix("epoch ")?.split_once(" of ")?;
             let (state, boot) = state.strip_suffix('\n')?.rsplit_once(" in boot ")?;
-            let (state, boot) =
-                (Some(state).filter(|s| !s.is_empty())?.to_owned(), boot.to_owned());
+            let (state, boot) = (Some(state).filter(is_inside)?.to_owned(), boot.to_owned());
             Some(Self { epoch: Epoch(epoch.parse().ok()?), state, boot })
         });
         if mark.is_none() {
@@ -357,6 +381,7 @@ impl Mark {
         let path = service.join(MARK);
         let Self { epoch, state, boot } = self;
         let text = format!("epoch {} of {state} in boot {boot}\n", epoch.0);
-        write_durably(&path, text.as_bytes()).map_err(|source| FolderError::Io { path, source })
+        notes::write(service, MARK, text.as_bytes())
+            .map_err(|source| FolderError::Io { path, source })
     }
 }

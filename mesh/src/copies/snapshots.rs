@@ -19,11 +19,11 @@
 mod worker;
 
 use std::collections::BTreeSet;
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -110,6 +110,11 @@ pub(crate) fn leads_here(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == FOLDER)
 }
 
+/// The subvolume that the service in the folder `service` writes to, if it has one.
+pub(super) fn live_in(service: &Path) -> PathBuf {
+    service.join(FOLDER).join("live")
+}
+
 /// Whether a state folder is a link to a subvolume that this board has made.
 pub(super) fn is_own_link(link: &Path) -> bool {
     fs::read_link(link).is_ok_and(|target| leads_here(&target))
@@ -126,14 +131,15 @@ impl StateSnapshots {
     /// Finds the snapshots of a service, and mounts their image if the board has started since.
     fn find(service: &Path) -> Result<Option<Self>, NoSnapshot> {
         let (folder, file) = (service.join(FOLDER), service.join(IMAGE));
-        for entry in fs::read_dir(service).into_iter().flatten().flatten() {
-            if entry.file_name().as_bytes().starts_with(OLD.as_bytes()) {
-                remove_soon(entry.path());
+        let Ok(own) = Folder::open(service) else { return Ok(None) };
+        for name in own.list().into_iter().flatten().flatten() {
+            if name.as_bytes().starts_with(OLD.as_bytes()) {
+                remove_soon(service.join(name));
             }
         }
-        let image = match file.exists() {
+        let image = match own.has(IMAGE) {
             true => Some(Image::open(&file, &folder, 0)?),
-            false if !folder.is_dir() => return Ok(None),
+            false if own.folder(FOLDER).is_err() => return Ok(None),
             false if matches!(support(service), Ok(Support::Native)) => None,
             // Somebody has deleted the image.
             false => {
@@ -163,8 +169,8 @@ impl StateSnapshots {
 
     fn at(service: &Path, image: Option<Image>) -> Result<Self, NoSnapshot> {
         let folder = service.join(FOLDER);
-        let all = Snapshots::open(&folder)?;
-        fs::set_permissions(&folder, Permissions::from_mode(OPEN)).map_err(failed(&folder))?;
+        let all = Snapshots::open_own(&folder)?;
+        Folder::open(service).and_then(|it| it.set_mode(FOLDER, OPEN)).map_err(failed(&folder))?;
         let service = service.to_owned();
         Ok(Self { service, image, all, newest: None, changed_in: None, told_full: false })
     }
@@ -358,11 +364,8 @@ fn remove_soon(path: PathBuf) {
 
 /// Removes a file, a link, or a folder with everything in it.
 fn remove(path: &Path) -> io::Result<()> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
+    let (above, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
+    let removed = Folder::open(above).and_then(|above| above.remove_tree(name));
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

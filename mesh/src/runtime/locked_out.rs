@@ -12,7 +12,7 @@ use hedgerow_shim::{owner, tree};
 use rustix::fs::lgetxattr;
 use rustix::process::{Pid, geteuid};
 
-use crate::copies::folder::Mark;
+use crate::copies::folder::{Mark, links};
 
 const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
@@ -35,7 +35,9 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
     if !geteuid().is_root() {
         return None;
     }
-    let state = service.join(Mark::read(service).ok()??.state);
+    let state = Mark::read(service).ok()??.state;
+    links::way(service, &state).ok()?;
+    let state = service.join(state);
     // The first one is the init, which is no part of the service.
     let processes =
         tree::below(shim).ok()?.into_iter().skip(1).filter(|process| !process.is_dead());

@@ -6,16 +6,18 @@
 //!
 //! Nothing of the service runs meanwhile.
 
-use std::fs::{self, Metadata, Permissions};
+#![warn(clippy::disallowed_methods)]
+
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hedgerow_shim::owner::Owner;
-use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use hedgerow_sys::beneath::{Access, Folder, Status};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use rustix::process::geteuid;
 
 use super::error::StartError;
+use crate::copies::folder::{FolderError, links};
 
 /// Passes through the folder, and reads it: all users. Only the service sees it, since the data folder is closed.
 const OPEN: u32 = 0o755;
@@ -31,23 +33,28 @@ const CAPABILITY_BYTES_MAX: usize = 64;
 /// It cannot be made, or not be given to the owner. For users.
 pub(super) fn make(folder: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
     let failed = |source| StartError::Io { path: folder.to_owned(), source };
-    fs::create_dir_all(folder).map_err(failed)?;
-    let found = fs::metadata(folder).map_err(failed)?;
+    #[expect(clippy::disallowed_methods, reason = "no service can change the way to its folder")]
+    std::fs::create_dir_all(folder).map_err(failed)?;
+    give_one(&Folder::open(folder).map_err(failed)?, folder, owner)
+}
+
+/// Opens `folder` to all users and gives it to the owner, without what is in it. `path` is for messages.
+fn give_one(folder: &Folder, path: &Path, owner: Option<&Owner>) -> Result<(), StartError> {
+    let found =
+        Status::of(folder).map_err(|source| StartError::Io { path: path.to_owned(), source })?;
     open(folder, &found);
     match owner.filter(|_| geteuid().is_root()) {
-        Some(owner) => told(
-            folder,
-            owner,
-            change(folder, &found, ids(&found), owner, |path, uid, gid| chown(path, uid, gid)),
-        ),
+        Some(owner) => told(path, owner, change(folder, Path::new(""), &found, ids(&found), owner)),
         None => Ok(()),
     }
 }
 
 /// Opens the folder of a service that ran here under a release that closed it, so that its user can be tried.
 pub(super) fn open_old(folder: &Path) {
-    if let Ok(found) = fs::metadata(folder) {
-        open(folder, &found);
+    if let Ok(folder) = Folder::open(folder)
+        && let Ok(found) = Status::of(&folder)
+    {
+        open(&folder, &found);
     }
 }
 
@@ -60,79 +67,79 @@ pub(super) fn hand_over(
     state: &str,
     owner: Option<&Owner>,
 ) -> Result<(), StartError> {
-    let folder = service.join(state);
-    let failed = |source| StartError::Io { path: folder.to_owned(), source };
-    let own = geteuid();
-    let mut at = service.to_owned();
-    for part in Path::new(state) {
-        at.push(part);
-        let link = fs::symlink_metadata(&at).map_err(failed)?;
-        if link.is_symlink() && link.uid() != own.as_raw() {
-            // The service may have made it, to get the files of others.
-            tracing::warn!(
-                "{} is not a link of root: what it leads to keeps its owner",
-                at.display()
-            );
+    let path = service.join(state);
+    let failed = |source| StartError::Io { path: path.clone(), source };
+    let way = match links::way(service, state) {
+        // Only a state that nothing copies gets here with such a link.
+        Err(FolderError::Link(why)) => {
+            tracing::warn!("{why}");
             return Ok(());
         }
-        if link.is_symlink() {
-            // What lies on the way to another disk is not the service's.
-            break;
-        }
-        if at != folder {
-            make(&at, owner)?;
+        way => way?,
+    };
+    let own = Folder::open(service).map_err(failed)?;
+    for above in Path::new(state).ancestors().skip(1).filter(|it| !it.as_os_str().is_empty()) {
+        // What lies behind a link, on the way to another disk, is not the service's.
+        if let Ok(folder) = own.folder(above) {
+            give_one(&folder, &service.join(above), owner)?;
         }
     }
-    let found = fs::metadata(&folder).map_err(failed)?;
-    if fs::read_dir(&folder).map_err(failed)?.next().is_none() {
+    let folder = Folder::open_real(way.real).map_err(failed)?;
+    let found = Status::of(&folder).map_err(failed)?;
+    if folder.list().map_err(failed)?.next().is_none() {
         open(&folder, &found);
     }
-    match owner.filter(|owner| own.is_root() && ids(&found) != (owner.uid, owner.gid)) {
-        Some(owner) => told(&folder, owner, give_all(&folder, &found, owner)),
+    match owner.filter(|owner| geteuid().is_root() && ids(&found) != (owner.uid, owner.gid)) {
+        Some(owner) => told(&path, owner, give_all(&folder, &found, owner)),
         None => Ok(()),
     }
 }
 
 /// The folder itself comes last, so that the next start goes on if this one is interrupted.
-fn give_all(folder: &Path, found: &Metadata, owner: &Owner) -> io::Result<()> {
+fn give_all(top: &Folder, found: &Status, owner: &Owner) -> io::Result<()> {
     let former = ids(found);
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
-        for entry in fs::read_dir(next)? {
-            let entry = entry?;
-            let (path, meta) = (entry.path(), entry.metadata()?);
-            change(&path, &meta, former, owner, |path, uid, gid| lchown(path, uid, gid))?;
-            if meta.is_dir() {
-                folders.push(path);
+    let mut folders = vec![PathBuf::new()];
+    while let Some(path) = folders.pop() {
+        let folder = top.folder(&path)?;
+        for name in folder.list()? {
+            let name = PathBuf::from(name?);
+            let status = folder.status(&name)?;
+            change(&folder, &name, &status, former, owner)?;
+            if status.is_folder() {
+                folders.push(path.join(name));
             }
         }
     }
-    change(folder, found, former, owner, |path, uid, gid| chown(path, uid, gid))
+    change(top, Path::new(""), found, former, owner)
 }
 
 /// Gives one file to the owner, if it belongs to the former one.
 fn change(
-    path: &Path,
-    meta: &Metadata,
+    folder: &Folder,
+    name: &Path,
+    status: &Status,
     former: (u32, u32),
     owner: &Owner,
-    chown: impl Fn(&Path, Option<u32>, Option<u32>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let uid = Some(owner.uid).filter(|uid| meta.uid() == former.0 && meta.uid() != *uid);
-    let gid = Some(owner.gid).filter(|gid| meta.gid() == former.1 && meta.gid() != *gid);
+    let uid = Some(owner.uid).filter(|uid| status.uid == former.0 && status.uid != *uid);
+    let gid = Some(owner.gid).filter(|gid| status.gid == former.1 && status.gid != *gid);
     if uid.is_none() && gid.is_none() {
         return Ok(());
     }
-    // A new owner costs a program its special rights.
+    // A new owner costs a program its special rights. A folder keeps them.
+    if !status.is_file() || status.mode & (SPECIAL | 0o111) == 0 {
+        return folder.set_owner(name, uid, gid);
+    }
+    let program = folder.pin(name)?;
+    let file = program.open(Access::Read)?;
     let mut capability = [0; CAPABILITY_BYTES_MAX];
-    let is_program = meta.is_file() && meta.mode() & 0o111 != 0;
-    let length = is_program.then(|| lgetxattr(path, CAPABILITY, &mut capability).ok()).flatten();
-    chown(path, uid, gid)?;
-    if !meta.is_symlink() && meta.mode() & SPECIAL != 0 {
-        fs::set_permissions(path, Permissions::from_mode(meta.mode() & 0o7777))?;
+    let length = fgetxattr(&file, CAPABILITY, &mut capability).ok();
+    program.set_owner(uid, gid)?;
+    if program.status().mode & SPECIAL != 0 {
+        program.set_mode(program.status().mode)?;
     }
     if let Some(length) = length {
-        lsetxattr(path, CAPABILITY, &capability[..length], XattrFlags::empty())?;
+        fsetxattr(&file, CAPABILITY, &capability[..length], XattrFlags::empty())?;
     }
     Ok(())
 }
@@ -153,22 +160,23 @@ fn told(folder: &Path, owner: &Owner, given: io::Result<()>) -> Result<(), Start
     }
 }
 
-fn open(folder: &Path, found: &Metadata) {
+fn open(folder: &Folder, found: &Status) {
     // Another user has chosen the mode.
-    if found.uid() == geteuid().as_raw() && found.mode() & OPEN != OPEN {
+    if found.uid == geteuid().as_raw() && found.mode & OPEN != OPEN {
         // Some file systems have no modes.
-        let mode = Permissions::from_mode(found.mode() & 0o7777 | OPEN);
-        let _ = fs::set_permissions(folder, mode);
+        let _ = folder.set_mode("", found.mode | OPEN);
     }
 }
 
-fn ids(meta: &Metadata) -> (u32, u32) {
-    (meta.uid(), meta.gid())
+fn ids(status: &Status) -> (u32, u32) {
+    (status.uid, status.gid)
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests own their folders")]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 
     use super::*;
 
@@ -192,7 +200,7 @@ mod tests {
     }
 
     fn of(path: &Path) -> (u32, u32) {
-        ids(&fs::symlink_metadata(path).unwrap())
+        fs::symlink_metadata(path).map(|meta| (meta.uid(), meta.gid())).unwrap()
     }
 
     fn skips() -> bool {

@@ -1,6 +1,7 @@
 //! The runtime of services that are a program of the board.
 
-use std::fs;
+#![warn(clippy::disallowed_methods)]
+
 use std::time::Duration;
 
 use hedgerow_core::interface::io::Exit;
@@ -9,6 +10,7 @@ use hedgerow_shim::instance::Instance;
 use hedgerow_shim::owner::Owner;
 use hedgerow_shim::program::Sought;
 use hedgerow_shim::view::CONTAINERS;
+use hedgerow_sys::beneath::Folder;
 
 use super::backend::{Backend, Job, NotRun, Run};
 use super::error::StartError;
@@ -46,7 +48,7 @@ impl Backend for Processes {
         let owner = Owner::find(&job.spec.later.user, &job.spec.later.group)?;
         state.prepare(job, owner.clone(), thread.launch())?;
         // A service with containers may have had this name.
-        let _ = fs::remove_dir_all(job.folder.join(CONTAINERS));
+        let _ = Folder::open(&job.folder).and_then(|folder| folder.remove_tree(CONTAINERS));
         let command = job.spec.command.iter().map(ToString::to_string).collect();
         let what = self.0.describe(job, run, command)?;
         let started = self.0.start(thread, (job, run), &what, owner)?;

@@ -7,7 +7,7 @@ use hedgerow_shim::owner::Owner;
 use super::backend::{Job, NotRun};
 use super::error::StartError;
 use super::ownership;
-use crate::copies::folder::{self, Begun};
+use crate::copies::folder::{self, Begun, links};
 use crate::copies::snapshots::engine_of;
 use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
 
@@ -47,7 +47,15 @@ impl State {
     ) -> Result<(), NotRun> {
         let folder = job.folder.clone();
         ownership::make(&folder, owner.as_ref())?;
-        let Some(state) = job.spec.state.as_ref().map(ToString::to_string) else { return Ok(()) };
+        let Some(state) = job.spec.state.as_ref().map(ToString::to_string) else {
+            // A later version may have a state.
+            if matches!(self, Self::Chosen { .. })
+                && let Err(error) = links::starts(&folder, None)
+            {
+                tracing::warn!(%error, "cannot note the start of {}", job.instance);
+            }
+            return Ok(());
+        };
         let Self::Chosen { epoch, begin, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
@@ -58,7 +66,10 @@ impl State {
             let begun = folder::begin(worker, &folder, &state, epoch, begin);
             then();
             match begun? {
-                Begun::Ready => Ok(ownership::hand_over(&folder, &state, owner.as_ref())?),
+                Begun::Ready => {
+                    links::starts(&folder, Some(&state))?;
+                    Ok(ownership::hand_over(&folder, &state, owner.as_ref())?)
+                }
                 Begun::Lost => Err(NotRun::Lost),
                 Begun::Missing(why) => Err(NotRun::Missing(why)),
             }

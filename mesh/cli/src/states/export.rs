@@ -2,9 +2,10 @@
 //!
 //! It reads the store beside the daemon, so it also works when none runs.
 
-use std::fs::{self, File, OpenOptions};
+#![warn(clippy::disallowed_methods)]
+
+use std::fs::File;
 use std::io::{self, BufWriter};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -13,6 +14,7 @@ use hedgerow::net::Home;
 use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{CkptId, Store};
+use hedgerow_sys::beneath::Folder;
 use serde::Serialize;
 
 use super::restore::{choose as choose_anywhere, none_so_old};
@@ -136,16 +138,17 @@ fn into_file(
     path: &Path,
     write: impl FnOnce(BufWriter<&File>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?.to_owned();
-    name.push(".part");
-    let part = path.with_file_name(name);
-    let file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part)?;
+    let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?;
+    let (folder, mut part) = (Folder::open(path.parent().unwrap_or(path))?, name.to_owned());
+    part.push(".part");
+    // An earlier export may have left it. In a folder such as `/tmp`, it may also be a link or a pipe of a service.
+    let _ = folder.remove_file(&part);
+    let file = folder.create(&part, 0o600)?;
     let written = write(BufWriter::new(&file)).and_then(|()| file.sync_all());
-    let named = written.and_then(|()| fs::rename(&part, path));
+    let named = written.and_then(|()| folder.rename(&part, &folder, name));
     if named.is_err() {
         // The first error counts.
-        let _ = fs::remove_file(&part);
+        let _ = folder.remove_file(&part);
     }
     named
 }

@@ -34,6 +34,7 @@ mod messages;
 mod nat;
 mod operators;
 mod owner;
+mod paths;
 mod publish;
 mod reach;
 mod releases;

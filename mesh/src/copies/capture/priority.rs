@@ -3,6 +3,8 @@
 //! Linux shares the processor between groups first, and then between the threads of a group. Under systemd the group is
 //! the agent's unit, which has a high `CPUWeight`. Elsewhere it is mostly the session (autogroup).
 
+#![allow(clippy::disallowed_methods, reason = "the kernel makes these paths")]
+
 use std::fs;
 use std::sync::{Mutex, PoisonError};
 

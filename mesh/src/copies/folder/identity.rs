@@ -11,20 +11,20 @@
 //! Some file systems, such as exFAT, have no attributes. There it counts whether the folder is on another disk than
 //! the folder of the service, as it was, and whether it is empty.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::ffi::OsStr;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use hedgerow_replication::place::{MARK, Place};
-use hedgerow_sys::files::write_durably;
+use hedgerow_sys::beneath::{Folder, Status};
 use hedgerow_sys::random_seed;
-use rustix::fs::{XattrFlags, getxattr, setxattr};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde::{Deserialize, Serialize};
 
-use super::FolderError;
+use super::{FolderError, links, notes};
 use crate::copies::aside::LOST_AND_FOUND;
 
 /// The name of the note in the service's folder.
@@ -51,6 +51,8 @@ struct Note {
 #[derive(Debug)]
 pub(crate) struct StateFolder {
     pub(crate) place: Place,
+    /// Its path without links. Only this one is used while the service runs.
+    pub(super) real: PathBuf,
     service: PathBuf,
     note: Option<Note>,
     /// Its device, if the folder is there.
@@ -73,17 +75,15 @@ pub(crate) enum Fit {
 impl StateFolder {
     /// Looks for the folder `state` of the service in the folder `service`.
     pub(crate) fn find(service: &Path, state: &str) -> Result<Self, FolderError> {
-        let path = service.join(state);
+        let (path, real) = (service.join(state), links::way(service, state)?.real);
         let place =
             Place::find(&path).map_err(|source| FolderError::Io { path: path.clone(), source })?;
-        let note = match fs::read(service.join(NOTE)) {
-            // Without a note, any folder fits. Earlier releases wrote none, and an operator may remove it.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(source) => return Err(FolderError::Io { path: service.join(NOTE), source }),
-            Ok(text) => serde_json::from_slice(&text).ok(),
-        };
-        let device = device_of(place.folder());
-        Ok(Self { place, service: service.to_owned(), note, device })
+        // Without a note, any folder fits. Earlier releases wrote none, and an operator may remove it.
+        let note = notes::read(service, NOTE)
+            .map_err(|source| FolderError::Io { path: service.join(NOTE), source })?
+            .and_then(|text| serde_json::from_slice(&text).ok());
+        let device = device_of(Folder::open_real(&real));
+        Ok(Self { place, real, service: service.to_owned(), note, device })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -97,7 +97,7 @@ impl StateFolder {
             return Fit::Same;
         }
         let empty = is_empty(self.path());
-        let same_disk = self.device == device_of(&self.service);
+        let same_disk = self.device == device_of(Folder::open(&self.service));
         let shown = self.path().display();
         let advice = format!("; to go on without it, remove {}", self.service.join(NOTE).display());
         match (note.elsewhere, self.device) {
@@ -138,27 +138,29 @@ impl StateFolder {
     pub(crate) fn keep(&mut self) -> Result<(), FolderError> {
         let folder = self.place.folder();
         let failed = |source| FolderError::Io { path: folder.to_owned(), source };
-        self.device = device_of(folder);
-        let Some(device) = self.device else { return Ok(()) };
+        let held = Folder::open_real(&self.real);
+        self.device = held.as_ref().ok().and_then(|held| Some(Status::of(held).ok()?.device));
+        let (Ok(held), Some(device)) = (held, self.device) else { return Ok(()) };
         if let Some(note) = self.note.as_ref().filter(|note| note.is_now(self.device)) {
             if note.marked && !self.bears(note) {
                 // The program has made the folder anew. The next note makes this mark durable.
-                let _ = set_mark(folder, note);
+                let _ = set_mark(&held, note);
             }
             return Ok(());
         }
         let known = self.note.as_ref().map(|note| (note.id.clone(), note.number + 1));
         let (id, number) = known.unwrap_or_else(|| (new_id(), 1));
-        let elsewhere = self.device != device_of(&self.service);
+        let elsewhere = self.device != device_of(Folder::open(&self.service));
         let mut note = Note { id, number, marked: true, elsewhere, device, boot: super::boot() };
-        note.marked = set_mark(folder, &note).is_ok();
+        note.marked = set_mark(&held, &note).is_ok();
         if note.marked {
             // The folder may be newer than the note, and never older.
-            File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+            held.sync().map_err(failed)?;
         }
         let path = self.service.join(NOTE);
         let text = serde_json::to_vec(&note).map_err(|error| failed(error.into()))?;
-        write_durably(&path, &text).map_err(|source| FolderError::Io { path, source })?;
+        notes::write(&self.service, NOTE, &text)
+            .map_err(|source| FolderError::Io { path, source })?;
         self.note = Some(note);
         Ok(())
     }
@@ -166,7 +168,10 @@ impl StateFolder {
     /// Whether the folder has the mark of this note, or a newer one.
     fn bears(&self, note: &Note) -> bool {
         let mut mark = [0; 64];
-        let Ok(len) = getxattr(self.path(), MARK, mark.as_mut_slice()) else { return false };
+        let Ok(folder) = Folder::open_real(&self.real).and_then(|it| it.open_itself()) else {
+            return false;
+        };
+        let Ok(len) = fgetxattr(folder, MARK, mark.as_mut_slice()) else { return false };
         let text = std::str::from_utf8(&mark[..len]).ok().and_then(|text| text.split_once(' '));
         text.is_some_and(|(id, number)| {
             id == note.id && number.parse::<u64>().is_ok_and(|number| number >= note.number)
@@ -183,27 +188,25 @@ impl Note {
 
 /// Forgets in which folder the service ran, so that any folder fits.
 pub(crate) fn forget_disk(service: &Path) -> io::Result<()> {
-    match fs::remove_file(service.join(NOTE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    notes::remove(service, NOTE)
 }
 
-fn set_mark(folder: &Path, note: &Note) -> rustix::io::Result<()> {
+fn set_mark(folder: &Folder, note: &Note) -> io::Result<()> {
     let mark = format!("{} {}", note.id, note.number);
-    setxattr(folder, MARK, mark.as_bytes(), XattrFlags::empty())
+    Ok(fsetxattr(folder.open_itself()?, MARK, mark.as_bytes(), XattrFlags::empty())?)
 }
 
 fn new_id() -> String {
     HEXLOWER.encode(&random_seed()[..8])
 }
 
-fn device_of(folder: &Path) -> Option<u64> {
-    fs::metadata(folder).ok().filter(fs::Metadata::is_dir).map(|meta| meta.dev())
+fn device_of(folder: io::Result<Folder>) -> Option<u64> {
+    folder.and_then(Status::of).ok().map(|status| status.device)
 }
 
 /// Whether a folder has no files, or is not there.
 pub(super) fn is_empty(folder: &Path) -> bool {
     let own = OsStr::new(LOST_AND_FOUND);
-    fs::read_dir(folder).map_or(true, |all| all.flatten().all(|entry| entry.file_name() == own))
+    let names = Folder::open(folder).and_then(|folder| folder.list());
+    names.map_or(true, |all| all.flatten().all(|name| name == own))
 }

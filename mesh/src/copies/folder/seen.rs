@@ -1,8 +1,11 @@
 //! What can be seen from outside about a state folder, for the operator: its disk is missing, or the service writes
 //! somewhere else.
 
-use std::fs;
+#![warn(clippy::disallowed_methods)]
+
 use std::path::Path;
+
+use hedgerow_sys::beneath::Folder;
 
 use super::identity::{Fit, StateFolder, is_empty};
 use super::{FolderError, MARK, Mark};
@@ -23,7 +26,7 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
         Fit::Missing(why) => Err(FolderError::Unreachable(why)),
         Fit::Same | Fit::Empty(_) | Fit::New(_) => {
             let folder = found.path();
-            let above = folder.parent().is_none_or(Path::is_dir);
+            let above = folder.parent().is_none_or(|above| Folder::open(above).is_ok());
             // The service's own folder is made when it is needed.
             if above || folder.starts_with(service) {
                 return Ok(());
@@ -37,7 +40,10 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
 /// service never ran here.
 pub(crate) fn fault(service: &Path) -> Option<String> {
     let mark = Mark::read(service).ok()??;
-    let found = StateFolder::find(service, &mark.state).ok()?;
+    let found = match StateFolder::find(service, &mark.state) {
+        Err(FolderError::Link(why)) => return Some(format!("on this board, {why}")),
+        found => found.ok()?,
+    };
     if let Fit::Missing(why) = found.fit() {
         return Some(format!("on this board, {why}"));
     }
@@ -55,16 +61,15 @@ pub(crate) fn fault(service: &Path) -> Option<String> {
 /// The files in the service's folder that have changed since the service began to run here. Others may be its
 /// program.
 fn written_beside(service: &Path, state: &str) -> Option<String> {
-    let began = fs::metadata(service.join(MARK)).ok()?.modified().ok()?;
+    let service = Folder::open(service).ok()?;
+    let began = service.status(MARK).ok()?.modified;
     let top = state.split('/').find(|part| !matches!(*part, "" | "."))?;
-    let mut names: Vec<String> = fs::read_dir(service)
+    let mut names: Vec<String> = service
+        .list()
         .ok()?
         .flatten()
-        .filter(|entry| {
-            let changed = entry.metadata().and_then(|meta| meta.modified());
-            changed.is_ok_and(|changed| changed > began)
-        })
-        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| service.status(name).is_ok_and(|found| found.modified > began))
+        .filter_map(|name| name.into_string().ok())
         // Folders that were set aside have a `~` in their names.
         .filter(|name| name != top && !name.starts_with('.') && !name.contains('~'))
         .collect();

@@ -1,15 +1,17 @@
 //! The room of a drill: an isolated network namespace, and a scratch folder in the place of the service's folder. Only the thread of
 //! the drill is in this room, with the threads and processes that it starts.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::error::Error;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use hedgerow_replication::Store;
 use hedgerow_replication::restore::{RestoreOptions, restore};
 use hedgerow_shim::contain::unshare;
 use hedgerow_shim::{netlink, overlay};
-use rustix::fs::{XattrFlags, setxattr, statvfs};
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{XattrFlags, fsetxattr, fstatvfs};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::UnshareFlags;
 
@@ -18,6 +20,7 @@ use crate::copies::store_worker::STATES;
 use crate::runtime::backend::Job;
 use crate::runtime::ownership;
 
+const SCRATCH: &str = "drill-state";
 /// A drill leaves so much room on the disk for the real copies, bytes.
 const RESERVE_BYTES: u64 = 256 << 20;
 
@@ -36,13 +39,14 @@ impl Room {
         let [upper, work] = ["upper", "work"].map(|name| room.0.join(name));
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
-            let (store, state) =
-                (Home::at(home).store_of(&job.instance.to_string()), upper.join(&**state));
-            if !copy_newest(&store, &state)? {
+            let (store, top) =
+                (Home::at(home).store_of(&job.instance.to_string()), Folder::open(&upper)?);
+            if !copy_newest(&store, &top.make_folders(&**state, 0o755)?, &upper.join(&**state))? {
                 return Ok(None);
             }
             // The service may have run on this board. The files of that run must not show through.
-            setxattr(&state, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
+            let state = top.folder(&**state)?.open_itself()?;
+            fsetxattr(state, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
         }
         match job.spec.later.containers.is_empty() {
             // The program and its settings may be in the folder of the service.
@@ -61,27 +65,26 @@ impl Drop for Room {
 }
 
 pub(super) fn scratch(home: &Path) -> PathBuf {
-    home.join(RUN).join("drill-state")
+    home.join(RUN).join(SCRATCH)
 }
 
 pub(super) fn remove(scratch: &Path) {
-    if scratch.exists()
-        && let Err(error) = fs::remove_dir_all(scratch)
+    if let Some(Ok(above)) = scratch.parent().map(Folder::open)
+        && let Err(error) = above.remove_tree(SCRATCH)
     {
         tracing::warn!(%error, "cannot remove {}", scratch.display());
     }
 }
 
 /// Writes the newest state of a store to a folder, and checks each chunk. The store goes on taking states meanwhile.
-fn copy_newest(store: &Path, to: &Path) -> Result<bool, Box<dyn Error>> {
-    if !store.exists() {
+fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn Error>> {
+    if Folder::open(store).is_err() {
         return Ok(false);
     }
     let store = Store::open_to_read(store)?;
     let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
     let state = store.manifest(STATES, newest.ckpt)?;
-    fs::create_dir_all(to)?;
-    let (disk, bytes) = (statvfs(to)?, state.files().map(|(_, body)| body.size));
+    let (disk, bytes) = (fstatvfs(folder)?, state.files().map(|(_, body)| body.size));
     // A takeover during the drill needs room for the state, too.
     let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {

@@ -1,0 +1,242 @@
+//! A service turns its paths into links, pipes and devices. The board reads and writes nothing outside the folder of the
+//! service, and waits for nothing.
+
+use std::fs;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use rustix::process::{Signal, geteuid};
+use serde_json::Value;
+
+use crate::harness::board::{Board, Ended, Place, hedgerow, until};
+use crate::harness::machine::report_skip;
+
+/// Does what the file `order` in its folder says.
+const SERVICE: &str = r#"
+name = "nosy"
+command = ["/bin/sh", "-c", """
+    echo start >> state/starts
+    while :; do
+        [ -f order ] && { sh order > said 2>&1; rm order; }
+        sleep 0.02
+    done
+""", "./named"]
+state = "state"
+"#;
+/// The names that the board uses in the folder of a service, and files of the service.
+const BESIDE: &str = ".hedgerow-disk .hedgerow-split .hedgerow-image .hedgerow-snapshots .hedgerow-link \
+    .hedgerow-plain .hedgerow-containers .hedgerow-old-1 .hedgerow-epoch.hedgerow-tmp .restoring-state \
+    .replaced-state state~former state/file state/folder out.tar out.tar.part";
+const SECRET: &str = "only for the board";
+
+/// A board with the service, and a folder that is none of its business.
+struct Scene {
+    board: Board,
+    outside: Place,
+    /// Reports every use of that folder.
+    uses: OwnedFd,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let (board, outside) = (Board::founder(), Place::new());
+        fs::write(outside.0.join("secret"), SECRET).unwrap();
+        let uses = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+        // Older kernels also report a look at a name as an open.
+        let all = WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::CLOSE_NOWRITE;
+        inotify::add_watch(&uses, &outside.0, all).unwrap();
+        until("a master reigns", || board.status().unwrap()["master"]["reigns"] == true);
+        fs::write(board.home.join("nosy.toml"), SERVICE).unwrap();
+        Self { board, outside, uses }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.board.home.join("services/nosy").join(name)
+    }
+
+    fn run(&self) -> Ended {
+        self.board.ask(&["run", self.board.home.join("nosy.toml").to_str().unwrap()])
+    }
+
+    fn stop(&self) {
+        self.board.json(&["stop", "nosy"]);
+        until("it is stopped", || self.it()["state"] == "stopped");
+    }
+
+    fn it(&self) -> Value {
+        self.board.ps()[0].take()
+    }
+
+    /// Lets the service run a script, and returns the output.
+    fn order(&self, script: &str) -> String {
+        fs::write(self.path("next"), script).unwrap();
+        fs::rename(self.path("next"), self.path("order")).unwrap();
+        until("the service has done it", || !self.path("order").exists());
+        fs::read_to_string(self.path("said")).unwrap()
+    }
+
+    /// Commands that make `$name` something else than a file or a folder.
+    fn spoils(&self) -> Vec<String> {
+        let outside = self.outside.0.display();
+        let mut all = vec![
+            format!("ln -s {outside} $name"),
+            format!("ln -s {outside}/secret $name"),
+            "mkfifo $name".to_owned(),
+        ];
+        // No driver has this number, so an attempt to open the device is an error.
+        all.extend(geteuid().is_root().then(|| "mknod $name c 60 0".to_owned()));
+        all
+    }
+
+    fn spoil(&self, names: &str, how: &str) {
+        assert_eq!(self.order(&format!("for name in {names}; do rm -rf $name; {how}; done")), "");
+    }
+
+    /// Makes a state, and returns its name.
+    fn checkpoint(&self) -> String {
+        let newest = || {
+            let states = self.board.states("nosy")["states"].take();
+            let pinned = states.as_array().unwrap().iter().filter(|state| state["pinned"] == true);
+            let names = pinned.map(|state| state["state"].as_str().unwrap().to_owned());
+            names.max_by_key(|name| {
+                name.split('.').map(|it| it.parse().unwrap()).collect::<Vec<u64>>()
+            })
+        };
+        let before = newest();
+        self.board.json(&["checkpoint", "nosy"]);
+        until("the state is there", || newest() != before);
+        newest().unwrap()
+    }
+
+    fn restore(&self, state: &str) {
+        let epoch = self.it()["epoch"].clone();
+        self.board.json(&["restore", "nosy", "--at", state]);
+        until("it runs again", || self.it()["epoch"] != epoch && self.it()["state"] == "running");
+    }
+
+    fn tells_of_the_link(&self) {
+        let told = "is not followed, because the service may have made it";
+        until("`ps` says it", || self.board.json(&["ps"])[0]["why"].to_string().contains(told));
+        assert!(self.board.json(&["why", "nosy"])["findings"].to_string().contains(told));
+    }
+
+    #[track_caller]
+    fn is_untouched(&self, how: &str) {
+        assert_eq!(
+            rustix::io::ioctl_fionread(&self.uses).unwrap(),
+            0,
+            "{how}: {}",
+            self.board.log()
+        );
+    }
+}
+
+#[test]
+fn no_path_of_a_service_leads_the_board_astray_or_makes_it_wait() {
+    let scene = Scene::new();
+    scene.run().json();
+    for how in scene.spoils() {
+        scene.spoil(BESIDE, &how);
+        let state = scene.checkpoint();
+        scene.board.json(&["export", "nosy", scene.path("out.tar").to_str().unwrap()]);
+        let archive =
+            String::from_utf8_lossy(&fs::read(scene.path("out.tar")).unwrap()).into_owned();
+        assert!(archive.contains("start\n") && !archive.contains(SECRET), "{how}");
+
+        scene.spoil(&format!("{BESIDE} .hedgerow-epoch"), &how);
+        // These make the board look at the folder. The capture fails without the mark.
+        scene.board.json(&["why", "nosy"]);
+        scene.board.ask(&["checkpoint", "nosy"]);
+        if !how.starts_with("ln") {
+            scene.spoil("state", &how);
+        }
+        scene.restore(&state);
+        assert!(scene.order("cat state/starts").starts_with("start\nstart\n"), "{how}");
+        scene.is_untouched(&how);
+    }
+    // The mark names the state folder.
+    let outside = scene.outside.0.display();
+    scene.order(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
+    scene.board.ask(&["checkpoint", "nosy"]);
+    scene.stop();
+    scene.is_untouched("a false mark");
+}
+
+#[test]
+fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
+    let (mut scene, usb) = (Scene::new(), Place::new());
+    let (disk, state) = (usb.0.join("disk"), scene.path("deep/state"));
+    let file = SERVICE.replace("\"state\"", "\"deep/state\"").replace("state/", "deep/state/");
+    fs::write(scene.board.home.join("nosy.toml"), file).unwrap();
+    fs::create_dir_all(scene.path("")).unwrap();
+    fs::create_dir(&disk).unwrap();
+    symlink(&disk, scene.path("deep")).unwrap();
+    scene.run().json();
+    let first = scene.checkpoint();
+
+    // The folder of an earlier release has no marks.
+    scene.board.signal(Signal::KILL);
+    scene.board.ends();
+    fs::remove_dir_all(scene.board.home.join("services/.marks")).unwrap();
+    scene.board.up("founder");
+    until("it runs on", || scene.it()["state"] == "running");
+    scene.restore(&first);
+    assert!(disk.join("state/starts").exists() && scene.path("deep").is_symlink());
+
+    // The service makes a link behind that of the operator.
+    let outside = scene.outside.0.display().to_string();
+    scene.order(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
+    scene.tells_of_the_link();
+    scene.board.ask(&["checkpoint", "nosy"]);
+    scene.stop();
+    assert_ne!(scene.run().code, Some(0));
+    scene.tells_of_the_link();
+    scene.board.signal(Signal::KILL);
+    scene.board.ends();
+    scene.board.up("founder");
+    until("it is known again", || !scene.it().is_null());
+    scene.tells_of_the_link();
+    scene.is_untouched("a link of the service");
+
+    // The operator moves the data to another disk.
+    let other = usb.0.join("other");
+    fs::remove_file(&state).unwrap();
+    fs::rename(disk.join("own"), &state).unwrap();
+    fs::rename(&disk, &other).unwrap();
+    fs::remove_file(scene.path("deep")).unwrap();
+    symlink(&other, scene.path("deep")).unwrap();
+    until("it runs", || scene.run().code == Some(0));
+    assert!(scene.order("cat deep/state/starts").starts_with("start\nstart\n"));
+    scene.checkpoint();
+    scene.stop();
+}
+
+#[test]
+fn a_service_changes_no_folder_of_the_board_and_gets_no_file_through_a_link() {
+    let probe = hedgerow().args(["shim", "--probe"]).output().unwrap();
+    if serde_json::from_slice::<Value>(&probe.stdout).unwrap()["data_hidden"] != true {
+        report_skip("this system allows no namespaces");
+        return;
+    }
+    let scene = Scene::new();
+    let folders = ["program", "compose", "files", ".hedgerow-later", "mine", "services/vault"];
+    for folder in folders.map(|name| scene.board.home.join(name)) {
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("file"), SECRET).unwrap();
+    }
+    scene.run().json();
+    // The command names this link.
+    scene.order("ln -s ../vault/file named");
+    scene.stop();
+    scene.run().json();
+    let said = scene.order(&format!(
+        "cd ../..; for it in api {}; do
+            [ -r $it/file ] && echo reads $it; touch $it/new 2>/dev/null && echo writes $it
+        done",
+        folders.join(" ")
+    ));
+    assert_eq!(said, "reads files\nreads mine\nwrites mine\n");
+    scene.stop();
+}

@@ -1,0 +1,247 @@
+//! Which links on the way to a state folder are followed: those of the operator, and none of the service.
+//!
+//! Both may be the same user, so the owner of a link says little. The time says it: the operator makes a link while the
+//! service does not run here. Two files that no service sees keep track of that:
+//!
+//! | file in `services/.marks` | is written | says |
+//! |---|---|---|
+//! | `NAME.start` | before each start | where the state folder really is. Links may always lead there |
+//! | `NAME.end` | when the service has ended; each start removes it | which link it has left behind |
+//!
+//! Without `NAME.start`, the service has never run here, or only under a release that kept no such marks.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hedgerow_sys::beneath::{Folder, Link, Status, Way};
+use hedgerow_sys::files::READ_ONLY;
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+
+use super::{FolderError, Mark, notes};
+use crate::board::home::FOLDERS;
+use crate::copies::snapshots::live_in;
+
+/// The folder of the marks, beside the folders of the services. No service has a name that begins with a dot.
+const MARKS: &str = ".marks";
+const START: &str = "start";
+const END: &str = "end";
+
+/// What was true before the last start.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Start {
+    /// The state folder, as the service file names it. Empty if there is none.
+    state: String,
+    /// Its path without links, if links led there.
+    target: Option<String>,
+}
+
+/// What the last run has left at the state folder.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct End {
+    /// Whether the folder was there, and in its right place.
+    in_order: bool,
+    /// The first link on the way to it.
+    link: Option<Seen>,
+}
+
+/// A link is the same one as long as its place and its time are. `cp -a` and `chown` keep both.
+#[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Seen {
+    path: String,
+    modified: (i64, u32),
+}
+
+/// A link that is not followed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error(
+        "the link {} is not followed, because the service may have made it: remove it, or make it again while the \
+         service is stopped. It leads to {}",
+        link.display(), target.display()
+    )]
+    Foreign { link: PathBuf, target: PathBuf },
+    #[error(
+        "the link {} is not followed, because it leads to files of Hedgerow or of another service: remove it, or let \
+         it lead to another place than {}",
+        link.display(), target.display()
+    )]
+    Reserved { link: PathBuf, target: PathBuf },
+}
+
+/// The way to the state folder of the service in the folder `service`, if all its links may be followed.
+pub(crate) fn way(service: &Path, state: &str) -> Result<Way, FolderError> {
+    let (own, way) = trace(service, state)?;
+    let Some(first) = way.links.first().filter(|_| way.real != live_in(&own)) else {
+        return Ok(way);
+    };
+    let start = Start::read(service)?;
+    if start.as_ref().is_some_and(|start| start.target == Some(text(&way.real))) {
+        return Ok(way);
+    }
+    let (link, target) = (first.path.clone(), way.real.clone());
+    if !way.real.starts_with(&own) && is_reserved(service, &way.real) {
+        return Err(LinkError::Reserved { link, target }.into());
+    }
+    let is_operators = match start {
+        Some(start) => came_after_the_end(service, first, start.state == state),
+        None => way.links.iter().all(|link| grants_nothing(link, &way.real)),
+    };
+    if is_operators { Ok(way) } else { Err(LinkError::Foreign { link, target }.into()) }
+}
+
+/// The service is about to start. From now on, no link may lead to another place than now.
+pub(crate) fn starts(service: &Path, state: Option<&str>) -> Result<(), FolderError> {
+    let known = Start::read(service)?;
+    let start = match state {
+        Some(state) => Start::at(state, &way(service, state)?),
+        None => known.clone().unwrap_or_default(),
+    };
+    let (path, end) = place(service, END);
+    let written = (|| {
+        if known.as_ref() != Some(&start) {
+            start.write(service)?;
+        }
+        let marks = Folder::open(&path)?;
+        if !marks.has(&end) {
+            return Ok(());
+        }
+        marks.remove_file(&end).and_then(|()| marks.sync())
+    })();
+    written.map_err(|source| FolderError::Io { path, source })
+}
+
+/// No process of the service is left. Links that come from now on are the operator's. A further call does nothing.
+pub(crate) fn ended(service: &Path) {
+    let Ok(Some(Start { state, .. })) = Start::read(service) else { return };
+    if End::read(service).is_some() {
+        return;
+    }
+    let end = End {
+        in_order: way(service, &state).is_ok_and(|way| Folder::open_real(way.real).is_ok()),
+        link: trace(service, &state).ok().and_then(|(_, way)| way.links.first().map(Seen::of)),
+    };
+    let (path, name) = place(service, END);
+    // The node waits for this, so it is not synced. If it is lost, the next agent writes it.
+    let written = Folder::open(path).and_then(|marks| {
+        marks.remove_tree(&name)?;
+        Ok(serde_json::to_writer(io::BufWriter::new(marks.create(&name, 0o600)?), &end)?)
+    });
+    if let Err(error) = written {
+        tracing::warn!(%error, "a new link in {} will not be followed", service.display());
+    }
+}
+
+/// An agent starts. Brings the marks of all services in the folder `services` up to date.
+pub(crate) fn review(services: &Path, may_run: impl Fn(&str) -> bool) {
+    let names = Folder::open(services).and_then(|services| services.list());
+    for name in names.into_iter().flatten().flatten() {
+        let Some(name) = name.to_str().filter(|name| !name.starts_with('.')) else { continue };
+        let service = services.join(name);
+        if let Err(error) = adopt(&service, may_run(name)) {
+            tracing::warn!(%error, "cannot note where the state folder of {name} is");
+        }
+        if !may_run(name) {
+            ended(&service);
+        }
+    }
+}
+
+/// Gives a mark to a service that an earlier release has started.
+fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
+    if Start::read(service)?.is_some() {
+        return Ok(());
+    }
+    let start = match Mark::read(service).ok().flatten() {
+        Some(Mark { state, .. }) => match way(service, &state) {
+            Ok(way) => Start::at(&state, &way),
+            Err(FolderError::Link(_)) => Start { state, target: None },
+            Err(error) => return Err(error),
+        },
+        None if runs => Start::default(),
+        None => return Ok(()),
+    };
+    let path = place(service, START).0;
+    start.write(service).map_err(|source| FolderError::Io { path, source })
+}
+
+/// The real path of the service's folder, and the way from there.
+fn trace(service: &Path, state: &str) -> Result<(PathBuf, Way), FolderError> {
+    let failed = |source| FolderError::Io { path: service.join(state), source };
+    let own = Way::of(service).map_err(failed)?.real;
+    let way = Way::from(&own, Path::new(state)).map_err(failed)?;
+    Ok((own, way))
+}
+
+/// `was_seen`: the end mark is about the path that `link` is on.
+fn came_after_the_end(service: &Path, link: &Link, was_seen: bool) -> bool {
+    let Some((end, mark)) = End::read(service) else { return false };
+    // Clocks jump, so the times count only where nothing else is known.
+    (was_seen && end.in_order)
+        || (end.link != Some(Seen::of(link)) && link.status.changed > mark.changed)
+}
+
+/// Whether `link` is of root or of the agent's user, or leads only to what its owner has anyway.
+fn grants_nothing(link: &Link, target: &Path) -> bool {
+    let owner = link.status.uid;
+    [0, geteuid().as_raw()].contains(&owner)
+        || Folder::open_real(target).and_then(Status::of).is_ok_and(|found| found.uid == owner)
+}
+
+/// Whether `target` is in a folder of Hedgerow, or has one in it.
+fn is_reserved(service: &Path, target: &Path) -> bool {
+    let Some(home) = service.parent().and_then(Path::parent) else { return false };
+    let real = |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real);
+    let mut own = FOLDERS.iter().chain(&READ_ONLY).map(|name| real(&home.join(name)));
+    real(home).starts_with(target)
+        || own.any(|own| target.starts_with(&own) || own.starts_with(target))
+}
+
+impl Start {
+    fn at(state: &str, way: &Way) -> Self {
+        Self { state: state.to_owned(), target: way.links.first().map(|_| text(&way.real)) }
+    }
+
+    /// A damaged mark allows no link.
+    fn read(service: &Path) -> Result<Option<Self>, FolderError> {
+        let (path, name) = place(service, START);
+        let bytes = notes::read(&path, &name).map_err(|source| FolderError::Io { path, source })?;
+        Ok(bytes.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
+    }
+
+    fn write(&self, service: &Path) -> io::Result<()> {
+        let (path, name) = place(service, START);
+        let services = Folder::open(service.parent().unwrap_or(service))?;
+        if !services.has(MARKS) {
+            services.make_folders(MARKS, 0o700)?;
+            services.sync()?;
+        }
+        notes::write(&path, &name, &serde_json::to_vec(self)?)
+    }
+}
+
+impl End {
+    fn read(service: &Path) -> Option<(Self, Status)> {
+        let (path, name) = place(service, END);
+        let end = serde_json::from_slice(&notes::read(&path, &name).ok()??).ok()?;
+        Some((end, Folder::open(path).ok()?.status(name).ok()?))
+    }
+}
+
+impl Seen {
+    fn of(link: &Link) -> Self {
+        Self { path: text(&link.path), modified: link.status.modified }
+    }
+}
+
+/// The folder and the name of a mark.
+fn place(service: &Path, kind: &str) -> (PathBuf, String) {
+    let name = service.file_name().unwrap_or_default().to_string_lossy();
+    (service.with_file_name(MARKS), format!("{name}.{kind}"))
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
