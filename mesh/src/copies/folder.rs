@@ -11,6 +11,8 @@
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
 //! start while that disk is missing ([`identity`]). A link that the service has made is not followed ([`links`]).
 
+#![warn(clippy::disallowed_methods)]
+
 #[cfg(feature = "containers")]
 pub(crate) mod again;
 mod identity;
@@ -19,7 +21,6 @@ pub(crate) mod links;
 mod notes;
 mod seen;
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
+use hedgerow_sys::beneath::{Folder, Way};
 use hedgerow_sys::clock;
 
 pub(crate) use self::identity::forget_disk;
@@ -147,7 +149,7 @@ pub(crate) fn begin(
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
     let lost_power = begun.is_some_and(Mark::lost_power);
-    match (begin, begun.is_some(), folder.is_dir()) {
+    match (begin, begun.is_some(), found.device.is_some()) {
         (Begin::GoOn { after_power_cut: Some(id) } | Begin::From(id), true, _) if lost_power => {
             put_in_place(worker, id, &link, folder)?;
         }
@@ -249,7 +251,7 @@ fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
 /// Makes an empty state folder, unless there is one.
 fn make_empty(worker: &mut StoreWorker, service: &Path, state: &str) -> Result<(), FolderError> {
     let link = service.join(state);
-    if let Some(above) = link.parent().filter(|_| !link.exists()) {
+    if let Some(above) = link.parent().filter(|_| Folder::open(&link).is_err()) {
         make(service, above)?;
     }
     match worker.begin_empty_with_snapshots(&link) {
@@ -323,21 +325,18 @@ fn make(service: &Path, folder: &Path) -> Result<(), FolderError> {
         let path = path.to_owned();
         move |source| FolderError::Io { path, source }
     };
-    let top = match folder.starts_with(service) {
-        true => {
-            fs::create_dir_all(folder).map_err(failed(folder))?;
-            service.parent().and_then(Path::parent).unwrap_or(service)
-        }
+    let (is_own, above) = (folder.starts_with(service), folder.parent().unwrap_or(folder));
+    if !is_own {
         // If the folder above it is missing too, so is the disk.
-        false => {
-            if !folder.is_dir() {
-                fs::create_dir(folder).map_err(failed(folder))?;
-            }
-            folder.parent().unwrap_or(folder)
-        }
-    };
+        Folder::open(above).map_err(failed(folder))?;
+    }
+    let real = Way::of(folder).map_err(failed(folder))?.real;
+    Folder::open("/")
+        .and_then(|root| root.make_folders(real.strip_prefix("/").unwrap_or(&real), 0o755))
+        .map_err(failed(folder))?;
+    let top = if is_own { service.ancestors().nth(2).unwrap_or(service) } else { above };
     for path in folder.ancestors().skip(1).take_while(|path| path.starts_with(top)) {
-        File::open(path).and_then(|path| path.sync_all()).map_err(failed(path))?;
+        Folder::open(path).and_then(|path| path.sync()).map_err(failed(path))?;
     }
     Ok(())
 }

@@ -16,14 +16,14 @@
 //! has none yet ([`worker`]). The states in the store are the ones that count: without its snapshots, a standby starts
 //! from those.
 
+#![warn(clippy::disallowed_methods)]
+
 mod worker;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -34,7 +34,7 @@ use hedgerow_replication::btrfs::{
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CkptId, SealedManifest, Store, place};
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Status};
 
 pub(super) use self::worker::LongFill;
 use super::folder::{Mark, forget_disk};
@@ -117,7 +117,7 @@ pub(super) fn live_in(service: &Path) -> PathBuf {
 
 /// Whether a state folder is a link to a subvolume that this board has made.
 pub(super) fn is_own_link(link: &Path) -> bool {
-    fs::read_link(link).is_ok_and(|target| leads_here(&target))
+    at(link, |above, name| above.read_link(name)).is_ok_and(|target| leads_here(&target))
 }
 
 /// A free place for an ordinary folder beside `link`.
@@ -155,12 +155,17 @@ impl StateSnapshots {
         if let Some(found) = Self::find(service)? {
             return Ok(found);
         }
-        fs::create_dir_all(service).map_err(failed(service))?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "no service can change the way to its folder"
+        )]
+        std::fs::create_dir_all(service).map_err(failed(service))?;
         let folder = service.join(FOLDER);
         let image = match support(service)? {
             Support::Image => Some(Image::open(&service.join(IMAGE), &folder, 0)?),
             Support::Native => {
-                fs::create_dir_all(&folder).map_err(failed(&folder))?;
+                at(&folder, |service, name| service.make_folders(name, OPEN))
+                    .map_err(failed(&folder))?;
                 None
             }
         };
@@ -177,8 +182,9 @@ impl StateSnapshots {
 
     /// Whether the state folder `link` leads to these snapshots.
     pub(super) fn is_at(&self, link: &Path) -> bool {
-        let live = fs::canonicalize(self.all.live());
-        live.is_ok_and(|live| fs::canonicalize(link).is_ok_and(|folder| folder == live))
+        let [live, folder] =
+            [&*self.all.live(), link].map(|it| Folder::open(it).and_then(Status::of));
+        live.is_ok_and(|live| folder.is_ok_and(|folder| folder.is_same(&live)))
     }
 
     /// Finds out which state in the store is a snapshot, too, so that only the difference must be written or read.
@@ -270,7 +276,7 @@ impl StateSnapshots {
         let above =
             link.strip_prefix(&self.service).map_or(0, |path| path.components().count() - 1);
         let up: PathBuf = std::iter::repeat_n("..", above).collect();
-        symlink(up.join(FOLDER).join("live"), &next)?;
+        Folder::open(&self.service)?.symlink(live_in(&up), NEXT_LINK)?;
         place::put(&next, link)?;
         discard(&next)
     }
@@ -300,10 +306,10 @@ pub(crate) fn told(service: &Path) -> Option<String> {
     if link.as_deref().is_some_and(is_own_link) {
         return Some("this board holds its state as snapshots".to_owned());
     }
-    if service.join(FOLDER).exists() {
+    if open_image(service).is_some() {
         return Some("this board has a snapshot of its state ready for a start".to_owned());
     }
-    link.filter(|link| link.exists()).map(|_| {
+    link.filter(|link| Folder::open(link).is_ok()).map(|_| {
         let why = support(service).err().map(|why| format!(", and can make no snapshots: {why}"));
         format!("this board holds its state in an ordinary folder{}", why.unwrap_or_default())
     })
@@ -323,8 +329,8 @@ pub(crate) fn place_and_bytes(service: &Path) -> Option<(PathBuf, u64)> {
 
 /// Unmounts the images of all services in the folder `services`. No service may run there.
 pub(crate) fn unmount_all(services: &Path) {
-    for service in fs::read_dir(services).into_iter().flatten().flatten() {
-        if let Err(error) = unmount_service(&service.path()) {
+    for name in Folder::open(services).and_then(|it| it.list()).into_iter().flatten().flatten() {
+        if let Err(error) = unmount_service(&services.join(name)) {
             tracing::warn!(%error, "the image of a state folder stays mounted");
         }
     }
@@ -351,7 +357,7 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> NoSnapshot {
 fn discard(path: &Path) -> io::Result<()> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let old = path.with_file_name(format!("{OLD}{now}"));
-    match fs::rename(path, &old) {
+    match at(path, |above, name| above.rename(name, above, old.file_name().unwrap_or_default())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         renamed => renamed.map(|()| remove_soon(old)),
     }
@@ -364,10 +370,14 @@ fn remove_soon(path: PathBuf) {
 
 /// Removes a file, a link, or a folder with everything in it.
 fn remove(path: &Path) -> io::Result<()> {
-    let (above, name) = (path.parent().unwrap_or(path), path.file_name().unwrap_or_default());
-    let removed = Folder::open(above).and_then(|above| above.remove_tree(name));
-    match removed {
+    match at(path, |above, name| above.remove_tree(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Calls `act` with the folder that holds `path`, and the name in it. The links on the way there were checked.
+fn at<T>(path: &Path, act: impl FnOnce(&Folder, &Path) -> io::Result<T>) -> io::Result<T> {
+    let name = Path::new(path.file_name().unwrap_or_default());
+    act(&Folder::open(path.parent().unwrap_or(path))?, name)
 }

@@ -11,8 +11,6 @@
 //! Some file systems, such as exFAT, have no attributes. There it counts whether the folder is on another disk than
 //! the folder of the service, as it was, and whether it is empty.
 
-#![warn(clippy::disallowed_methods)]
-
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -10,8 +10,6 @@
 //!
 //! Without `NAME.start`, the service has never run here, or only under a release that kept no such marks.
 
-#![warn(clippy::disallowed_methods)]
-
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -3,8 +3,6 @@
 //! Earlier releases read them there, and an update can be rolled back. The service can replace them, so they decide only
 //! about its own data. What it must not decide is in [`links`](super::links).
 
-#![warn(clippy::disallowed_methods)]
-
 use std::io;
 use std::path::Path;
 

@@ -1,8 +1,6 @@
 //! What can be seen from outside about a state folder, for the operator: its disk is missing, or the service writes
 //! somewhere else.
 
-#![warn(clippy::disallowed_methods)]
-
 use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;

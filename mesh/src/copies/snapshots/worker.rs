@@ -1,6 +1,5 @@
 //! When the store of a service makes snapshots, and when the service starts from one.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,15 +13,15 @@ use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::place::{self, Place, mount_below};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest, Store};
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Way};
 
 use super::super::aside::{Aside, Why};
 use super::super::capture::state_bytes;
 use super::super::folder::{Mark, forget_disk};
 use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, named};
 use super::{
-    FOLDER, IMAGE, NoSnapshot, StateSnapshots, engine_of, failed, is_own_link, new_bytes, remove,
-    unmount_service,
+    FOLDER, IMAGE, NoSnapshot, StateSnapshots, at, engine_of, failed, is_own_link, new_bytes,
+    open_image, remove, unmount_service,
 };
 
 /// A state is large from this size on, bytes …
@@ -69,7 +68,7 @@ impl StoreWorker {
         &mut self,
     ) -> Result<Option<&mut StateSnapshots>, NoSnapshot> {
         self.end_long_fill(false);
-        if self.snapshots.is_none() && self.service.join(FOLDER).exists() {
+        if self.snapshots.is_none() && open_image(&self.service).is_some() {
             self.snapshots = StateSnapshots::find(&self.service)?;
             self.store()?;
             if let (Some(store), Some(snapshots)) = (&self.store, &mut self.snapshots) {
@@ -181,13 +180,14 @@ impl StoreWorker {
     fn may_replace(&self, link: &Path) -> bool {
         let on_the_way = link.parent().and_then(|above| above.strip_prefix(&self.service).ok());
         let [service, above] = [Some(&*self.service), link.parent()]
-            .map(|path| path.and_then(|path| fs::canonicalize(path).ok()));
+            .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
         let is_inside = match (service, above, on_the_way) {
             (Some(service), Some(above), Some(way)) => above == service.join(way),
             // It is not there yet.
             _ => true,
         };
-        let is_plain = !link.is_symlink() && Place::find(link).is_ok_and(|place| !place.is_fixed());
+        let is_link = at(link, |above, name| above.status(name)).is_ok_and(|it| it.is_link());
+        let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
         is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
     }
 
@@ -214,7 +214,7 @@ impl StoreWorker {
     /// Gives a service that has no state yet an empty folder of which there can be snapshots, if its service file asks
     /// for that.
     pub(in crate::copies) fn begin_empty_with_snapshots(&mut self, link: &Path) -> bool {
-        if self.engine != Engine::Snapshots || link.is_symlink() || link.exists() {
+        if self.engine != Engine::Snapshots || at(link, |above, name| above.status(name)).is_ok() {
             return false;
         }
         let made = self.snapshots().map(|found| found.is_some()).and_then(|found| {
@@ -255,7 +255,7 @@ impl StoreWorker {
             self.unlink(link)?;
         }
         let [file, folder] = [IMAGE, FOLDER].map(|name| self.service.join(name));
-        if file.exists() {
+        if at(&file, |service, name| service.status(name)).is_ok() {
             Image::close(&file, &folder)?;
             let why = Why::new("damaged", "a btrfs image that could not be mounted");
             let service = Folder::open(&self.service).map_err(failed(&file))?;
@@ -268,13 +268,13 @@ impl StoreWorker {
 
     /// Removes a link whose folder is gone, so that the service can get another one.
     pub(in crate::copies) fn unlink_if_dangling(&self, link: &Path) -> Result<(), NoSnapshot> {
-        if is_own_link(link) && !link.exists() { self.unlink(link) } else { Ok(()) }
+        if is_own_link(link) && Folder::open(link).is_err() { self.unlink(link) } else { Ok(()) }
     }
 
     fn unlink(&self, link: &Path) -> Result<(), NoSnapshot> {
         // Otherwise an ordinary folder would be one on the wrong disk.
         forget_disk(&self.service).map_err(failed(&self.service))?;
-        fs::remove_file(link).map_err(failed(link))
+        at(link, |above, name| above.remove_file(name)).map_err(failed(link))
     }
 
     /// Removes the snapshots, unless they hold the folder of a service, or one that was set aside.
