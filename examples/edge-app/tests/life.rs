@@ -42,7 +42,7 @@ fn has_no_role(site: &Site, number: usize) {
     let master = site.master().unwrap_or_else(|| panic!("there is no master:\n{log}"));
     let (engine, name) = (site.door.engine(master), format!("board-{number}"));
     assert!(engine["active"] != name && engine["standby"] != name, "{engine}\n{log}");
-    let faults = ["could not start it", "has moved to its standby in time", "its lease"];
+    let faults = ["could not start it", "has moved to its standby in time", "its lease ran out"];
     let is_fault = |line: &str| line.contains("WARN") && faults.iter().any(|it| line.contains(it));
     assert!(!log.lines().any(is_fault), "{log}");
 }

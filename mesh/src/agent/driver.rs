@@ -254,8 +254,12 @@ impl Driver {
             Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
         );
         let text = self.told(&event);
-        let is_planned =
-            matches!(event, Event::SteppedDown { .. }) && self.node.authority().has_handed_over();
+        let is_planned = match event {
+            Event::SteppedDown { .. } => self.node.authority().has_handed_over(),
+            // The active may hear before this board that another one has taken its place.
+            Event::CopyFailed { .. } => self.node.withdraws(),
+            _ => false,
+        };
         self.observer.event(event, text, self.state.is_routine || is_planned);
     }
 

@@ -79,6 +79,11 @@ impl Node {
         });
     }
 
+    /// Whether this board is giving its roles away.
+    pub fn withdraws(&self) -> bool {
+        self.withdrawal.is_some()
+    }
+
     pub(super) fn withdrawal_timeout(&self) -> Option<Timeout> {
         self.withdrawal.as_ref().map(|way| Timeout { at: way.look_at, reason: "withdrawal" })
     }

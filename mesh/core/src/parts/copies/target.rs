@@ -68,6 +68,8 @@ impl Copies {
         }
         let name = instance.to_string();
         match result {
+            // This board was replaced meanwhile, so the active has refused.
+            Err(NotFetched { own_disk: false, .. }) if !is_wanted(ctx, &instance, id, from) => {}
             Err(NotFetched { why, own_disk }) => {
                 if own_disk {
                     // The active must look for another standby, or it would offer this state for ever.
