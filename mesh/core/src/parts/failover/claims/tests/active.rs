@@ -114,6 +114,21 @@ fn a_filled_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out
 }
 
 #[test]
+fn a_filled_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier() {
+    let is_filled = |sent_ms| {
+        let (mut bench, row) = running(true, |_| ());
+        (assignment(&mut bench).switching, assignment(&mut bench).former_until) =
+            (Some(9), at(2_000));
+        let (master, sent) = (bench.two, at(sent_ms).0);
+        let grant =
+            Grant { instance: kv(), epoch: row.epoch, sent, lease_ms: 1500, as_master: true };
+        bench.act(600, |f, ctx, snapshot| f.on_grant(ctx, snapshot, master, &grant));
+        claims(&mut bench, 600) == Some(Claimed::Filled)
+    };
+    assert_eq!([is_filled(499), is_filled(500)], [false, true]);
+}
+
+#[test]
 fn an_order_to_restore_a_state_is_claimed_until_its_time_is_over() {
     let (mut bench, _) = running(true, |_| ());
     assignment(&mut bench).restoring = Some((state(2, 40), at(6_000)));
