@@ -21,7 +21,7 @@ pub use tasks::perform;
 
 /// The program of a hosted service, as its specification names it.
 #[cfg(feature = "net")]
-pub(crate) const COMMAND: &str = "@hosted";
+pub(crate) const COMMAND: &str = hedgerow_core::service::spec::HOSTED_COMMAND;
 
 /// A future on the heap.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

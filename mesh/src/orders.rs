@@ -53,6 +53,7 @@ pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
 pub use crate::board::tickets::TicketEntry;
 pub use crate::runtime::data::Leftover;
+pub use hedgerow_core::service::order::Pace;
 
 /// The time between two questions about an instance.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);

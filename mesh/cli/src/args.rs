@@ -155,9 +155,14 @@ pub(crate) enum Command {
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
     Prune(crate::prune::PruneArgs),
     /// Move a service to its standby, without losing data.
+    ///
+    /// The service gets its stop signal and its grace period, and the last copy follows.
     Failover {
         /// The service.
         name: ShortName,
+        /// Freeze, copy and kill the service. Data that it has not written to its files is lost.
+        #[arg(long)]
+        fast: bool,
     },
     /// Make a checkpoint of a service now.
     Checkpoint {

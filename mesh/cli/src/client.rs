@@ -20,13 +20,15 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 
 /// The longest time from the connection to the end of the answer.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How often a command that waits for long asks whether the daemon still answers.
+const ALIVE_AGAIN: Duration = Duration::from_secs(5);
 /// Longer than the daemon tries to reach another board.
 const UPGRADE_PATIENCE: Duration = Duration::from_secs(45);
 /// The largest answer, bytes. The largest mesh with the longest names fits.
@@ -71,12 +73,25 @@ impl Client {
         self.within(self.whole(Method::POST, path, body)).await.map(drop)
     }
 
-    /// Posts to `path`, and waits up to `patience` for the answer.
+    /// Posts `body` to `path`, and waits for as long as the daemon answers other questions. The daemon limits that time.
     ///
     /// # Errors
     /// As for [`Client::get`].
-    pub(crate) async fn post_long(&self, path: &str, patience: Duration) -> Outcome {
-        self.within_time(patience, self.whole(Method::POST, path, Vec::new())).await.map(drop)
+    pub(crate) async fn post_long(&self, path: &str, body: Vec<u8>) -> Outcome {
+        let hangs = async {
+            loop {
+                sleep(ALIVE_AGAIN).await;
+                let status = self.within(self.whole(Method::GET, "/v1/status", Vec::new()));
+                if let Err(failure) = status.await {
+                    return failure;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.whole(Method::POST, path, body) => answer.map(drop),
+            failure = hangs => Err(failure),
+        }
     }
 
     /// Posts `body` to `path`, waits up to `patience` for the answer, and reads it.

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::exit::{Failure, Outcome};
 use crate::systemd;
-use crate::up::Signals;
+use crate::up::{Signals, is_shutdown};
 
 /// The process id of the launcher, and its file.
 const PID: &str = "HEDGEROW_LAUNCHER_PID";
@@ -25,6 +25,8 @@ const FILE: &str = "HEDGEROW_LAUNCHER";
 const AGAIN: i32 = 75;
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const STOP_WAIT: Duration = Duration::from_secs(20);
+/// At a shutdown, the agent waits for the grace periods of its services, and limits that time itself.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(3600);
 /// A committed version is broken if it fails so many times in a row, each time so soon after its start.
 const FAILURES_MAX: u32 = 3;
 const EARLY: Duration = Duration::from_secs(60);
@@ -131,11 +133,15 @@ async fn watch(
     };
     tokio::select! {
         biased;
-        _ = signals.next() => {
+        name = signals.next() => {
+            let (signal, wait) = match is_shutdown(name).await {
+                true => (Signal::POWER, SHUTDOWN_WAIT),
+                false => (Signal::TERM, STOP_WAIT),
+            };
             if let Some(id) = agent.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-                kill_process(id, Signal::TERM)?;
+                kill_process(id, signal)?;
             }
-            let _ = timeout(STOP_WAIT, agent.wait()).await;
+            let _ = timeout(wait, agent.wait()).await;
             Ok(None)
         }
         status = agent.wait() => status.map(Some),

@@ -108,7 +108,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),
         Command::Prune(args) => client(prune::prune(context, args)),
-        Command::Failover { name } => client(service::failover(context, &name)),
+        Command::Failover { name, fast } => client(service::failover(context, &name, fast)),
         Command::Checkpoint { name } => client(upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),
         Command::Restore { name, at } => client(states::restore(context, &name, at)),

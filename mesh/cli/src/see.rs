@@ -20,8 +20,6 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{Done, Versions};
 use crate::text;
 
-/// Longer than the daemon needs before it gives up.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(150);
 /// After this time the command explains what it waits for.
 const LEAVE_IS_LONG: Duration = Duration::from_secs(2);
 
@@ -132,7 +130,7 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
     let client = context.client();
     let status: Status = client.get("/v1/status").await?;
     let path = if force { "/v1/leave?force=true" } else { "/v1/leave" };
-    let mut left = pin!(client.post_long(path, LEAVE_PATIENCE));
+    let mut left = pin!(client.post_long(path, Vec::new()));
     match timeout(LEAVE_IS_LONG, &mut left).await {
         Ok(left) => left?,
         Err(_) => {

@@ -11,7 +11,7 @@ pub(crate) mod see;
 use std::path::PathBuf;
 
 use hedgerow::control::schema::InstanceView;
-use hedgerow::orders::{Error, ImageService, Run, Source, Started, Stopped};
+use hedgerow::orders::{Error, ImageService, Pace, Run, Source, Started, Stopped};
 pub(crate) use hedgerow_compose::Options;
 
 pub(crate) use self::choices::Choices;
@@ -107,13 +107,17 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
 ///
 /// # Errors
 /// As for [`stop`]; or no standby is ready to take over.
-pub(crate) async fn failover(context: &Context, name: &ShortName) -> Outcome {
-    let to = context.orders().move_to_standby(&name.to_name()).await?;
+pub(crate) async fn failover(context: &Context, name: &ShortName, fast: bool) -> Outcome {
+    let (pace, with) = match fast {
+        true => (Pace::Fast, "the files that it had written"),
+        false => (Pace::Graceful, "all its data"),
+    };
+    let to = context.orders().move_at(pace, &name.to_name()).await?;
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
     context.show(&moved, |moved| {
         let to = moved.to.as_deref().unwrap_or("its standby");
         let sentence = format!(
-            "{} has moved to {to} with all its data; `{}` shows its new standby.",
+            "{} has moved to {to} with {with}; `{}` shows its new standby.",
             moved.object,
             context.command("ps")
         );

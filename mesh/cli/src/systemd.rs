@@ -1,8 +1,18 @@
 //! What systemd is told, if it started this board: ready, one line for `systemctl status`, and signs of life.
 
 use std::env;
+use std::process::Stdio;
+use std::time::Duration;
 
 use sd_notify::NotifyState;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+/// How long systemd may take to answer. A restart of the agent must fit into a lease.
+const ANSWER_WAIT: Duration = Duration::from_millis(500);
+/// The further time that a stop gets again and again, microseconds, and how often.
+const EXTENSION_US: u32 = 30_000_000;
+const EXTEND_AGAIN: Duration = Duration::from_secs(5);
 
 /// Whether systemd listens.
 pub(crate) fn listens() -> bool {
@@ -22,6 +32,32 @@ pub(crate) fn alive(status: &str) {
 /// The board stops on purpose.
 pub(crate) fn stopping() {
     tell(&[NotifyState::Stopping]);
+}
+
+/// Whether systemd stops this board because the computer shuts down or reboots.
+pub(crate) async fn is_shutting_down() -> bool {
+    if !listens() {
+        return false;
+    }
+    let mut ask = Command::new("systemctl");
+    ask.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    let answer = timeout(ANSWER_WAIT, ask.kill_on_drop(true).output()).await;
+    matches!(answer, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
+}
+
+/// Keeps systemd from killing this process until `work` is done.
+pub(crate) async fn wait_for(status: &str, work: impl Future<Output = ()>) {
+    let extend = async {
+        loop {
+            alive(status);
+            tell(&[NotifyState::ExtendTimeoutUsec(EXTENSION_US)]);
+            sleep(EXTEND_AGAIN).await;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        () = extend => {}
+    }
 }
 
 /// A line break would begin another message.

@@ -23,6 +23,8 @@ use crate::output::Running;
 use crate::unattended::{TicketFiles, attend};
 use crate::{folder, launcher, settings, systemd};
 
+/// The signal by which a system without systemd says that the computer shuts down.
+const POWER: &str = "SIGPWR";
 /// How long the network may take to close its connections.
 const GOODBYE_WAIT: Duration = Duration::from_secs(5);
 /// How often a board that has left looks whether its services have ended, and the pause between.
@@ -141,7 +143,12 @@ async fn run(
             None => tokio::select! {
                 name = signals.next() => {
                     tracing::info!(signal = name, "stopping");
-                    client.prepare_restart().await;
+                    if is_shutdown(name).await {
+                        tracing::info!("the computer shuts down: the services move or stop first");
+                        systemd::wait_for("the services move or stop", client.vacate()).await;
+                    } else {
+                        client.prepare_restart().await;
+                    }
                     return Ok(End::Stop);
                 }
                 () = &mut attended => {
@@ -184,8 +191,14 @@ async fn run(
     }
 }
 
+/// Whether the whole computer stops with this signal. Otherwise only the agent does, and the services run on.
+pub(crate) async fn is_shutdown(signal: &str) -> bool {
+    signal == POWER || systemd::is_shutting_down().await
+}
+
 /// The signals that stop a daemon.
 pub(crate) struct Signals {
+    power: unix::Signal,
     terminate: unix::Signal,
     interrupt: unix::Signal,
 }
@@ -197,6 +210,7 @@ impl Signals {
                 .map_err(|error| Failure::failed(format!("cannot listen for signals: {error}")))
         };
         Ok(Self {
+            power: listen(SignalKind::from_raw(Signal::POWER.as_raw()))?,
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
         })
@@ -204,6 +218,7 @@ impl Signals {
 
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
+            _ = self.power.recv() => POWER,
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }

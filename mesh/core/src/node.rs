@@ -390,6 +390,7 @@ impl Node {
             Message::Withdrawal(answer) => self.on_withdrawal(now, answer),
             Message::Submit(submit) => failover.on_submit(&mut ctx, &snapshot, from, submit),
             Message::Submitted(answer) => failover.on_submitted(&mut ctx, from, &answer),
+            Message::Working(working) => failover.on_working(&mut ctx, from, working.seq),
             Message::WantSpec(wanted) => {
                 if let Some(order) = ctx.specs.order(&wanted.hash).cloned()
                     && may_have_spec(&ctx, authority, &from, &wanted.hash)

@@ -22,7 +22,7 @@ use self::authority::{
 };
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
 use self::failover::{
-    Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
+    Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec, Working,
 };
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
@@ -37,6 +37,8 @@ pub const WIRE_VERSION: u16 = 4;
 pub const WIRE_GROWS: u16 = 2;
 /// The first wire version that has [`Handover`] and [`Withdraw`].
 pub(crate) const WIRE_HANDS_OVER: u16 = 4;
+/// The first wire version in which an order may take long, and in which a service without data needs a master.
+pub(crate) const WIRE_GRACEFUL: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -169,6 +171,8 @@ messages! {
     69 WantKey,
     /// That key.
     70 Key,
+    /// The sender still works on an order.
+    71 Working,
     /// The active asks for a new lease of an instance.
     80 Renew,
     /// The new lease.

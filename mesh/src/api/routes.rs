@@ -44,6 +44,7 @@ use futures::stream;
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::codec;
 use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::parts::failover::orders::ORDER_TIME_MAX;
 use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
 use hedgerow_core::service::order::ORDER_BYTES_MAX;
 use hedgerow_core::trust::record::Name;
@@ -68,8 +69,8 @@ const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The same for `remote`, which may dial the other board first.
 const REACHED_WAIT: Duration = Duration::from_secs(40);
-/// The same for `leave`, which waits until services have moved. The node gives up earlier.
-const LEFT_WAIT: Duration = Duration::from_secs(140);
+/// The same for orders and `leave`, which wait while a service stops or gets an image. The node gives up earlier.
+const ORDERED_WAIT: Duration = ORDER_TIME_MAX.saturating_add(ANSWER_WAIT);
 /// The same for `image` and `files`: many gigabytes on a slow disk.
 const IMPORTED_WAIT: Duration = Duration::from_secs(3600);
 /// The longest path of an image, bytes.
@@ -77,6 +78,7 @@ const PATH_BYTES_MAX: usize = 4096;
 /// How long a board that leaves by force waits until its services have moved to their standbys.
 const HAND_OVER_MAX: Duration = Duration::from_secs(6);
 /// The paths whose answers may take long.
+const ORDER: &str = "/v1/order";
 const LEAVE: &str = "/v1/leave";
 const IMAGE: &str = "/v1/image";
 const FILES: &str = "/v1/files";
@@ -115,7 +117,7 @@ pub(super) fn router(
         .route("/v1/instances", get(instances))
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
-        .route("/v1/order", post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
+        .route(ORDER, post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
         .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route("/v1/pull", post(images::pull).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
@@ -135,7 +137,7 @@ pub(super) fn router(
 async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
         path if path.starts_with("/v1/remote/") => REACHED_WAIT,
-        LEAVE => LEFT_WAIT,
+        ORDER | LEAVE => ORDERED_WAIT,
         IMAGE | FILES | DATA | UPDATES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
     };

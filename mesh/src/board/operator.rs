@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use hedgerow_core::base::codec::{self, CodecError};
 use hedgerow_core::base::id::{CellId, Keypair, MeshId};
-use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::service::order::{Action, Order, Pace, SignedOrder};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::ticket::{Credential, Ticket};
 use hedgerow_sys::clock::unix_now;
@@ -78,6 +78,16 @@ impl Operator {
 
     /// Signs an order that is valid for a minute. Orders with the same nonce are carried out once.
     pub(crate) fn sign(&self, nonce: [u8; 16], action: Action) -> Result<SignedOrder, CodecError> {
+        self.sign_at(Pace::Graceful, nonce, action)
+    }
+
+    /// The same, with the pace of a move.
+    pub(crate) fn sign_at(
+        &self,
+        pace: Pace,
+        nonce: [u8; 16],
+        action: Action,
+    ) -> Result<SignedOrder, CodecError> {
         let issued = unix_now();
         let order = Order {
             mesh: self.mesh,
@@ -88,7 +98,7 @@ impl Operator {
             expires: issued + VALID_SECONDS,
             action,
         };
-        SignedOrder::seal(&order, &self.key, self.credential.clone())
+        SignedOrder::seal_at(pace, &order, &self.key, self.credential.clone())
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use hedgerow_core::service::order::Action;
+use hedgerow_core::service::order::{Action, Pace};
 use hedgerow_core::trust::record::Name;
 use tokio::time::sleep;
 
-use super::{Error, LOOK_AGAIN, Orders, Result, everywhere};
+use super::{Error, LOOK_AGAIN, Orders, Progress, Result, everywhere};
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);
@@ -76,8 +76,17 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::stop`]; or no standby is ready to take over.
     pub async fn move_to_standby(&self, name: &Name) -> Result<Option<String>> {
+        self.move_at(Pace::Graceful, name).await
+    }
+
+    /// [`Orders::move_to_standby`] at that pace.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn move_at(&self, pace: Pace, name: &Name) -> Result<Option<String>> {
         let before = self.active_of(name).await?;
-        self.order(Action::Move(name.clone())).await?;
+        let _step = self.step(Progress::Began(&format!("{name} ends, and moves to its standby")));
+        self.order_at(pace, Action::Move(name.clone())).await?;
         let begun = Instant::now();
         let mut to = self.active_of(name).await?;
         // Another board has decided, so this board may know the result a moment later.

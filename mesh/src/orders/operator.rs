@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Keypair;
-use hedgerow_core::service::order::Action;
+use hedgerow_core::service::order::{Action, Pace};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 use hedgerow_sys::clock::unix_now;
@@ -57,7 +57,11 @@ impl Orders {
     /// # Errors
     /// This folder has no operator's key, the board does not answer, or the order is refused.
     pub async fn order(&self, action: Action) -> Result<()> {
-        let signed = self.operator().await?.sign(random_nonce(), action);
+        self.order_at(Pace::Graceful, action).await
+    }
+
+    pub(super) async fn order_at(&self, pace: Pace, action: Action) -> Result<()> {
+        let signed = self.operator().await?.sign_at(pace, random_nonce(), action);
         let signed =
             signed.map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
         let begun = Instant::now();

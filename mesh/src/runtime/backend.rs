@@ -19,7 +19,7 @@ use hedgerow_shim::view::RUNS_CONTAINERS;
 
 use super::Images;
 use super::error::StartError;
-use super::in_process::{self, InProcess};
+use super::in_process::InProcess;
 use super::processes::Processes;
 use super::shims::Shims;
 use super::state::State;
@@ -103,7 +103,7 @@ pub(super) struct Backends {
 impl Backends {
     /// The runtime of a service. The error says why this program has none.
     pub(super) fn of(&self, spec: &ServiceSpec) -> Result<Arc<dyn Backend>, StartError> {
-        if in_process::is_meant(spec) {
+        if spec.is_hosted() {
             let (hosts, tasks) = (self.hosts.clone(), self.shims.tasks.clone());
             Ok(Arc::new(InProcess { hosts, tasks }))
         } else if !self.has_shim {

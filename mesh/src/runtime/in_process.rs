@@ -34,11 +34,6 @@ use crate::runtime::hosts::{self, End, HostError, Hosts, Live, Overrun};
 /// How long a service may take to end by itself when it is stopped and its lease holds.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// Whether this service runs inside the program of its board.
-pub(super) fn is_meant(spec: &ServiceSpec) -> bool {
-    spec.command.first().is_some_and(|program| **program == *crate::hosted::COMMAND)
-}
-
 #[derive(Debug)]
 pub(super) struct InProcess {
     pub(super) hosts: Hosts,

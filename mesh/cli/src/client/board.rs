@@ -59,7 +59,7 @@ impl Board for Client {
         Box::pin(async move {
             let body = codec::encode(&order)
                 .map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
-            Ok(self.post("/v1/order", body).await?)
+            Ok(self.post_long("/v1/order", body).await?)
         })
     }
 

@@ -49,7 +49,16 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
     /// # Errors
     /// `TooLarge` if the encoding exceeds `MAX`.
     pub fn seal(value: &T, key: &Keypair) -> Result<Self, codec::CodecError> {
-        let bytes = codec::encode(value)?;
+        Self::seal_with(value, &(), key)
+    }
+
+    /// Signs `value` with further fields behind it. A reader that does not know them ignores them.
+    pub(crate) fn seal_with(
+        value: &T,
+        later: &impl Serialize,
+        key: &Keypair,
+    ) -> Result<Self, codec::CodecError> {
+        let bytes = codec::encode(&(value, later))?;
         let signature = key.sign(T::DOMAIN, &bytes);
         let bytes = Blob::try_from(bytes)
             .map_err(|over| codec::CodecError::TooLarge { len: over.len, max: over.max })?;
@@ -74,6 +83,11 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
     /// The bytes hold no such value.
     pub fn peek(&self) -> Result<T, codec::CodecError> {
         codec::decode(&self.bytes)
+    }
+
+    /// The fields of [`Signed::seal_with`], without a check of the signature. They are zero if there are none.
+    pub(crate) fn peek_later<L: DeserializeOwned>(&self) -> Result<L, codec::CodecError> {
+        codec::decode::<(T, L)>(&self.bytes).map(|(_, later)| later)
     }
 
     /// The hash of these exact bytes.

@@ -277,6 +277,8 @@ pub enum ServiceReason {
         /// Why it was killed before, as its board says it.
         before: Option<String>,
     },
+    /// Its board hands it over to its standby.
+    Moving,
 }
 
 /// What a commit waits for.
@@ -446,6 +448,8 @@ pub enum CommandError {
     Stays(StayReason, Moved),
     /// What another board answered: the code and the text.
     Told(&'static str, String),
+    /// The last copy of this service has failed, so it stays on its board.
+    NotMoved(String),
 }
 
 /// Whether services have moved from a board that stays after all.
@@ -521,7 +525,7 @@ impl CommandError {
             Self::NotServing(_) | Self::NotRunningNow(_) => "not-serving",
             Self::NotMaster => "not-master",
             Self::NoMaster | Self::Stays(StayReason::NoMaster, _) => "no-master",
-            Self::NotCarriedOut => "not-carried-out",
+            Self::NotCarriedOut | Self::NotMoved(_) => "not-carried-out",
             Self::Conflict(_) => "conflict",
             Self::Unknown(_) | Self::Stays(StayReason::Slow, _) => "unknown",
             Self::TableFull => "full",

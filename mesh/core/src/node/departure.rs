@@ -20,6 +20,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event, Reply};
 use crate::interface::journal::Record;
 use crate::interface::reason::{CommandError, Moved, StayReason};
+use crate::parts::copies::Source;
 use crate::parts::ops::Purpose;
 use crate::service::order::Instance;
 use crate::state::members::Member;
@@ -39,6 +40,8 @@ const NO_MASTER_FOR: Duration = Duration::from_secs(8);
 /// How long services may take until they can move, and then again until they have moved. Enough for two moves
 /// and a pause.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// A service may need minutes to stop. So leaving does not fail during a handover, or within this time after it.
+const AFTER_HANDOVER: Duration = Duration::from_secs(20);
 /// How long the actives have to replace this board as standby, if another board can be standby. It is longer
 /// than [`ANSWER_AGE_MAX`], because an answer does not say which question it answers.
 const REPLACED_WITHIN: Duration = Duration::from_secs(2);
@@ -122,6 +125,11 @@ impl Node {
             && way.roles.as_ref().is_none_or(|(known, _)| *known != roles)
         {
             way.roles = Some((roles, now));
+        }
+        if let Some(way) = &mut self.departure.under_way
+            && self.failover.is_handing_over()
+        {
+            way.until = way.until.max(now + AFTER_HANDOVER);
         }
         let Some(way) = &self.departure.under_way else {
             if !core::mem::replace(&mut self.departure.told, true) {
@@ -295,7 +303,9 @@ impl Node {
             let stateful = self.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some());
             let other = if runs { row.standby } else { Some(row.active) };
             let held_here = runs || row.ready;
-            let held_there = row.ready || !runs;
+            let is_sending =
+                self.copies.source(&row.instance()).is_some_and(Source::is_sending_last);
+            let held_there = !runs || row.ready && !is_sending;
             return stateful && held_here && !(held_there && other.as_ref().is_some_and(stays));
         }
         if runs {

@@ -259,6 +259,7 @@ impl Node {
                 ServiceReason::DownUnable { active: active(), service: row.service.to_string() }
             }
             (Phase::Down, _) => ServiceReason::Down(active()),
+            _ if here.is_some_and(Assignment::is_moving) => ServiceReason::Moving,
             (Phase::Starting, Some(why)) if row.lost => {
                 ServiceReason::StateMissing { active: active(), why }
             }

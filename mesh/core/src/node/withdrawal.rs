@@ -134,7 +134,8 @@ impl Node {
             }
             Step::Active => {
                 let in_time = way.move_within.is_some_and(|within| lasted < within);
-                in_time && self.move_services(now, out)
+                // A service that has its stop signal may need minutes, and its last copy must not be cut off.
+                if in_time { self.move_services(now, out) } else { self.failover.is_handing_over() }
             }
             Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, lasted, out),
             Step::Voter => {

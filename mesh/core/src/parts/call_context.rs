@@ -50,6 +50,11 @@ impl CallContext<'_> {
         usable
     }
 
+    /// Whether a member speaks this wire version.
+    pub(crate) fn speaks(&self, node: &NodeId, version: u16) -> bool {
+        self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
+    }
+
     /// Sends news to a peer, in the format that the peer can read.
     pub(crate) fn tell(&mut self, to: NodeId, facts: Facts) -> bool {
         let grows = |board: &Board| board.wire.1 >= WIRE_GROWS;

@@ -21,6 +21,7 @@
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
 //! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
+//! - `passed`: the board that carries out an order for the master.
 //!
 //! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
 //! promises. See `docs/design/failover.md`; Das & Sidhanta, section III, for active, standby and super-peer; Gray
@@ -37,6 +38,7 @@ pub mod handover;
 mod keys;
 mod order_decisions;
 pub mod orders;
+mod passed;
 pub mod renewal;
 mod search;
 mod serving;

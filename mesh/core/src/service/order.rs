@@ -103,6 +103,18 @@ pub enum Action {
     },
 }
 
+/// How a service ends on its board when it moves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Pace {
+    /// It gets its stop signal and its grace period, and the last copy follows. A service that has nothing to save then
+    /// moves fast all the same.
+    #[default]
+    Graceful,
+    /// It is frozen, copied and killed.
+    Fast,
+}
+
 impl Signable for Order {
     const DOMAIN: Domain = Domain::Command;
 }
@@ -175,6 +187,27 @@ impl SignedOrder {
     /// It is larger than [`ORDER_BYTES_MAX`].
     pub fn seal(order: &Order, key: &Keypair, credential: Credential) -> Result<Self, CodecError> {
         Ok(Self { order: Signed::seal(order, key)?, credential })
+    }
+
+    /// Signs an order to move a service at that pace. Boards below wire version 4 ignore the pace, and move fast.
+    ///
+    /// # Errors
+    /// As for [`SignedOrder::seal`].
+    pub fn seal_at(
+        pace: Pace,
+        order: &Order,
+        key: &Keypair,
+        credential: Credential,
+    ) -> Result<Self, CodecError> {
+        match pace {
+            Pace::Graceful => Self::seal(order, key, credential),
+            Pace::Fast => Ok(Self { order: Signed::seal_with(order, &pace, key)?, credential }),
+        }
+    }
+
+    /// The pace of a move that this order asks for.
+    pub(crate) fn pace(&self) -> Pace {
+        self.order.peek_later().unwrap_or_default()
     }
 
     /// The order, if an operator of this mesh signed it. An order that has expired is accepted too, because

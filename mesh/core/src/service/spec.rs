@@ -29,6 +29,9 @@ pub const HISTORY_MAX: usize = 100;
 /// The longest name of a user or group, bytes.
 pub const USER_BYTES_MAX: usize = 32;
 
+/// The command of a service that is a part of the program of its board.
+pub const HOSTED_COMMAND: &str = "@hosted";
+
 /// One word of a command line.
 pub type Word = Text<512>;
 
@@ -302,6 +305,18 @@ impl ServiceSpec {
     /// The time that the service gets to end by itself, beyond the time that every service gets.
     pub(crate) fn stop_grace(&self) -> Duration {
         self.containers().map_or(Duration::ZERO, |all| stop_grace(&all.containers))
+    }
+
+    /// Whether the service is a part of the program of its board.
+    pub fn is_hosted(&self) -> bool {
+        self.command.first().is_some_and(|program| **program == *HOSTED_COMMAND)
+    }
+
+    /// Whether a copy of the frozen service has all that the service has promised to keep. Every other service may hold data
+    /// that it writes only when it is told to end.
+    pub(crate) fn moves_frozen(&self) -> bool {
+        let commits = self.state.is_some() && self.replicate.commit == Commit::Standby;
+        commits || self.is_hosted() || self.containers().is_some_and(|all| all.memory)
     }
 
     /// How often the service may end as it did now.

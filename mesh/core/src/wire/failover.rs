@@ -32,6 +32,14 @@ pub struct Submitted {
     pub text: Text<512>,
 }
 
+/// The sender still works on an order: a service stops, or a new version is being prepared. The receiver waits longer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Working {
+    /// `seq` of the order.
+    pub seq: u64,
+}
+
 /// Asks for an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WantSpec {

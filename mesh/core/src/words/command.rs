@@ -87,6 +87,11 @@ impl Explain for CommandError {
                 "the board that must carry out the order did not do so in time: it cannot be \
                  reached, or it cannot do this now; {ps} shows whether it did so later",
             ),
+            Self::NotMoved(name) => write!(
+                f,
+                "`{name}` has not moved, because its standby did not get its last state. It starts \
+                 again on its board with all its data; {why_of}{name}` there says more",
+            ),
             Self::Conflict(Conflict::Once) => {
                 f.write_str("another change was made at the same time; try again")
             }

@@ -15,6 +15,9 @@ impl Explain for ServiceReason {
                 "waiting until {active} reports that the service has stopped. If that board and \
                  its standby are gone for good: `{hedgerow} rm --force`"
             ),
+            Self::Moving => f.write_str(
+                "it moves to its standby: it ends here, and the standby gets its last state",
+            ),
             Self::Stopping => f.write_str("its board has the order to stop it"),
             Self::Stopped { only_on } => {
                 write!(f, "stopped by an operator; {start_again} to start it")?;

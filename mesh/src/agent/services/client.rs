@@ -14,6 +14,13 @@ use crate::agent::error::Gone;
 use crate::copies::efforts::Efforts;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
+/// How often a change is looked for that nothing announces.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a computer that shuts down waits for standbys that are not ready.
+const STANDBY_WAIT: Duration = Duration::from_secs(6);
+/// More than the longest grace period of a service.
+const STOP_MAX: Duration = Duration::from_secs(660);
+
 /// The way from a [`Client`] to the services.
 #[derive(Clone, Debug)]
 pub(in crate::agent) struct Handle {
@@ -34,10 +41,23 @@ impl Client {
 
     /// Gives all roles of this board to other boards, because it is about to stop: that of the master, and those of active
     /// and standby. Returns false if a service that has a standby has not moved `within` that time, or if no other board is
-    /// up. The services that are left are taken over when their leases end.
+    /// up. A move that has begun by then is awaited. The services that are left are taken over when their leases end.
     pub async fn hand_over(&self, within: Duration) -> bool {
         let reply = self.ask(Command::Withdraw { move_within: Some(within) }).await;
         !matches!(reply, Ok(Reply::Instances(unmoved)) if !unmoved.is_empty())
+    }
+
+    /// Prepares the shutdown of this computer. Services move to their standbys, and the others get their stop signal and their
+    /// grace period here. This node starts no service from now on.
+    pub async fn vacate(&self) {
+        let workers = &self.services.workers;
+        workers.close();
+        self.hand_over(STANDBY_WAIT).await;
+        workers.stop_all();
+        let began = tokio::time::Instant::now();
+        while !workers.is_empty() && began.elapsed() < STOP_MAX {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
     }
 
     /// Takes in the container image in an archive or a folder of this board, so that all boards can get it from here. Returns

@@ -142,6 +142,11 @@ impl Source {
         self.commits.iter().map(|commit| commit.since).min()
     }
 
+    /// Whether the last state of a service that has ended is still on its way to another board.
+    pub(crate) fn is_sending_last(&self) -> bool {
+        self.closing || self.closed && !self.offered.is_empty()
+    }
+
     pub(super) fn capturing(&self) -> Option<&Capturing> {
         self.capturing.as_ref()
     }

@@ -9,6 +9,7 @@
 use core::time::Duration;
 
 pub use super::assignment::{Assignment, Run};
+use super::handover::Handover;
 use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
@@ -156,13 +157,11 @@ impl Failover {
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
         // A handover that has killed the service, or has been written down, is not taken back.
-        let thaws = assignment.handover.take_if(|handover| handover.can_be_undone()).is_some();
-        let guard = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
-        if known.as_ref().map(guard) != Some(guard(&row)) {
-            let (standby, epoch) = guard(&row);
-            let (instance, epoch) = (instance.to_string(), epoch.0);
-            ctx.event(Event::Protected { instance, epoch, standby });
-        }
+        let before = &assignment.row;
+        let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
+        let was_stopped = assignment.row.retiring && !row.retiring;
+        let thaws = assignment.handover.take_if(ends).is_some() || was_stopped;
+        tell_protection(ctx, known.as_ref(), &row);
         assignment.row = row;
         assignment.learnt = now;
         assignment.lease.renew_at = now;
@@ -179,12 +178,16 @@ impl Failover {
             }
             return true;
         }
+        if thaws {
+            self.notices.push(Notice::Close(instance.clone(), false));
+        }
         if stops {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance: instance.clone(), kill: moved });
         } else if thaws {
-            self.notices.push(Notice::Close(instance.clone(), false));
             ctx.out.push(Effect::Thaw { instance: instance.clone() });
+        } else {
+            self.copy_what_was_saved(&instance);
         }
         self.tell_copies(&instance);
         true
@@ -491,8 +494,19 @@ impl Failover {
         if hopeless {
             self.resign(ctx, instance);
         }
+        self.copy_what_was_saved(instance);
         self.hand_over(ctx, instance);
         self.start_if_allowed(ctx, instance);
+    }
+
+    /// Gives the standby what a stopped instance has written when it ended. Its board may be gone before the next start.
+    fn copy_what_was_saved(&mut self, instance: &Instance) {
+        let Some(it) = self.assignments.get(instance) else { return };
+        let is_stopped = it.row.retiring && !it.row.removing && !it.has_shim();
+        let is_kept = !it.is_unused() && !it.trial.is_pending() && !it.is_released();
+        if is_stopped && is_kept && it.handover.is_none() && it.row.standby.is_some() {
+            self.notices.push(Notice::Close(instance.clone(), true));
+        }
     }
 
     /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
@@ -526,6 +540,16 @@ impl Failover {
             resumed: assignment.resumed,
         };
         self.notices.push(Notice::Hosting(instance.clone(), hosting));
+    }
+}
+
+/// Tells the outside world if another standby protects the instance, or none does any longer.
+fn tell_protection(ctx: &mut CallContext<'_>, before: Option<&Row>, row: &Row) {
+    let guard = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
+    if before.map(guard) != Some(guard(row)) {
+        let (standby, epoch) = guard(row);
+        let (instance, epoch) = (row.instance().to_string(), epoch.0);
+        ctx.event(Event::Protected { instance, epoch, standby });
     }
 }
 

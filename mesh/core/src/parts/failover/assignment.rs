@@ -15,6 +15,7 @@ use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::Instance;
 use crate::service::spec::Restart;
 use crate::state::holdings::Holdings;
+use crate::state::noted::Noted;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 
@@ -61,6 +62,8 @@ pub struct Assignment {
     /// Since when the disk with the state is missing.
     pub(super) missing_since: Option<Time>,
     pub(super) handover: Option<Handover>,
+    /// The order for which the last handover began.
+    pub(super) moved_for: Option<Noted>,
     pub(super) trial: Trial,
     /// The state from which an operator wants the instance started again. The operator's request fails at
     /// this time.
@@ -139,6 +142,7 @@ impl Assignment {
             lost: false,
             missing_since: None,
             handover: None,
+            moved_for: None,
             trial: Trial::None,
             restoring: None,
             hand_over_after: now,
@@ -265,8 +269,16 @@ impl Assignment {
     /// Whether the instance was asked to end, and may still take its time. If the request is lost, the end of the lease ends the
     /// instance.
     pub(super) fn is_saving(&self, now: Time) -> bool {
-        let asked = self.run == Run::Stopping && self.handover.is_none();
-        asked && self.run_epoch == self.row.epoch && now < self.learnt + STOP_MAX + self.stop_grace
+        let in_time = match self.handover {
+            Some(handover) => handover.waits_for_end(),
+            None => now < self.learnt + self.stop_time_max(),
+        };
+        self.run == Run::Stopping && self.run_epoch == self.row.epoch && in_time
+    }
+
+    /// The longest time from the stop signal to the end of the instance.
+    pub(super) fn stop_time_max(&self) -> Duration {
+        STOP_MAX + self.stop_grace
     }
 
     pub(super) fn due(&self) -> Time {

@@ -12,7 +12,7 @@ use crate::base::machine::Time;
 use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
-use crate::service::order::Instance;
+use crate::service::order::{Instance, Pace};
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::{Claim, Claimed};
 
@@ -53,7 +53,7 @@ impl Failover {
         let moves = moves && !assignment.standby_gave_it_back(ctx.now);
         if rested && (moves || assignment.standby_should_try(ctx.now)) {
             // An error means that no other board is ready to carry on yet. It is tried again.
-            let _ = self.begin_handover(ctx, instance);
+            let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
         self.switch_if_filled(ctx, snapshot, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };

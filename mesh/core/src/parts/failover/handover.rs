@@ -1,9 +1,14 @@
 //! The handover: an active gives its epoch up on purpose, in favour of its standby.
 //!
 //! It is used for a planned move (rule `planned-move`), and when a service does not start here any more (rule
-//! `resign-after-failures`). The active freezes the service and captures its last state. When the standby
-//! holds that state, the active kills the service and writes "released" to its own disk. Only then does it
-//! tell the master. From then on this board never runs that epoch again, whatever happens to the message.
+//! `resign-after-failures`). When the standby holds the last state and the service has ended, the active
+//! writes "released" to its own disk. Only then does it tell the master. From then on this board never runs that
+//! epoch again, whatever happens to the message.
+//!
+//! ```text
+//! graceful: stopping ─▶ capturing ─▶ copying ────────────▶ recording
+//! fast:                 capturing ─▶ copying ─▶ killing ─▶ recording      (frozen until it is killed)
+//! ```
 
 use core::time::Duration;
 
@@ -15,11 +20,14 @@ use crate::interface::io::Effect;
 use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
-use crate::service::order::Instance;
-use crate::state::table::CheckpointId;
+use crate::service::order::{Instance, Pace};
+use crate::state::table::{CheckpointId, Row};
 
 /// The pause after a handover that failed.
 const REST: Duration = Duration::from_secs(30);
+/// How long the last copy of a service that has stopped may take. The service may have written all its data when it
+/// stopped, and would do so again at the next attempt.
+const LAST_COPY_MAX: Duration = Duration::from_secs(300);
 
 /// A handover under way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,11 +36,14 @@ pub(super) struct Handover {
     stage: Stage,
     /// If the standby has not confirmed the state by then, the service goes on here.
     until: Time,
+    pace: Pace,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// The service is being frozen, and its last state captured.
+    /// The service has its stop signal, and may save its data.
+    Stopping,
+    /// The last state is being captured. A service that still runs is frozen for that.
     Capturing,
     /// The standby fetches that state.
     Copying(CheckpointId),
@@ -43,9 +54,73 @@ enum Stage {
 }
 
 impl Handover {
-    /// Whether the service is still alive, and can go on here.
+    /// Whether the service can still go on here, or be started again.
     pub(super) fn can_be_undone(&self) -> bool {
-        matches!(self.stage, Stage::Capturing | Stage::Copying(_))
+        matches!(self.stage, Stage::Stopping | Stage::Capturing | Stage::Copying(_))
+    }
+
+    /// Whether the service has its stop signal, and needs its lease to save its data.
+    pub(super) fn waits_for_end(&self) -> bool {
+        self.stage == Stage::Stopping
+    }
+
+    /// Whether the handover can go on when the row `before` becomes `after`. A frozen service just continues, but one that
+    /// was stopped would be stopped a second time.
+    pub(super) fn outlasts(&self, before: &Row, after: &Row) -> bool {
+        let terms = |row: &Row| (row.epoch, row.spec, row.standby, row.ready, row.able);
+        self.pace == Pace::Graceful && terms(before) == terms(after) && !after.retiring
+    }
+}
+
+impl Assignment {
+    /// Whether the instance is on its way to its standby.
+    pub(crate) fn is_moving(&self) -> bool {
+        self.handover.is_some()
+    }
+
+    /// The board to which a handover could begin now, or the reason why there is none.
+    fn successor(&self) -> Result<NodeId, &'static str> {
+        if self.handover.is_some() || !self.should_run() {
+            return Err("it is being moved already");
+        }
+        if self.trial.is_pending() {
+            // The next board would not know the order to go back to.
+            return Err("its new version is on trial");
+        }
+        if self.run == Run::Starting {
+            // Its folder may still hold the state of another epoch.
+            return Err("it is being started");
+        }
+        let row = &self.row;
+        let (Some(to), true, None) = (row.standby, row.ready || self.is_blank(), row.fill) else {
+            return Err("no standby is ready to carry on");
+        };
+        if row.able != Some(true) {
+            return Err("its standby could not start it, or has not said yet that it could");
+        }
+        Ok(to)
+    }
+
+    /// The stage with which the last copy begins.
+    fn first_copy_stage(&self, ctx: &CallContext<'_>) -> Result<Stage, &'static str> {
+        let row = &self.row;
+        let has_state = ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some());
+        match has_state && !self.is_blank() {
+            // The folder, if there is one, is of another epoch. So the state that this epoch would begin with
+            // is passed on.
+            true if self.is_unused() => match self.belongs_to_epoch(ctx.holdings, row.base) {
+                true => Ok(Stage::Copying(row.base)),
+                false => Err("the state that it would begin with is not here"),
+            },
+            true => Ok(Stage::Capturing),
+            false => Ok(Stage::Copying(CheckpointId::default())),
+        }
+    }
+
+    /// Whether the standby has granted a lease within that time, and its disk takes states.
+    fn is_taking_copies(&self, ctx: &CallContext<'_>, standby: NodeId, within: Duration) -> bool {
+        let answers = self.lease.sent(&standby).is_some_and(|sent| ctx.now.since(sent) <= within);
+        answers && ctx.holdings.unable_since(&self.row.instance(), &standby).is_none()
     }
 }
 
@@ -58,50 +133,43 @@ impl Failover {
         &mut self,
         ctx: &mut CallContext<'_>,
         instance: &Instance,
+        wanted: Pace,
     ) -> Result<(), &'static str> {
-        let until = ctx.now + self.preset.lease * 2;
         let Some(assignment) = self.assignments.get_mut(instance) else {
             return Err("it does not run on this board");
         };
-        if assignment.handover.is_some() || !assignment.should_run() {
-            return Err("it is being moved already");
-        }
-        if assignment.trial.is_pending() {
-            // The next board would not know the order to go back to.
-            return Err("its new version is on trial");
-        }
-        if assignment.run == Run::Starting {
-            // Its folder may still hold the state of another epoch.
-            return Err("it is being started");
-        }
-        let row = &assignment.row;
-        let blank = assignment.is_blank();
-        let (Some(to), true, None) = (row.standby, row.ready || blank, row.fill) else {
-            return Err("no standby is ready to carry on");
-        };
-        if row.able != Some(true) {
-            return Err("its standby could not start it, or has not said yet that it could");
-        }
-        let stateful = ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some()) && !blank;
-        let stage = match stateful {
-            // The folder, if there is one, is of another epoch. So the state that this epoch would begin with
-            // is passed on.
-            true if assignment.is_unused() => {
-                if !assignment.belongs_to_epoch(ctx.holdings, row.base) {
-                    return Err("the state that it would begin with is not here");
-                }
-                Stage::Copying(row.base)
+        let to = assignment.successor()?;
+        let spec = ctx.specs.get(&assignment.row.spec);
+        let must_stop = assignment.has_shim() && spec.is_none_or(|spec| !spec.moves_frozen());
+        let pace = if must_stop { wanted } else { Pace::Fast };
+        let (stage, lasts) = match pace {
+            Pace::Fast => (assignment.first_copy_stage(ctx)?, self.preset.lease * 2),
+            // Nothing stops for a standby that would not take the last copy (rule `stop-before-last-copy`).
+            Pace::Graceful if !assignment.is_taking_copies(ctx, to, self.preset.heartbeat * 4) => {
+                return Err("its standby does not answer, or cannot store its state");
             }
-            true => Stage::Capturing,
-            false => Stage::Copying(CheckpointId::default()),
+            Pace::Graceful => (Stage::Stopping, assignment.stop_time_max()),
         };
-        assignment.handover = Some(Handover { to, stage, until });
+        assignment.handover = Some(Handover { to, stage, until: ctx.now + lasts, pace });
+        if stage == Stage::Stopping && assignment.run == Run::Running {
+            assignment.run = Run::Stopping;
+            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+        }
+        self.enter_stage(instance, stage);
+        self.hand_over(ctx, instance);
+        Ok(())
+    }
+
+    fn enter_stage(&mut self, instance: &Instance, stage: Stage) {
         match stage {
             Stage::Capturing => self.notices.push(Notice::Close(instance.clone(), true)),
             _ => self.tell_copies(instance),
         }
-        self.hand_over(ctx, instance);
-        Ok(())
+    }
+
+    /// Whether an instance of this board is on its way to its standby.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.assignments.values().any(Assignment::is_moving)
     }
 
     /// Asks the standby to run the instance, since this board cannot.
@@ -112,7 +180,7 @@ impl Failover {
             return;
         }
         // An error means that no other board could run it either.
-        let _ = self.begin_handover(ctx, instance);
+        let _ = self.begin_handover(ctx, instance, Pace::Graceful);
     }
 
     /// This board is leaving: it looks at once for instances that must move.
@@ -128,7 +196,7 @@ impl Failover {
         let all: Vec<Instance> = self.assignments.keys().cloned().collect();
         for instance in all {
             // An error means that no other board could run it now, or that it is being moved already.
-            let _ = self.begin_handover(ctx, &instance);
+            let _ = self.begin_handover(ctx, &instance, Pace::Graceful);
         }
     }
 
@@ -149,6 +217,7 @@ impl Failover {
         match state {
             Some(id) if handover.stage == Stage::Capturing => handover.stage = Stage::Copying(id),
             Some(_) => {}
+            None if handover.waits_for_end() => {}
             None => return self.give_up_handover(ctx, instance),
         }
         self.hand_over(ctx, instance);
@@ -156,10 +225,16 @@ impl Failover {
 
     /// Takes a handover as far as possible now.
     pub(super) fn hand_over(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        self.copy_after_end(ctx, instance);
         // The successor would not know of this board's own promise to a former active, and must not start
         // before that promise is over.
         let owes = self.promised_to(ctx, instance).is_some() || ctx.now < self.silent_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let is_hopeless =
+            assignment.handover.is_some_and(|Handover { to, pace, until, .. }| {
+                let is_taking = assignment.is_taking_copies(ctx, to, self.preset.lease * 2);
+                ctx.now >= until || pace == Pace::Graceful && !is_taking
+            });
         let Some(handover) = &mut assignment.handover else { return };
         if let Stage::Copying(id) = handover.stage {
             let held = ctx.holdings.confirmed(instance, &handover.to);
@@ -184,11 +259,30 @@ impl Failover {
                 let record = Record::Released { instance: instance.clone(), epoch, to, last };
                 ctx.persist(record, Purpose::Promise(DurablePromise::Released(instance, epoch)));
             }
-            Stage::Capturing | Stage::Copying(_) if ctx.now >= handover.until => {
+            Stage::Stopping if ctx.now >= handover.until => self.give_up_handover(ctx, instance),
+            Stage::Capturing | Stage::Copying(_) if is_hopeless => {
                 self.give_up_handover(ctx, instance);
             }
-            Stage::Capturing | Stage::Copying(_) | Stage::Killing(_) | Stage::Recording => {}
+            Stage::Stopping
+            | Stage::Capturing
+            | Stage::Copying(_)
+            | Stage::Killing(_)
+            | Stage::Recording => {}
         }
+    }
+
+    /// Begins the last copy of a graceful handover, once the service has ended (rule `stop-before-last-copy`).
+    fn copy_after_end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let Some(handover) = assignment.handover.filter(Handover::waits_for_end) else { return };
+        if assignment.has_shim() {
+            return;
+        }
+        let Ok(stage) = assignment.first_copy_stage(ctx) else {
+            return self.give_up_handover(ctx, instance);
+        };
+        assignment.handover = Some(Handover { stage, until: ctx.now + LAST_COPY_MAX, ..handover });
+        self.enter_stage(instance, stage);
     }
 
     fn give_up_handover(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {

@@ -6,12 +6,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::order_decisions::{
-    decide_drain, decide_row, decide_run, is_passed, service_of, who_carries_out,
-};
+use super::order_decisions::{decide_drain, decide_row, decide_run, is_passed, who_carries_out};
 use super::search::Search;
 use super::trial::needs_move;
-use super::{AuthoritySnapshot, Failover, Notice, want_spec};
+use super::{AuthoritySnapshot, Failover, Notice};
 use crate::base::bounded::Text;
 use crate::base::id::{Epoch, NodeId, OpId};
 use crate::base::machine::Time;
@@ -29,13 +27,15 @@ pub use crate::state::specs::ORDERS_OPEN_MAX;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
-use crate::trust::record::Name;
-use crate::wire::failover::{Claimed, Pass, Spec, Submit, Submitted};
+use crate::wire::WIRE_GRACEFUL;
+use crate::wire::failover::{Pass, Spec, Submit, Submitted, Working};
 
 /// How long an order may take. After that its result is reported as unknown.
 const ORDER_PATIENCE: Duration = Duration::from_secs(8);
-/// The same for an order that another board carries out: a planned move takes up to two leases and a restart.
-const PASSED_PATIENCE: Duration = Duration::from_secs(6);
+/// The same for an order that another board carries out. Both times begin again when that board says that it works on it.
+pub(super) const PASSED_PATIENCE: Duration = Duration::from_secs(6);
+/// No order stays open for longer, whatever another board says. A large image may need that long.
+pub const ORDER_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
 
@@ -50,6 +50,7 @@ pub(super) struct OrderQueue {
 #[derive(Debug)]
 struct Open {
     asked_by: Asker,
+    since: Time,
     until: Time,
     /// When the order may be sent to a master again.
     not_before: Time,
@@ -59,7 +60,7 @@ struct Open {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Asker {
+pub(super) enum Asker {
     /// A command on this board.
     Here(OpId),
     /// Another board, and its number for the order.
@@ -81,6 +82,24 @@ enum Stage {
     DecideAgain(Box<Order>, SpecHash),
     /// Another board carries it out.
     WithBoard(OnItsWay),
+}
+
+impl Stage {
+    /// Another board that sent the order waits as long as [`ORDER_PATIENCE`], and must have the answer by then.
+    fn patience(&self) -> Duration {
+        if matches!(self, Self::WithBoard(_)) { PASSED_PATIENCE } else { ORDER_PATIENCE }
+    }
+
+    /// The other board that has the order.
+    fn with(&self) -> Option<NodeId> {
+        match self {
+            Self::WithMaster(board, _) => Some(*board),
+            Self::WithBoard(way) => Some(way.passed.by),
+            Self::Waiting(_) | Self::Storing(..) | Self::Deciding(..) | Self::DecideAgain(..) => {
+                None
+            }
+        }
+    }
 }
 
 /// An order that another board carries out, and how to see in the table that it is done.
@@ -130,19 +149,26 @@ const INCARNATION_SHIFT: u32 = 32;
 /// The answer to an order.
 type Answer = Result<(), CommandError>;
 
+/// What the board that works on an order has to say.
+#[derive(Debug)]
+pub(super) enum Progress {
+    /// Nothing. The table shows whether the order is done.
+    Silent,
+    /// The order needs more time.
+    Working,
+    /// The order cannot be carried out.
+    Failed(CommandError),
+}
+
 impl OrderQueue {
     fn open(&mut self, ctx: &CallContext<'_>, asked_by: Asker, stage: Stage) -> u64 {
         // Numbers differ between incarnations, so a late answer to an order of the last incarnation meets no
         // new order.
         self.next = self.next.max(ctx.me.record().incarnation.0 << INCARNATION_SHIFT) + 1;
-        // Another board that sent the order waits as long as ORDER_PATIENCE and must have the answer by then.
-        let patience = match stage {
-            Stage::WithBoard(_) => PASSED_PATIENCE,
-            _ => ORDER_PATIENCE,
-        };
-        let until = ctx.now + patience;
+        let until = ctx.now + stage.patience();
         let search = Search::default();
-        self.open.insert(self.next, Open { asked_by, until, not_before: ctx.now, stage, search });
+        let (since, not_before) = (ctx.now, ctx.now);
+        self.open.insert(self.next, Open { asked_by, since, until, not_before, stage, search });
         self.next
     }
 
@@ -213,6 +239,20 @@ impl OrderQueue {
         }
     }
 
+    /// Takes the word of the board that works on an order.
+    fn on_progress(&mut self, ctx: &mut CallContext<'_>, id: u64, progress: Progress) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        match progress {
+            Progress::Silent => {}
+            Progress::Failed(error) => self.close(ctx, id, Err(error)),
+            Progress::Working => {
+                let until = ctx.now + open.stage.patience();
+                open.until = until.min(open.since + ORDER_TIME_MAX);
+                tell_progress(ctx, open.asked_by, Progress::Working);
+            }
+        }
+    }
+
     fn close(&mut self, ctx: &mut CallContext<'_>, id: u64, answer: Answer) {
         if let Some(open) = self.open.remove(&id) {
             tell(ctx, open.asked_by, answer);
@@ -235,6 +275,16 @@ fn tell(ctx: &mut CallContext<'_>, asker: Asker, answer: Answer) {
             let (code, text) = (Text::capped(code), Text::capped(&text));
             ctx.send(node, Submitted { seq, done, code, text });
         }
+    }
+}
+
+pub(super) fn tell_progress(ctx: &mut CallContext<'_>, asker: Asker, progress: Progress) {
+    match (progress, asker) {
+        (Progress::Failed(error), _) => tell(ctx, asker, Err(error)),
+        (Progress::Working, Asker::Board(node, seq)) if ctx.speaks(&node, WIRE_GRACEFUL) => {
+            ctx.send(node, Working { seq });
+        }
+        (Progress::Working | Progress::Silent, _) => {}
     }
 }
 
@@ -314,6 +364,13 @@ impl Failover {
         let error = || CommandError::told(&answer.code, &answer.text);
         let verdict = if answer.done { Ok(()) } else { Err(error()) };
         self.order_queue.close(ctx, answer.seq, verdict);
+    }
+
+    /// Another board says that it still works on an order.
+    pub(crate) fn on_working(&mut self, ctx: &mut CallContext<'_>, from: NodeId, seq: u64) {
+        if self.order_queue.open.get(&seq).is_some_and(|open| open.stage.with() == Some(from)) {
+            self.order_queue.on_progress(ctx, seq, Progress::Working);
+        }
     }
 
     /// An order is durable here. Decides about it if it waited for that.
@@ -463,98 +520,6 @@ impl Failover {
         }
     }
 
-    /// Handles an order that the master passes to this board. This board checks the operator again, so an
-    /// attacker who controls the master cannot move anything. The order must come from a voter, and counts for
-    /// one epoch (rule `passed-once`).
-    pub(crate) fn on_pass(
-        &mut self,
-        ctx: &mut CallContext<'_>,
-        snapshot: &AuthoritySnapshot,
-        from: NodeId,
-        pass: &Pass,
-    ) {
-        // A new master sends the order again. By then this board knows it.
-        if snapshot.master != Some(from) && !snapshot.electorate.contains(&from) {
-            return;
-        }
-        let refusal = match ctx.passed_in_time(&pass.order) {
-            Ok(order) => self.carry_out(ctx, snapshot, &order, pass.epoch).err(),
-            Err(error) => Some(CommandError::Refused(error.to_string())),
-        };
-        if let Some(refusal) = refusal {
-            tell(ctx, Asker::Board(from, pass.seq), Err(refusal));
-        }
-    }
-
-    /// Carries out an order on this board. If that is not possible yet, nothing happens: the row stays
-    /// unchanged, and the master sends the order again.
-    fn carry_out(
-        &mut self,
-        ctx: &mut CallContext<'_>,
-        snapshot: &AuthoritySnapshot,
-        order: &Order,
-        epoch: Epoch,
-    ) -> Answer {
-        let action = &order.action;
-        let instance = |service: &Name| Instance { service: service.clone(), ordinal: 0 };
-        let now = service_of(action).and_then(|service| self.row(ctx, &instance(service)));
-        if now.is_none_or(|row| row.epoch != epoch) {
-            return Ok(());
-        }
-        let newest = ctx.directory.newest();
-        let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&noted(order)));
-        if is_done || !self.carried_out.takes(order, epoch, ctx.time.for_orders(ctx.now)) {
-            return Ok(());
-        }
-        let me = ctx.name_of(&ctx.me.id());
-        let lacks =
-            |service: &Name, state| Err(CommandError::NoState(me, state, service.to_string()));
-        match action {
-            Action::Move(service) => {
-                let _ = self.begin_handover(ctx, &instance(service));
-            }
-            Action::Run(spec) if spec.later.update_by_move => {
-                let _ = self.begin_handover(ctx, &instance(&spec.name));
-            }
-            Action::Checkpoint(service) => {
-                self.notices.push(Notice::Checkpoint(instance(service)));
-            }
-            Action::Restore { service, at } => {
-                let instance = instance(service);
-                if !ctx.holdings.own(&instance).any(|id| id == *at) {
-                    return lacks(service, Some(*at));
-                }
-                if let Some(assignment) = self.assignments.get_mut(&instance) {
-                    let until = ctx.now + PASSED_PATIENCE;
-                    assignment.restoring = Some((*at, until));
-                    assignment.claim_at = ctx.now;
-                    self.tell_copies(&instance);
-                }
-            }
-            Action::Recover { service, from } if *from == ctx.me.id() => {
-                let instance = instance(service);
-                let Some(row) = self.row(ctx, &instance) else { return Ok(()) };
-                let Some(spec) = ctx.specs.get(&row.spec) else {
-                    want_spec(ctx, &row);
-                    return Ok(());
-                };
-                let stateless = spec.state.is_none();
-                let newest = ctx.holdings.own(&instance).next_back();
-                match newest.or(stateless.then(CheckpointId::default)) {
-                    Some(base) => self.claim(ctx, snapshot, &row, Claimed::Recover(base)),
-                    None => return lacks(service, None),
-                }
-            }
-            Action::Recover { .. }
-            | Action::Run(_)
-            | Action::Stop(_)
-            | Action::Remove { .. }
-            | Action::RecoverMesh { .. }
-            | Action::Drain { .. } => {}
-        }
-        Ok(())
-    }
-
     /// As master, lets another board or this one carry out an order.
     fn pass(
         &mut self,
@@ -578,9 +543,8 @@ impl Failover {
             seq = self.order_queue.open(ctx, asker, stage);
         }
         if by == ctx.me.id() {
-            if let Err(refusal) = self.carry_out(ctx, snapshot, order, epoch) {
-                self.order_queue.close(ctx, seq, Err(refusal));
-            }
+            let progress = self.carry_out(ctx, snapshot, (order, signed.pace()), epoch);
+            self.order_queue.on_progress(ctx, seq, progress);
         } else {
             ctx.links.want_until(by, ctx.now + ORDER_PATIENCE, ctx.now);
             give_spec(ctx, by, &order.action);
@@ -595,17 +559,16 @@ impl Failover {
         for (seq, open) in &self.order_queue.open {
             let Stage::WithBoard(way) = &open.stage else { continue };
             if way.passed.by == me {
-                mine.push((*seq, way.order.clone(), way.passed.epoch));
+                mine.push((*seq, way.order.clone(), way.signed.pace(), way.passed.epoch));
             } else {
                 let (order, epoch) = ((*way.signed).clone(), way.passed.epoch);
                 give_spec(ctx, way.passed.by, &way.order.action);
                 ctx.send(way.passed.by, Pass { seq: *seq, order, epoch });
             }
         }
-        for (seq, order, epoch) in mine {
-            if let Err(refusal) = self.carry_out(ctx, snapshot, &order, epoch) {
-                self.order_queue.close(ctx, seq, Err(refusal));
-            }
+        for (seq, order, pace, epoch) in mine {
+            let progress = self.carry_out(ctx, snapshot, (&order, pace), epoch);
+            self.order_queue.on_progress(ctx, seq, progress);
         }
     }
 

@@ -105,6 +105,7 @@ impl Failover {
             runs: assignment.run == Run::Running,
             spec: assignment.started_by,
             why: match &assignment.last_exit {
+                Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
                 Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
                 // It may run for a while, and be killed again.
                 Some(exit @ Exit::Unhealthy { .. }) if !assignment.serves => {

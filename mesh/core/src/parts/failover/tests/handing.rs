@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::parts::failover::active::Run;
+use crate::service::order::Pace;
 
 /// This board runs `kv` under its third epoch, with a standby that could start it.
 fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
@@ -20,7 +21,7 @@ fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
 }
 
 fn begins(bench: &mut Bench, ms: u64) -> Result<(), &'static str> {
-    bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv())
+    bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Fast)
 }
 
 fn closes(bench: &mut Bench) -> Vec<bool> {
@@ -218,12 +219,12 @@ fn a_board_that_shuts_down_hands_everything_over_and_one_that_leaves_looks_at_on
     assert_eq!(bench.failover.assignments[&kv()].claim_at, at(300));
     bench.failover.hurry_away(&bench.around.ctx(400));
     assert_eq!(bench.failover.assignments[&kv()].claim_at, at(300));
-    assert_eq!(stops(&bench.act(500, |f, ctx, _| f.resign_all(ctx))), 1);
+    assert_eq!(bench.act(500, |f, ctx, _| f.resign_all(ctx)), [stop_signal()]);
     let mut bench = running(false, |_| ());
-    assert_eq!(stops(&bench.act(500, |f, ctx, _| f.resign(ctx, &kv()))), 1);
+    assert_eq!(bench.act(500, |f, ctx, _| f.resign(ctx, &kv())), [stop_signal()]);
     let mut bench = running(false, |row| row.released = true);
     let effects = bench.act(500, |f, ctx, _| f.resign(ctx, &kv()));
-    assert_eq!(stops(&effects), 0, "a handover has just brought it here");
+    assert_eq!(effects, [], "a handover has just brought it here");
 }
 
 #[test]
@@ -245,4 +246,57 @@ fn a_former_standby_does_not_count_once_that_is_durable() {
         bench.failover.assignments[&kv()].claim_at == at(300),
         "the record is about an older epoch"
     );
+}
+
+fn stop_signal() -> Effect {
+    Effect::Stop { instance: kv(), kill: false }
+}
+
+fn begins_gracefully(bench: &mut Bench, ms: u64) -> Result<(), &'static str> {
+    bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Graceful)
+}
+
+#[test]
+fn a_graceful_handover_copies_what_the_service_saves_when_it_ends() {
+    let mut bench = running(true, |_| ());
+    let (one, row) = (bench.one, bench.failover.assignments[&kv()].row.clone());
+    begins_gracefully(&mut bench, 300).unwrap();
+    assert_eq!((bench.around.effects(), closes(&mut bench)), (vec![stop_signal()], vec![]));
+    let saving = bench.grant(8_000, one, &row);
+    assert!(matches!(saving[..], [Effect::Extend { .. }]), "it keeps its lease: {saving:?}");
+    bench.follows(8_010, vec![Row { revision: 10, fill: Some(bench.two), ..row.clone() }]);
+
+    assert_eq!(starts(&bench.report(8_100, ended(Exit::Stopped))), 0);
+    assert_eq!(closes(&mut bench), [true]);
+    bench.grant(60_000, one, &row);
+    bench.act(60_010, |f, ctx, _| f.on_final(ctx, &kv(), Some(state(3, 8))));
+    bench.around.holdings.confirm(&kv(), one, state(3, 8));
+    let effects = bench.act(60_020, |f, ctx, _| f.on_progress(ctx, &kv()));
+    assert_eq!((stops(&effects), released(&effects)), (0, Some(state(3, 8))));
+}
+
+#[test]
+fn a_service_is_not_stopped_for_a_silent_standby_and_starts_again_if_that_one_falls_silent() {
+    let mut bench = running(true, |_| ());
+    assert!(begins_gracefully(&mut bench, 1_400).unwrap_err().contains("does not answer"));
+
+    let mut bench = running(true, |_| ());
+    begins_gracefully(&mut bench, 300).unwrap();
+    bench.report(400, ended(Exit::Stopped));
+    bench.act(3_200, |f, ctx, _| f.hand_over(ctx, &kv()));
+    assert_eq!(closes(&mut bench), [true, false]);
+    let (one, row) = (bench.one, bench.failover.assignments[&kv()].row.clone());
+    assert_eq!(starts(&bench.grant(3_300, one, &row)), 1);
+}
+
+#[test]
+fn the_standby_gets_what_a_stopped_service_has_saved() {
+    let mut bench = running(true, |_| ());
+    let row = bench.failover.assignments[&kv()].row.clone();
+    bench.follows(300, vec![Row { revision: 10, retiring: true, ..row.clone() }]);
+    assert_eq!(closes(&mut bench), [false; 0]);
+    bench.report(400, ended(Exit::Stopped));
+    assert_eq!(closes(&mut bench), [true]);
+    bench.follows(500, vec![Row { revision: 11, ..row }]);
+    assert_eq!(closes(&mut bench), [false], "copies go on after the next start");
 }
