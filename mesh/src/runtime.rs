@@ -237,12 +237,14 @@ impl Workloads {
     }
 
     /// Checks whether an instance could be started here, and reports the result. There is no report if this
-    /// program has just started and may still register the service.
+    /// program has just started and may still register the service. `replaced` is the version that runs now, if this
+    /// is a new one.
     pub(crate) fn check(
         &self,
         instance: Instance,
         order: SpecHash,
         spec: Option<ServiceSpec>,
+        replaced: Option<ServiceSpec>,
         swarm: &Swarm,
     ) {
         let reads_state = self.version_check(&instance, order, spec.as_ref());
@@ -253,15 +255,21 @@ impl Workloads {
         {
             store.put(|worker| worker.check_newest());
         }
-        self.checks.spawn(instance.clone(), move || {
+        self.checks.spawn((instance.clone(), order), move || {
+            let has_ports = |job: &Job| match &replaced {
+                Some(old) => Ok(shims::refuse_taken_ports(&job.spec, Some(old))?),
+                None => Ok(()),
+            };
             let result = match &job {
-                Ok((backend, job)) => backend
-                    .check(job)
-                    .map(|it| it.and_then(|()| reads_state()).map_err(|why| why.to_string())),
+                Ok((backend, job)) => backend.check(job).map(|checked| {
+                    let checked =
+                        checked.and_then(|()| reads_state()).and_then(|()| has_ports(job));
+                    checked.map_err(|why| why.to_string())
+                }),
                 Err(why) => Some(Err(why.to_string())),
             };
             let Some(result) = result else { return };
-            if let (Ok(()), Ok((_, job))) = (&result, &job) {
+            if let (Ok(()), Ok((_, job)), None) = (&result, &job, &replaced) {
                 drills.stands_by(job, order);
             }
             workers.report(&instance, Report::Checked { order, result });

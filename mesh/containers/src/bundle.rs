@@ -184,7 +184,7 @@ fn limits(container: &Container) -> impl Iterator<Item = (&'static str, Value)> 
     all.into_iter().filter(|(most, ..)| *most > 0).map(|(_, controller, limit)| (controller, limit))
 }
 
-fn environment(planned: &Planned, user: &User) -> Vec<String> {
+pub(super) fn environment(planned: &Planned, user: &User) -> Vec<String> {
     let mut all = BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]);
     all.insert("HOME".to_owned(), user.home.clone().unwrap_or_else(|| "/".to_owned()));
     let image = planned.image.env.iter().filter_map(|pair| pair.split_once('='));

@@ -41,6 +41,8 @@ pub(crate) enum SetupError {
     NoGroup(String),
     #[error("neither the image nor the file names a program: add `command`")]
     NoProgram,
+    #[error("the image has no program `{0}`: correct `command` or `entrypoint`")]
+    ProgramMissing(String),
 }
 
 /// Why containers get no network, or no way to other computers.

@@ -13,6 +13,7 @@
 
 mod bundle;
 mod cgroup;
+pub mod check;
 mod container;
 mod error;
 pub mod memory;

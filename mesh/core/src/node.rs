@@ -399,6 +399,7 @@ impl Node {
                 }
             }
             Message::Pass(passed) => failover.on_pass(&mut ctx, &snapshot, from, &passed),
+            Message::Prepare(asked) => failover.on_prepare(&mut ctx, &snapshot, from, &asked),
             Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
             Message::WantKey(want) => failover.on_want_key(&mut ctx, from, want),
             Message::Key(key) => failover.on_key(&mut ctx, key),

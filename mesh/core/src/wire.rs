@@ -22,7 +22,8 @@ use self::authority::{
 };
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
 use self::failover::{
-    Claim, Drilled, Grant, Key, Pass, Renew, Spec, Submit, Submitted, WantKey, WantSpec, Working,
+    Claim, Drilled, Grant, Key, Pass, Prepare, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
+    Working,
 };
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
@@ -173,6 +174,8 @@ messages! {
     70 Key,
     /// The sender still works on an order.
     71 Working,
+    /// The master asks a board to get ready for a new version.
+    72 Prepare,
     /// The active asks for a new lease of an instance.
     80 Renew,
     /// The new lease.

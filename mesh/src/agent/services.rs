@@ -181,7 +181,8 @@ impl Services {
             }
             Effect::Check { instance, order, spec } => {
                 let spec = node.decrypt(&instance, &spec);
-                self.workloads.check(instance, order, spec, swarm);
+                let replaced = node.replaced_by(&instance, &order).cloned();
+                self.workloads.check(instance, order, spec, replaced, swarm);
             }
             Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
             Effect::KeepAside { instance, epoch } => {

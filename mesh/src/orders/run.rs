@@ -144,7 +144,9 @@ impl Orders {
         let (name, digest) = (spec.name.to_string(), spec.digest());
         self.board_can_read(&spec).await?;
         everywhere::refuse_conflicts(self, &spec, false).await?;
+        let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
         trial::order(self, spec).await?;
+        drop(preparing);
         let (begun, mut looks) = (Instant::now(), 0);
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
         let instance = self.wait(&name, longest, |it| {

@@ -1,29 +1,39 @@
 //! The threads that check whether services could be started here.
 //!
-//! A check may fetch images, or wait for a disk that hangs. So each instance has its own thread, and one at most. The node
-//! repeats a check that is dropped.
+//! A check may fetch images, or wait for a disk that hangs. So each version of an instance has its own thread, and one at most.
+//! The node repeats a check that is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::specs::SpecHash;
 
 use super::workers::locked;
 
-/// The instances that are being checked.
+/// The most versions of one instance that are checked at once: the present one, a new one, and one that was given up.
+const VERSIONS_MAX: usize = 3;
+
+/// An instance, and the order with its specification.
+type Version = (Instance, SpecHash);
+
+/// The versions that are being checked.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Checks(Arc<Mutex<BTreeSet<Instance>>>);
+pub(super) struct Checks(Arc<Mutex<BTreeSet<Version>>>);
 
 /// A check that is under way.
-struct Turn(Checks, Instance);
+struct Turn(Checks, Version);
 
 impl Checks {
-    pub(super) fn spawn(&self, instance: Instance, check: impl FnOnce() + Send + 'static) {
-        if !locked(&self.0).insert(instance.clone()) {
+    pub(super) fn spawn(&self, version: Version, check: impl FnOnce() + Send + 'static) {
+        let mut all = locked(&self.0);
+        let others = all.iter().filter(|(instance, _)| *instance == version.0).count();
+        if others >= VERSIONS_MAX || !all.insert(version.clone()) {
             return;
         }
-        let turn = Turn(self.clone(), instance);
+        drop(all);
+        let turn = Turn(self.clone(), version);
         let spawned = thread::Builder::new().name("hedgerow-check".to_owned()).spawn(move || {
             check();
             drop(turn);

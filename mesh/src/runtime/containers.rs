@@ -39,8 +39,7 @@ impl Backend for Oci {
     fn check(&self, job: &Job) -> Option<Result<(), StartError>> {
         Some(
             self.fitting(job)
-                .and_then(|all| self.images.get(&all, &job.swarm))
-                .map(drop)
+                .and_then(|all| self.images.check(&all, &job.swarm))
                 .map_err(Into::into),
         )
     }

@@ -78,6 +78,8 @@ pub(super) enum OciError {
     #[error(transparent)]
     Description(#[from] ContainersError),
     #[error(transparent)]
+    Startable(#[from] hedgerow_containers::check::NotStartable),
+    #[error(transparent)]
     Image(#[from] ImageError),
     #[error(transparent)]
     Memory(#[from] ProbeError),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Report;
-use hedgerow_core::service::spec::{OnIsolation, PORTS_MAX};
+use hedgerow_core::service::spec::{OnIsolation, PORTS_MAX, ServiceSpec};
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::{Limits, Mode};
@@ -39,15 +39,7 @@ impl Shims {
         run: &Run,
         command: Vec<String>,
     ) -> Result<instance::Instance, RuntimeError> {
-        let fixed = job.spec.ports.iter().filter(|port| port.port != 0);
-        for port in fixed {
-            if process::is_taken(port.port) {
-                return Err(RuntimeError::PortTaken {
-                    name: port.name.to_string(),
-                    port: port.port,
-                });
-            }
-        }
+        refuse_taken_ports(&job.spec, None)?;
         let free = job.spec.ports.iter().filter(|port| port.port == 0).count();
         let free = process::free_ports(free)
             .map_err(|source: io::Error| RuntimeError::Io { path: job.folder.clone(), source })?;
@@ -103,6 +95,24 @@ impl Shims {
             false => Report::Started { epoch, ports: ports_of(what) },
         });
         Ok(Some(handle))
+    }
+}
+
+/// Fails if another program has a fixed port of the service. The ports of `running`, its old version, become free.
+pub(super) fn refuse_taken_ports(
+    spec: &ServiceSpec,
+    running: Option<&ServiceSpec>,
+) -> Result<(), RuntimeError> {
+    let is_own = |number| {
+        running.is_some_and(|old| {
+            old.ports.iter().any(|it| it.port == number)
+                || old.later.publish.iter().any(|it| it.port == number)
+        })
+    };
+    let mut fixed = spec.ports.iter().filter(|port| port.port != 0 && !is_own(port.port));
+    match fixed.find(|port| process::is_taken(port.port)) {
+        Some(port) => Err(RuntimeError::PortTaken { name: port.name.to_string(), port: port.port }),
+        None => Ok(()),
     }
 }
 

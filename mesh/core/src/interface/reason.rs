@@ -450,6 +450,15 @@ pub enum CommandError {
     Told(&'static str, String),
     /// The last copy of this service has failed, so it stays on its board.
     NotMoved(String),
+    /// A board cannot run the new version of a service, so the old one runs on.
+    NotPrepared {
+        /// The service.
+        service: String,
+        /// The board.
+        board: String,
+        /// What is missing there, for people.
+        why: String,
+    },
 }
 
 /// Whether services have moved from a board that stays after all.
@@ -526,6 +535,7 @@ impl CommandError {
             Self::NotMaster => "not-master",
             Self::NoMaster | Self::Stays(StayReason::NoMaster, _) => "no-master",
             Self::NotCarriedOut | Self::NotMoved(_) => "not-carried-out",
+            Self::NotPrepared { .. } => "not-prepared",
             Self::Conflict(_) => "conflict",
             Self::Unknown(_) | Self::Stays(StayReason::Slow, _) => "unknown",
             Self::TableFull => "full",
@@ -560,7 +570,7 @@ impl CommandError {
 }
 
 /// The codes with which a master or another board answers an order.
-const TOLD: [&str; 21] = [
+const TOLD: [&str; 22] = [
     "address-taken",
     "being-removed",
     "busy",
@@ -572,6 +582,7 @@ const TOLD: [&str; 21] = [
     "not-carried-out",
     "not-found",
     "not-needed",
+    "not-prepared",
     "not-ready",
     "not-serving",
     "port-taken",

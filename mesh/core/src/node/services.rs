@@ -17,6 +17,7 @@ use crate::policy::placement::choose_standby;
 use crate::service::exit::ExitKind;
 use crate::service::order::{Instance, Serving};
 use crate::service::spec::{Publish, ServiceSpec};
+use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
 use crate::trust::record::Name;
@@ -379,6 +380,13 @@ impl Node {
         self.failover.decrypt(instance, spec)
     }
 
+    /// If a `Check` is about a new version that no row names yet: the specification that it is to replace.
+    pub fn replaced_by(&self, instance: &Instance, order: &SpecHash) -> Option<&ServiceSpec> {
+        self.failover.new_version(instance).filter(|(new, _)| new == order)?;
+        let row = self.directory.newest()?.table.row(instance).filter(|row| row.spec != *order)?;
+        self.specs.get(&row.spec)
+    }
+
     /// Whether a `Start` of this instance is the trial of an update. The trial ends when the runtime reports `Started`.
     pub fn is_on_trial(&self, instance: &Instance) -> bool {
         self.failover.is_on_trial(instance)
@@ -411,7 +419,8 @@ impl Node {
         let rows = self.rows();
         let specs = rows.into_values().filter(is_party).map(|row| self.specs.get(&row.spec));
         let specs: Vec<&ServiceSpec> = specs.collect::<Option<_>>()?;
-        let texts = specs.into_iter().map(|spec| spec.later.containers.to_string());
+        let specs = specs.into_iter().chain(self.failover.new_versions());
+        let texts = specs.map(|spec| spec.later.containers.to_string());
         Some(texts.filter(|text| !text.is_empty()).collect())
     }
 

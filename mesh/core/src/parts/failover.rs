@@ -21,6 +21,7 @@
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
 //! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
+//! - `preparation`: a board gets ready for a new version while the old one runs.
 //! - `passed`: the board that carries out an order for the master.
 //!
 //! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
@@ -39,6 +40,7 @@ mod keys;
 mod order_decisions;
 pub mod orders;
 mod passed;
+mod preparation;
 pub mod renewal;
 mod search;
 mod serving;
@@ -103,6 +105,8 @@ pub struct Failover {
     passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
     /// As master: what the boards that are being filled have said.
     fills: BTreeMap<Instance, FillingBoard>,
+    /// The new versions that this board gets ready for.
+    preparations: BTreeMap<Instance, preparation::Preparation>,
     keys: keys::Keys,
     order_queue: OrderQueue,
     carried_out: CarriedOut,
@@ -236,6 +240,7 @@ impl Failover {
             appoint_at: now,
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
+            preparations: BTreeMap::new(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
             carried_out: CarriedOut::default(),
@@ -284,6 +289,7 @@ impl Failover {
         self.passed_over.retain(|instance, _| exists(instance));
         let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
         self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
+        self.preparations.retain(|instance, _| exists(instance));
         ctx.holdings.retain(exists);
         let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);
         let named = |hash: &[u8; 32]| table.rows.iter().any(|row| row.spec == *hash);
@@ -299,6 +305,7 @@ impl Failover {
         self.check_abilities(ctx, snapshot);
         self.watch_actives(ctx, snapshot);
         self.appoint(ctx, snapshot);
+        self.forget_preparations(ctx.now);
         self.order_queue.expire(ctx);
         self.pass_on(ctx, snapshot);
     }

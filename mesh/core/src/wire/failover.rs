@@ -32,6 +32,16 @@ pub struct Submitted {
     pub text: Text<512>,
 }
 
+/// The master asks a board of a service to get ready for a new version. The answers are [`Working`] and [`Submitted`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Prepare {
+    /// Sent back in the answers.
+    pub seq: u64,
+    /// The order with the new version.
+    pub order: SignedOrder,
+}
+
 /// The sender still works on an order: a service stops, or a new version is being prepared. The receiver waits longer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]

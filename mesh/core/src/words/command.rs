@@ -92,6 +92,10 @@ impl Explain for CommandError {
                 "`{name}` has not moved, because its standby did not get its last state. It starts \
                  again on its board with all its data; {why_of}{name}` there says more",
             ),
+            Self::NotPrepared { service, board, why } => write!(
+                f,
+                "`{service}` runs on unchanged, because {board} cannot start its new version: {why}"
+            ),
             Self::Conflict(Conflict::Once) => {
                 f.write_str("another change was made at the same time; try again")
             }

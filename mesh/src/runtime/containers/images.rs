@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow_containers::check;
 use hedgerow_containers::memory::probe::installed;
 use hedgerow_containers::plan::{Defaults, FOLDER, Plan, Planned};
 use hedgerow_core::base::id::NodeId;
@@ -175,20 +176,9 @@ impl Images {
         let containers = Containers::parse(&spec.later.containers)?;
         let images = self.get(&containers, swarm)?;
         let store = self.store()?;
-        let planned = containers.in_order().into_iter().map(|container| {
-            let image = images.iter().find(|image| image.digest == container.image.digest)?;
-            // Docker stops no container for its check, so many images have one that fails with other settings.
-            let is_awaited = containers::is_awaited(&containers.containers, container);
-            let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
-            Some(Planned {
-                container: container.clone(),
-                root: image.root.clone(),
-                image: Defaults { health, ..defaults(&image.config) },
-            })
-        });
         let plan = Plan {
             service: spec.name.to_string(),
-            containers: planned.flatten().collect(),
+            containers: planned(&containers, &images),
             files: containers.files.clone(),
             memory: containers.memory,
             disk: containers.disk,
@@ -256,12 +246,17 @@ impl Images {
         Ok(unused?.bytes)
     }
 
+    /// Gets the images of these containers, and checks that they have the users and the programs. Blocks.
+    pub(super) fn check(&self, containers: &Containers, swarm: &Swarm) -> Result<(), OciError> {
+        let images = self.get(containers, swarm)?;
+        let has_layers = containers.disk || containers.memory;
+        Ok(planned(containers, &images)
+            .iter()
+            .try_for_each(|it| check::startable(it, has_layers))?)
+    }
+
     /// Gets the images of these containers. Blocks.
-    pub(super) fn get(
-        &self,
-        containers: &Containers,
-        swarm: &Swarm,
-    ) -> Result<Vec<Image>, OciError> {
+    fn get(&self, containers: &Containers, swarm: &Swarm) -> Result<Vec<Image>, OciError> {
         if !geteuid().is_root() {
             return Err(OciError::NotRoot);
         }
@@ -292,6 +287,22 @@ fn digests_of(containers: &[String]) -> Option<Vec<String>> {
     let all =
         containers.iter().map(|text| Containers::parse(text).ok()).collect::<Option<Vec<_>>>()?;
     Some(all.into_iter().flat_map(|all| all.containers).map(|it| it.image.digest).collect())
+}
+
+/// The containers in the order of their start, each with what its image says.
+fn planned(containers: &Containers, images: &[Image]) -> Vec<Planned> {
+    let planned = containers.in_order().into_iter().map(|container| {
+        let image = images.iter().find(|image| image.digest == container.image.digest)?;
+        // Docker stops no container for its check, so many images have one that fails with other settings.
+        let is_awaited = containers::is_awaited(&containers.containers, container);
+        let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
+        Some(Planned {
+            container: container.clone(),
+            root: image.root.clone(),
+            image: Defaults { health, ..defaults(&image.config) },
+        })
+    });
+    planned.flatten().collect()
 }
 
 fn defaults(config: &ImageConfiguration) -> Defaults {

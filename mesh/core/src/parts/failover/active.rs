@@ -387,7 +387,10 @@ impl Failover {
             }
             Report::Missing { why, .. } => self.on_missing(ctx, instance, why),
             Report::Address { why, .. } => self.on_address(ctx, instance, why),
-            Report::Checked { order, result } => self.on_checked(ctx, instance, order, result),
+            Report::Checked { order, result } => {
+                self.on_new_version_checked(ctx, instance, order, &result);
+                self.on_checked(ctx, instance, order, result);
+            }
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
             // The `copies` part answers commits.
             Report::Commit { .. } => {}

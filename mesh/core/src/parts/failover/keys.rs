@@ -20,7 +20,7 @@ use crate::trust::secrets::{KeptKeys, Secrets, SecretsKey};
 use crate::wire::failover::{Key, WantKey};
 
 /// A start or a check waits for a key for this time. Then it fails, so that the operator learns the reason.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const KEY_PATIENCE: Duration = Duration::from_secs(5);
 /// The link to the ordering board outlasts the longest pause between two tries.
 const LINKED_FOR: Duration = Duration::from_secs(30);
 
@@ -30,6 +30,8 @@ pub(super) struct Keys {
     known: BTreeMap<Instance, KeptKeys>,
     /// The keys that this board has asked for, and since when.
     wanted: BTreeMap<Instance, (Digest16, Time)>,
+    /// The keys of new versions that no row names yet. They must not push the key of the running version out of `known`.
+    next: BTreeMap<Instance, SecretsKey>,
 }
 
 impl Keys {
@@ -49,13 +51,37 @@ impl Keys {
         let asked = self.wanted.get(&want.instance).filter(|(wanted, _)| *wanted == id);
         let since = asked.map_or(ctx.now, |(_, since)| *since);
         self.wanted.insert(want.instance, (id, since));
-        ctx.now < since + PATIENCE
+        ctx.now < since + KEY_PATIENCE
+    }
+
+    /// Whether this board can read a new version. If not, it asks the board on which the order was given.
+    pub(super) fn has_next(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        spec: &ServiceSpec,
+    ) -> bool {
+        let Some(Secrets { origin, id, .. }) = spec.later.secrets else { return true };
+        let want = WantKey { instance: instance.clone(), origin, id };
+        if let Some(key) = self.find(ctx, &want) {
+            self.next.insert(want.instance, key);
+            return true;
+        }
+        ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
+        ctx.send(origin, want);
+        false
+    }
+
+    /// The keys that this board has for an instance.
+    fn of(&self, instance: &Instance) -> impl Iterator<Item = &SecretsKey> {
+        self.known.get(instance).into_iter().flatten().chain(self.next.get(instance))
     }
 
     /// Forgets the keys of services that were removed.
     pub(super) fn follow_table(&mut self, ctx: &mut CallContext<'_>) {
         let Some(newest) = ctx.directory.newest() else { return };
         self.wanted.retain(|instance, _| newest.table.row(instance).is_some());
+        self.next.retain(|instance, _| newest.table.row(instance).is_some());
         let gone = self.known.keys().filter(|instance| newest.table.row(instance).is_none());
         for instance in gone.cloned().collect::<Vec<_>>() {
             self.known.remove(&instance);
@@ -74,7 +100,7 @@ impl Keys {
     fn find(&self, ctx: &CallContext<'_>, want: &WantKey) -> Option<SecretsKey> {
         match want.origin == ctx.me.id() {
             true => Some(SecretsKey::derive(ctx.me.keypair(), &want.instance.service, want.id)),
-            false => self.known.get(&want.instance)?.iter().find(|key| key.id == want.id).cloned(),
+            false => self.of(&want.instance).find(|key| key.id == want.id).cloned(),
         }
     }
 }
@@ -91,7 +117,7 @@ impl Failover {
     pub(crate) fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
         match spec.later.secrets {
             None => Some(spec.clone()),
-            Some(_) => self.keys.known.get(instance)?.iter().find_map(|key| spec.decrypt(key)),
+            Some(_) => self.keys.of(instance).find_map(|key| spec.decrypt(key)),
         }
     }
 
@@ -105,6 +131,10 @@ impl Failover {
     }
 
     pub(crate) fn on_key(&mut self, ctx: &mut CallContext<'_>, Key { instance, key }: Key) {
+        if self.new_version(&instance).is_some_and(|(_, spec)| spec.decrypt(&key).is_some()) {
+            self.keys.next.insert(instance.clone(), key.clone());
+            self.check_new_version(ctx, &instance);
+        }
         let spec = self.row(ctx, &instance).and_then(|row| ctx.specs.get(&row.spec));
         if !self.keys.wanted.contains_key(&instance)
             || spec.and_then(|it| it.decrypt(&key)).is_none()

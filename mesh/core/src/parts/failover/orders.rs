@@ -6,7 +6,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::order_decisions::{decide_drain, decide_row, decide_run, is_passed, who_carries_out};
+use super::order_decisions::{
+    decide_drain, decide_row, decide_run, is_passed, service_of, who_carries_out,
+};
+use super::preparation::who_prepares;
 use super::search::Search;
 use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover, Notice};
@@ -28,7 +31,7 @@ use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
 use crate::wire::WIRE_GRACEFUL;
-use crate::wire::failover::{Pass, Spec, Submit, Submitted, Working};
+use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
 
 /// How long an order may take. After that its result is reported as unknown.
 const ORDER_PATIENCE: Duration = Duration::from_secs(8);
@@ -38,6 +41,8 @@ pub(super) const PASSED_PATIENCE: Duration = Duration::from_secs(6);
 pub const ORDER_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
+/// The time between two questions to a board that gets ready for a new version.
+const PREPARE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Orders that are not answered yet.
 #[derive(Default, Debug)]
@@ -57,6 +62,8 @@ struct Open {
     stage: Stage,
     /// The search for a board that can start the service.
     search: Search,
+    /// The board that is ready for the new version.
+    prepared_on: Option<NodeId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,18 +89,21 @@ enum Stage {
     DecideAgain(Box<Order>, SpecHash),
     /// Another board carries it out.
     WithBoard(OnItsWay),
+    /// This board gets ready for the new version. Then the order is decided again.
+    Preparing(NodeId, Box<Order>, SpecHash),
 }
 
 impl Stage {
     /// Another board that sent the order waits as long as [`ORDER_PATIENCE`], and must have the answer by then.
     fn patience(&self) -> Duration {
-        if matches!(self, Self::WithBoard(_)) { PASSED_PATIENCE } else { ORDER_PATIENCE }
+        let is_passed = matches!(self, Self::WithBoard(_) | Self::Preparing(..));
+        if is_passed { PASSED_PATIENCE } else { ORDER_PATIENCE }
     }
 
     /// The other board that has the order.
     fn with(&self) -> Option<NodeId> {
         match self {
-            Self::WithMaster(board, _) => Some(*board),
+            Self::WithMaster(board, _) | Self::Preparing(board, ..) => Some(*board),
             Self::WithBoard(way) => Some(way.passed.by),
             Self::Waiting(_) | Self::Storing(..) | Self::Deciding(..) | Self::DecideAgain(..) => {
                 None
@@ -168,7 +178,8 @@ impl OrderQueue {
         let until = ctx.now + stage.patience();
         let search = Search::default();
         let (since, not_before) = (ctx.now, ctx.now);
-        self.open.insert(self.next, Open { asked_by, since, until, not_before, stage, search });
+        let open = Open { asked_by, since, until, not_before, stage, search, prepared_on: None };
+        self.open.insert(self.next, open);
         self.next
     }
 
@@ -218,7 +229,7 @@ impl OrderQueue {
 
     pub(super) fn due(&self) -> Option<Time> {
         let waits = |open: &Open| {
-            matches!(open.stage, Stage::Waiting(_) | Stage::WithBoard(_) | Stage::DecideAgain(..))
+            !matches!(open.stage, Stage::WithMaster(..) | Stage::Storing(..) | Stage::Deciding(..))
         };
         let due =
             |open: &Open| if waits(open) { open.until.min(self.retry_at) } else { open.until };
@@ -231,11 +242,44 @@ impl OrderQueue {
         for id in late {
             let error = match self.open.get(&id).map(|open| &open.stage) {
                 Some(Stage::Waiting(_)) => CommandError::NoMaster,
-                Some(Stage::WithBoard(_)) => CommandError::NotCarriedOut,
+                Some(Stage::WithBoard(_) | Stage::Preparing(..)) => CommandError::NotCarriedOut,
                 Some(Stage::DecideAgain(..)) => CommandError::Conflict(Conflict::Again),
                 _ => CommandError::Unknown(Unanswered::Late),
             };
             self.close(ctx, id, Err(error));
+        }
+    }
+
+    /// The board `by` is ready for a new version, or cannot run it.
+    pub(super) fn on_prepared(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        by: NodeId,
+        id: u64,
+        answer: Answer,
+    ) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        match &open.stage {
+            Stage::Preparing(board, order, hash) if *board == by && answer.is_ok() => {
+                open.stage = Stage::DecideAgain(order.clone(), *hash);
+                open.prepared_on = Some(by);
+                self.retry_at = ctx.now;
+            }
+            Stage::Preparing(board, ..) if *board == by => self.close(ctx, id, answer),
+            _ => {}
+        }
+    }
+
+    /// Ends the preparations for earlier orders about a service. They would undo the order `id` when they are done.
+    fn replace_preparations(&mut self, ctx: &mut CallContext<'_>, id: u64, action: &Action) {
+        let is_replaced = |(earlier, open): (&u64, &Open)| match &open.stage {
+            Stage::Preparing(_, order, _) if service_of(&order.action) == service_of(action) => {
+                Some(*earlier)
+            }
+            _ => None,
+        };
+        for earlier in self.open.range(..id).filter_map(is_replaced).collect::<Vec<_>>() {
+            self.close(ctx, earlier, Err(CommandError::Conflict(Conflict::Moved)));
         }
     }
 
@@ -260,7 +304,7 @@ impl OrderQueue {
     }
 }
 
-fn tell(ctx: &mut CallContext<'_>, asker: Asker, answer: Answer) {
+pub(super) fn tell(ctx: &mut CallContext<'_>, asker: Asker, answer: Answer) {
     match asker {
         Asker::Here(op) => {
             let reply = answer.map_or_else(Reply::from, |()| Reply::Done);
@@ -356,14 +400,17 @@ impl Failover {
                 open.not_before = ctx.now + ORDER_RETRY;
                 return;
             }
-            Stage::WithMaster(..) => {}
+            Stage::WithMaster(..) | Stage::Preparing(..) => {}
             // Only the table shows that the order is done.
             Stage::WithBoard(way) if way.passed.by == from && !answer.done => {}
             _ => return,
         }
         let error = || CommandError::told(&answer.code, &answer.text);
         let verdict = if answer.done { Ok(()) } else { Err(error()) };
-        self.order_queue.close(ctx, answer.seq, verdict);
+        match open.stage {
+            Stage::Preparing(..) => self.order_queue.on_prepared(ctx, from, answer.seq, verdict),
+            _ => self.order_queue.close(ctx, answer.seq, verdict),
+        }
     }
 
     /// Another board says that it still works on an order.
@@ -469,6 +516,9 @@ impl Failover {
         if ctx.now >= self.order_queue.retry_at {
             self.order_queue.retry_at = ctx.now + ORDER_RETRY;
             self.pass_again(ctx, snapshot);
+            for id in self.order_queue.open.keys().copied().collect::<Vec<_>>() {
+                self.ask_to_prepare(ctx, id);
+            }
             let again = |(id, open): (&u64, &Open)| {
                 matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
             };
@@ -552,6 +602,22 @@ impl Failover {
         }
     }
 
+    /// Asks the board that gets ready for an order, if there is one and the question is due.
+    fn ask_to_prepare(&mut self, ctx: &mut CallContext<'_>, seq: u64) {
+        let Some(open) = self.order_queue.open.get_mut(&seq) else { return };
+        let Stage::Preparing(board, _, hash) = open.stage else { return };
+        let Some(order) = ctx.specs.order(&hash).filter(|_| ctx.now >= open.not_before).cloned()
+        else {
+            return;
+        };
+        open.not_before = ctx.now + PREPARE_AGAIN;
+        if board == ctx.me.id() {
+            return self.prepare(ctx, (board, seq), &order);
+        }
+        ctx.links.want_until(board, ctx.now + ORDER_PATIENCE, ctx.now);
+        ctx.send(board, Prepare { seq, order });
+    }
+
     /// Sends the orders that other boards carry out once more.
     fn pass_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         let me = ctx.me.id();
@@ -610,6 +676,7 @@ impl Failover {
         order: &Order,
         hash: SpecHash,
     ) {
+        self.order_queue.replace_preparations(ctx, id, &order.action);
         let decided = match &order.action {
             Action::Run(spec) => {
                 // Failures with the old specification say nothing about the new one.
@@ -618,6 +685,14 @@ impl Failover {
                 self.fills.remove(&instance);
                 let Some(open) = self.order_queue.open.get_mut(&id) else { return };
                 match decide_run(ctx, snapshot, spec, hash, &mut open.search) {
+                    Ok(Some(what))
+                        if let Some(board) = who_prepares(ctx, order, &what)
+                            && open.prepared_on != Some(board) =>
+                    {
+                        open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
+                        open.not_before = ctx.now;
+                        return self.ask_to_prepare(ctx, id);
+                    }
                     Ok(Some(what)) if needs_move(ctx, order, &what) => {
                         let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
                         let Some(signed) = signed else { return };

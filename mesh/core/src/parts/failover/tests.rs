@@ -4,6 +4,7 @@ pub(super) mod active;
 mod grants;
 mod handing;
 mod operator;
+mod preparing;
 mod standby;
 mod trials;
 

@@ -1,0 +1,67 @@
+//! Finds out from its image whether a container could start, before anything is stopped for it.
+
+use std::path::{Path, PathBuf};
+
+use hedgerow_sys::beneath::Folder;
+
+use super::error::{InContainer, SetupError};
+use super::plan::Planned;
+use super::user::User;
+use super::{bundle, root};
+
+/// Why a container cannot start.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct NotStartable(InContainer<SetupError>);
+
+/// Checks the user and the program of a container. `has_layer`: it keeps files of its own, which may be the program.
+///
+/// # Errors
+/// The start would fail for sure.
+pub fn startable(planned: &Planned, has_layer: bool) -> Result<(), NotStartable> {
+    let name = planned.container.name.clone();
+    check(planned, has_layer).map_err(|source| NotStartable(InContainer { name, source }))
+}
+
+fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
+    let container = &planned.container;
+    let user = container.user.as_ref().or(planned.image.user.as_ref());
+    let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
+    let program = planned.argv().into_iter().next().ok_or(SetupError::NoProgram)?;
+    let environment = bundle::environment(planned, &user);
+    let path = environment.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
+    let folders = if program.contains('/') { vec![""] } else { path.split(':').collect() };
+    let working = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
+    let working = Path::new("/").join(working.map_or("", String::as_str));
+
+    let image = Folder::open_root(&planned.root)?;
+    let mounted = root::mounts(planned).into_iter();
+    let mounted: Vec<PathBuf> = mounted.filter_map(|it| real(&image, it.target.as_ref())).collect();
+    let may_be_program = |folder: &str| {
+        let place = working.join(folder).join(&program);
+        let is_mounted = |real: PathBuf| mounted.iter().any(|target| real.starts_with(target));
+        let can_run = |it: &hedgerow_sys::beneath::Status| it.is_file() && it.mode & 0o111 != 0;
+        real(&image, &place).is_none_or(is_mounted)
+            || image.pin(&place).is_ok_and(|it| can_run(it.status()))
+    };
+    match has_layer || folders.into_iter().any(may_be_program) {
+        true => Ok(()),
+        false => Err(SetupError::ProgramMissing(program)),
+    }
+}
+
+/// The place of a path on this board, with the links of the image resolved. None: a link leads to something that only a mount
+/// can bring.
+fn real(image: &Folder, path: &Path) -> Option<PathBuf> {
+    for known in path.ancestors() {
+        match image.pin(known) {
+            Ok(pinned) => {
+                let place = std::fs::read_link(pinned.proc_path()).ok()?;
+                return Some(place.join(path.strip_prefix(known).ok()?));
+            }
+            Err(_) if image.has(known) => return None,
+            Err(_) => {}
+        }
+    }
+    None
+}

@@ -1,0 +1,182 @@
+//! A board gets ready for a new version while the old one still runs (rule `prepare-before-stop`).
+//!
+//! ```text
+//! master: Run ─▶ Prepare ─▶ board: key ─▶ Check (images, user, program) ─┬─▶ done ───▶ the row changes
+//!                   ▲            └─ Working ─▶ master                    └─▶ refused ─▶ nothing changes
+//!                   └─ repeated
+//! ```
+//!
+//! The master's repeated question drives each step, so this side has no timer and nothing in the journal.
+
+use core::time::Duration;
+
+use super::keys::KEY_PATIENCE;
+use super::orders::{Asker, Progress, tell, tell_progress};
+use super::trial::needs_move;
+use super::{AuthoritySnapshot, Failover};
+use crate::base::bounded::Text;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::Effect;
+use crate::interface::reason::CommandError;
+use crate::parts::call_context::CallContext;
+use crate::service::order::{Action, Instance, Order, SignedOrder};
+use crate::service::spec::ServiceSpec;
+use crate::state::change::ChangeOf;
+use crate::state::noted::noted;
+use crate::state::specs::SpecHash;
+use crate::wire::WIRE_GRACEFUL;
+use crate::wire::failover::Prepare;
+
+/// A new version and its images are kept for this time after the master's last question.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+/// The longest reason for a refusal, bytes. The whole sentence must fit into an answer.
+const WHY_BYTES_MAX: usize = 320;
+
+/// A new version that no row names yet.
+#[derive(Debug)]
+pub(super) struct Preparation {
+    order: SpecHash,
+    spec: ServiceSpec,
+    /// The master, and its number for the order.
+    asked_by: (NodeId, u64),
+    since: Time,
+    asked: Time,
+    result: Option<Result<(), String>>,
+}
+
+impl Failover {
+    /// The master asks this board to get ready for a new version.
+    pub(crate) fn on_prepare(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        from: NodeId,
+        Prepare { seq, order }: &Prepare,
+    ) {
+        if snapshot.master == Some(from) || snapshot.electorate.contains(&from) {
+            self.prepare(ctx, (from, *seq), order);
+        }
+    }
+
+    /// Takes a preparation as far as possible now, and tells the master how far that is.
+    pub(super) fn prepare(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        asked_by: (NodeId, u64),
+        signed: &SignedOrder,
+    ) {
+        let spec = match ctx.passed_in_time(signed) {
+            Ok(Order { action: Action::Run(spec), .. }) => *spec,
+            Ok(_) => return,
+            Err(error) => {
+                let refusal = CommandError::Refused(error.to_string());
+                return self.tell_master(ctx, asked_by, Some(Err(refusal)));
+            }
+        };
+        let (instance, me) = (Instance { service: spec.name.clone(), ordinal: 0 }, ctx.me.id());
+        let row = self.row(ctx, &instance);
+        if row.is_none_or(|row| row.active != me && row.standby != Some(me)) {
+            return;
+        }
+        let (order, now) = (signed.hash(), ctx.now);
+        let known = self.preparations.remove(&instance).filter(|it| it.order == order);
+        let (since, result) = known.map_or((now, None), |it| (it.since, it.result));
+        let preparation = Preparation { order, spec, asked_by, since, asked: now, result };
+        self.preparations.insert(instance.clone(), preparation);
+        self.check_new_version(ctx, &instance);
+        self.tell_preparation(ctx, &instance);
+    }
+
+    /// Lets the runtime check a new version, once its key is here. The runtime ignores a check that is under way.
+    pub(super) fn check_new_version(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(it) = self.preparations.get(instance).filter(|it| it.result.is_none()) else {
+            return;
+        };
+        if self.keys.has_next(ctx, instance, &it.spec) || ctx.now >= it.since + KEY_PATIENCE {
+            let (instance, spec) = (instance.clone(), Box::new(it.spec.clone()));
+            ctx.out.push(Effect::Check { instance, order: it.order, spec });
+        }
+    }
+
+    /// Handles the result of a check, if it is about a new version.
+    pub(super) fn on_new_version_checked(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        order: SpecHash,
+        result: &Result<(), String>,
+    ) {
+        if let Some(it) = self.preparations.get_mut(instance)
+            && it.order == order
+            && it.result.is_none()
+        {
+            it.result = Some(result.clone());
+            self.tell_preparation(ctx, instance);
+        }
+    }
+
+    fn tell_preparation(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(it) = self.preparations.get(instance) else { return };
+        let refusal = |why: String| CommandError::NotPrepared {
+            service: instance.to_string(),
+            board: ctx.name_of(&ctx.me.id()),
+            why: Text::<WHY_BYTES_MAX>::capped(&why).to_string(),
+        };
+        let answer = it.result.clone().map(|result| result.map_err(refusal));
+        self.tell_master(ctx, it.asked_by, answer);
+    }
+
+    /// `answer` is none while the preparation is under way.
+    fn tell_master(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        (master, seq): (NodeId, u64),
+        answer: Option<Result<(), CommandError>>,
+    ) {
+        match (answer, master == ctx.me.id()) {
+            (Some(answer), true) => self.order_queue.on_prepared(ctx, master, seq, answer),
+            (None, true) => self.on_working(ctx, master, seq),
+            (Some(answer), false) => tell(ctx, Asker::Board(master, seq), answer),
+            (None, false) => tell_progress(ctx, Asker::Board(master, seq), Progress::Working),
+        }
+    }
+
+    /// Forgets the new versions about which no master asks.
+    pub(super) fn forget_preparations(&mut self, now: Time) {
+        self.preparations.retain(|_, it| now < it.asked + KEPT_FOR);
+    }
+
+    /// The order and the specification of the new version that this board gets ready for.
+    pub(crate) fn new_version(&self, instance: &Instance) -> Option<(SpecHash, &ServiceSpec)> {
+        self.preparations.get(instance).map(|it| (it.order, &it.spec))
+    }
+
+    /// The specifications of all new versions that this board gets ready for.
+    pub(crate) fn new_versions(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.preparations.values().map(|it| &it.spec)
+    }
+}
+
+/// As master: the board that must get ready before this change is made. None if the change stops nothing, or if that board is
+/// too old for the question.
+pub(super) fn who_prepares(
+    ctx: &CallContext<'_>,
+    order: &Order,
+    change: &ChangeOf,
+) -> Option<NodeId> {
+    let (ChangeOf::Row { instance, row: Some(new), .. }, Action::Run(spec)) =
+        (change, &order.action)
+    else {
+        return None;
+    };
+    let table = &ctx.directory.newest()?.table;
+    let old = table.row(instance)?;
+    // The active may have started a moment ago, before its report is here.
+    let may_run = !old.retiring && ctx.directory.serving(instance).is_none_or(|it| it.runs);
+    let is_new = old.spec != new.spec && !table.orders.contains(&noted(order));
+    let board = if needs_move(ctx, order, change) { old.standby? } else { old.active };
+    let can_answer = ctx.members.is_up(&board) && ctx.speaks(&board, WIRE_GRACEFUL);
+    // The program of a hosted service brings its new version along.
+    (may_run && is_new && can_answer && !spec.is_hosted()).then_some(board)
+}
