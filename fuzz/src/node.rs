@@ -317,6 +317,7 @@ impl Driver {
                     sent: renew.sent,
                     lease_ms: renew.lease_ms,
                     as_master: true,
+                    confirmed: 0,
                 }
                 .into(),
                 Message::Offer(offer) => Stored { instance: offer.instance, id: offer.id }.into(),

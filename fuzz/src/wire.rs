@@ -259,6 +259,7 @@ pub(crate) fn messages() -> Vec<Message> {
             left_ms: 700,
             life: Incarnation(2),
             lease_ms: 1500,
+            confirmed: 1,
         }
         .into(),
         Claim {

@@ -98,6 +98,13 @@ impl Plan {
         }
     }
 
+    /// Whether nothing that the containers write is kept: neither their file nor their images ask for a writable volume.
+    pub fn is_without_data(&self) -> bool {
+        let mut mounts = self.containers.iter().flat_map(super::root::mounts);
+        let keeps_nothing = mounts.all(|it| it.read_only || it.source.volume().is_none());
+        !self.containers.is_empty() && !self.memory && !self.disk && keeps_nothing
+    }
+
     /// Reads the plan in the folder of a service.
     pub fn load(service: &Path) -> Result<Self, PlanError> {
         let path = service.join(FOLDER).join(FILE);

@@ -391,13 +391,7 @@ impl Node {
             Message::Submit(submit) => failover.on_submit(&mut ctx, &snapshot, from, submit),
             Message::Submitted(answer) => failover.on_submitted(&mut ctx, from, &answer),
             Message::Working(working) => failover.on_working(&mut ctx, from, working.seq),
-            Message::WantSpec(wanted) => {
-                if let Some(order) = ctx.specs.order(&wanted.hash).cloned()
-                    && may_have_spec(&ctx, authority, &from, &wanted.hash)
-                {
-                    ctx.send(from, Spec { order });
-                }
-            }
+            Message::WantSpec(wanted) => give_spec(&mut ctx, authority, from, &wanted.hash),
             Message::Pass(passed) => failover.on_pass(&mut ctx, &snapshot, from, &passed),
             Message::Prepare(asked) => failover.on_prepare(&mut ctx, &snapshot, from, &asked),
             Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
@@ -642,6 +636,15 @@ struct Parts<'a> {
     failover: &'a mut Failover,
     copies: &'a mut Copies,
     topics: &'a mut Topics,
+}
+
+/// Answers a member that asks for the order with that hash.
+fn give_spec(ctx: &mut CallContext<'_>, authority: &Authority, to: NodeId, hash: &SpecHash) {
+    if let Some(order) = ctx.specs.order(hash).cloned()
+        && may_have_spec(ctx, authority, &to, hash)
+    {
+        ctx.send(to, Spec { order });
+    }
 }
 
 /// Whether a member may have the order with that hash, which holds passwords: it has a part in the service, or it

@@ -13,7 +13,7 @@ use hedgerow_containers::memory::probe::probe;
 use hedgerow_containers::news::{Failure, News};
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::base::bounded::List;
-use hedgerow_core::interface::io::Exit;
+use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Containers, Source, stop_grace};
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::handle::Handle;
@@ -76,6 +76,9 @@ impl Backend for Oci {
         let plan = Plan::load(&what.folder).unwrap_or_default();
         if plan.memory {
             WithMemory::set(thread, &what.folder);
+        }
+        if plan.is_without_data() {
+            thread.report(Report::WithoutData { epoch: thread.epoch });
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.

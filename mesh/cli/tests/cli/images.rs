@@ -40,14 +40,40 @@ pub(crate) fn own_network() -> Option<Lan> {
 
 /// Starts the board with its own address.
 fn up(board: &mut Board, number: u8) {
+    up_with(board, number, &[]);
+}
+
+fn up_with(board: &mut Board, number: u8, further: &[&str]) {
     let name = format!("pi-{number}");
     let flags = ["up", "--name", &name, "--no-mdns", "--preset", "sd", "-o", "json"];
     let mut command = board.command(&flags);
     command.args(["--listen", &format!("/ip4/127.0.0.{}/tcp/0", FIRST + number)]);
+    command.args(further);
     board.up_as(command);
 }
 
-fn sha256(path: &Path) -> String {
+/// Starts the next board of a mesh, with these further flags.
+pub(crate) fn add_board(boards: &mut Vec<Board>, flags: &[&str]) {
+    let mut board = Board::new();
+    match boards.first() {
+        None => board.json(&["init", "home"]),
+        Some(founder) => board.joins(&founder.ticket()).json(),
+    };
+    up_with(&mut board, boards.len().try_into().unwrap(), flags);
+    boards.push(board);
+}
+
+/// Starts a mesh of so many boards, and waits until it has a master.
+pub(crate) fn mesh_of(count: u8) -> Vec<Board> {
+    let mut boards: Vec<Board> = Vec::new();
+    (0..count).for_each(|_| add_board(&mut boards, &[]));
+    let is_whole =
+        |it: Value| it["up"] == count && it["master"]["voters_up"] == if count < 3 { 1 } else { 3 };
+    until("all are up", || boards.iter().all(|board| board.status().is_some_and(is_whole)));
+    boards
+}
+
+pub(crate) fn sha256(path: &Path) -> String {
     let output = Command::new("sha256sum").arg(path).output().unwrap();
     String::from_utf8(output.stdout).unwrap()[..64].to_owned()
 }
@@ -110,19 +136,7 @@ fn run(mut command: Command) -> Value {
 #[test]
 fn boards_get_an_image_from_the_only_board_that_has_its_archive() {
     let Some(_network) = own_network() else { return };
-    let mut founder = Board::new();
-    founder.json(&["init", "home"]);
-    up(&mut founder, 0);
-    let mut boards = vec![founder];
-    for number in 1..3 {
-        let mut guest = Board::new();
-        guest.joins(&boards[0].ticket());
-        up(&mut guest, number);
-        boards.push(guest);
-    }
-    until("all are up", || {
-        boards.iter().all(|board| board.status().is_some_and(|status| status["up"] == 3))
-    });
+    let boards = mesh_of(3);
     let folder = boards[0].home.parent().unwrap().to_owned();
     save_image(&folder, &folder.join("hello.tar"));
     let compose = "name: hello\nservices: { hello: { image: ./hello.tar } }";

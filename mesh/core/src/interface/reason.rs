@@ -279,6 +279,10 @@ pub enum ServiceReason {
     },
     /// Its board hands it over to its standby.
     Moving,
+    /// This board is down, and no standby takes over. The service has no data, so any board can start it.
+    DownWithoutData(String),
+    /// It has no data, and its board reaches no master.
+    NeedsMaster,
 }
 
 /// What a commit waits for.

@@ -69,6 +69,11 @@ pub enum Report {
     },
     /// The last drill of an instance that this board stands by for.
     Drilled(Drill),
+    /// The containers of the instance that has started have no volume to write to.
+    WithoutData {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+    },
 }
 
 /// An instance that was already running under its shim when this node started.

@@ -249,6 +249,7 @@ impl Node {
         let told = serving.filter(|serving| serving.spec == row.spec && !serving.why.is_empty());
         let ended = told.map(|serving| serving.why.to_string());
         let active = || self.name_of(&row.active);
+        let commits_wait = self.commits_wait(now, row);
         let reason = match (state, ended) {
             (Phase::Unknown, _) => ServiceReason::Remembered,
             (Phase::Removing, _) => ServiceReason::Removing(active()),
@@ -259,7 +260,13 @@ impl Node {
             (Phase::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.service.to_string() }
             }
+            (Phase::Down, _) if self.is_without_data(row, serving) => {
+                ServiceReason::DownWithoutData(active())
+            }
             (Phase::Down, _) => ServiceReason::Down(active()),
+            (Phase::Starting, _) if here.is_some_and(|it| it.lease.waits_for_master(now)) => {
+                ServiceReason::NeedsMaster
+            }
             _ if here.is_some_and(Assignment::is_moving) => ServiceReason::Moving,
             (Phase::Starting, Some(why)) if row.lost => {
                 ServiceReason::StateMissing { active: active(), why }
@@ -271,7 +278,8 @@ impl Node {
                 ServiceReason::Unchecked { before }
             }
             (Phase::Running, Some(why)) => ServiceReason::NotCopied { active: active(), why },
-            (Phase::Running, _) if let Some(seconds) = self.commits_wait(now, row) => {
+            (Phase::Running, _) if commits_wait.is_some() => {
+                let seconds = commits_wait.unwrap_or_default();
                 ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
             }
             (Phase::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
@@ -292,6 +300,11 @@ impl Node {
         is_checked
             && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
             && told.is_none_or(|why| ExitKind::decode(why) == ExitKind::Unhealthy)
+    }
+
+    fn is_without_data(&self, row: &Row, serving: Option<&Serving>) -> bool {
+        serving.is_some_and(|it| it.later.without_data)
+            || self.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none())
     }
 
     /// Whether older states here made room on a disk that was nearly full.

@@ -19,6 +19,7 @@
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
 //! - `ability`: whether this board could start the instances that it stands by for.
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
+//! - `without_data`: a service without data starts elsewhere when both of its boards are dead.
 //! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
 //! - `preparation`: a board gets ready for a new version while the old one runs.
@@ -47,6 +48,7 @@ mod serving;
 pub mod standby;
 mod standby_choice;
 mod trial;
+mod without_data;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,6 +109,7 @@ pub struct Failover {
     fills: BTreeMap<Instance, FillingBoard>,
     /// The new versions that this board gets ready for.
     preparations: BTreeMap<Instance, preparation::Preparation>,
+    watched: without_data::Watched,
     keys: keys::Keys,
     order_queue: OrderQueue,
     carried_out: CarriedOut,
@@ -241,6 +244,7 @@ impl Failover {
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
+            watched: without_data::Watched::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
             carried_out: CarriedOut::default(),

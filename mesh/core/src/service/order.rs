@@ -316,6 +316,8 @@ pub struct ServingLater {
     pub drill: Option<Drill>,
     /// The state of an update by a planned move. None: there is none, or it is done.
     pub update: Option<Update>,
+    /// Whether the containers have no volume to write to, so that any board can start them.
+    pub without_data: bool,
 }
 
 /// An update by a planned move that has not succeeded.

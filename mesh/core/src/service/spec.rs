@@ -319,6 +319,17 @@ impl ServiceSpec {
         commits || self.is_hosted() || self.containers().is_some_and(|all| all.memory)
     }
 
+    /// Whether the service has no data, unless one of its images asks for a volume.
+    pub(crate) fn may_lack_data(&self) -> bool {
+        let keeps_nothing = |all: Containers| {
+            let mut mounts = all.containers.iter().flat_map(|container| &container.mounts);
+            !all.memory
+                && !all.disk
+                && mounts.all(|it| it.read_only || it.source.volume().is_none())
+        };
+        self.state.is_none() || self.containers().is_some_and(keeps_nothing)
+    }
+
     /// How often the service may end as it did now.
     pub(crate) fn restart_after(&self, exit: &Exit) -> Restart {
         let Restart { max, within_ms } = self.restart;

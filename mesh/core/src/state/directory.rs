@@ -373,6 +373,7 @@ mod tests {
             why: Default::default(),
             endpoints: List::new(),
             later: crate::service::order::ServingLater {
+                without_data: false,
                 drill: None,
                 update: None,
                 reach: Reach {

@@ -115,6 +115,10 @@ pub struct Renew {
     pub life: Incarnation,
     /// The length of the lease that the active asks for, milliseconds.
     pub lease_ms: u32,
+    /// For a service without data: `sent` of the newest request that a master has granted. The standby keeps it for the next
+    /// agent of the active. 0: not given.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub confirmed: u64,
 }
 
 /// A grantor renews the lease.
@@ -131,6 +135,15 @@ pub struct Grant {
     /// True if the grantor grants as the master, false if it grants as the standby. The active ignores a
     /// grant of a former standby, even if that board is a voter (rule `former-standby-ignored`).
     pub as_master: bool,
+    /// In a grant as standby: `sent` if the standby is the master, too, and otherwise the last `confirmed` of the active. 0: not
+    /// given.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub confirmed: u64,
+}
+
+/// Boards of wire version 1 refuse more bytes than they expect.
+fn is_zero(time: &u64) -> bool {
+    *time == 0
 }
 
 /// The standby tells the active the result of its last drill.

@@ -18,6 +18,16 @@ impl Explain for ServiceReason {
             Self::Moving => f.write_str(
                 "it moves to its standby: it ends here, and the standby gets its last state",
             ),
+            Self::DownWithoutData(active) => write!(
+                f,
+                "its board {active} is down; it has no data, so any board with room starts it \
+                 within half a minute"
+            ),
+            Self::NeedsMaster => write!(
+                f,
+                "its board reaches no master; it has no data, so a master may have started it on \
+                 another board: {status}"
+            ),
             Self::Stopping => f.write_str("its board has the order to stop it"),
             Self::Stopped { only_on } => {
                 write!(f, "stopped by an operator; {start_again} to start it")?;

@@ -368,6 +368,7 @@ impl Failover {
             | Report::Lost { epoch }
             | Report::Missing { epoch, .. }
             | Report::Address { epoch, .. }
+            | Report::WithoutData { epoch }
                 if self.is_of_another_epoch(instance, epoch) => {}
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
             Report::Started { ports, .. } => self.on_started(ctx, instance, Some(&ports)),
@@ -391,6 +392,7 @@ impl Failover {
                 self.on_new_version_checked(ctx, instance, order, &result);
                 self.on_checked(ctx, instance, order, result);
             }
+            Report::WithoutData { .. } => self.on_without_data(ctx, instance),
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
             // The `copies` part answers commits.
             Report::Commit { .. } => {}

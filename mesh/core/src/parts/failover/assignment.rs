@@ -51,6 +51,8 @@ pub struct Assignment {
     pub(super) run_epoch: Epoch,
     /// The order by which the instance was started last.
     pub(super) started_by: SpecHash,
+    /// The order whose containers have no data, by the word of the runtime.
+    pub(super) without_data: Option<SpecHash>,
     /// The lease: until when the instance may run.
     pub lease: Lease,
     /// What this board gave up for good: the epoch, the successor, and the last state.
@@ -136,6 +138,7 @@ impl Assignment {
             starts: 0,
             run_epoch: Epoch::default(),
             started_by: SpecHash::default(),
+            without_data: None,
             lease: Lease::new(now),
             released: None,
             switching: None,

@@ -250,6 +250,7 @@ impl Failover {
             return;
         }
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
+        self.replace_lost_pairs(ctx, snapshot);
         let Some(newest) = ctx.directory.newest() else { return };
         let over = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
         let over: Vec<Row> = newest.table.rows.iter().filter(over).cloned().collect();
@@ -347,7 +348,7 @@ impl Failover {
         drops.then(|| Row { fill: None, ..row.clone() })
     }
 
-    fn change(&mut self, row: &Row, changed: Option<Row>) {
+    pub(super) fn change(&mut self, row: &Row, changed: Option<Row>) {
         self.change_by(None, row, changed);
     }
 

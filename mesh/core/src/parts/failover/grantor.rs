@@ -14,6 +14,7 @@ use crate::base::promises::{Promise, nested};
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::state::holdings::INSTANCES_MAX;
+use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::{Grant, Renew};
 
 /// The promise to the active of one instance.
@@ -28,11 +29,13 @@ pub struct Granted {
     acked: u64,
     /// When the active last proved that it hears this board, or asked for the first time.
     pub(super) heard: Time,
+    /// The last [`Renew::confirmed`] since the promise began to bind.
+    confirmed: u64,
 }
 
 impl Granted {
     fn begin(renew: &Renew, to: NodeId, now: Time, promise: Promise) -> Self {
-        Self { promise, to, epoch: renew.epoch, acked: renew.acked, heard: now }
+        Self { promise, to, epoch: renew.epoch, acked: renew.acked, heard: now, confirmed: 0 }
     }
 
     /// Whether `renew` starts a new series of grants. It does for another active or epoch. It also does when
@@ -85,8 +88,13 @@ impl Failover {
             return;
         }
         let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+        let confirmed = match snapshot.reign {
+            _ if as_master || !ctx.speaks(&from, WIRE_GRACEFUL) => 0,
+            Some(_) if !moves => renew.sent,
+            _ => self.granted.get(&renew.instance).map_or(0, |granted| granted.confirmed),
+        };
         let Renew { instance, epoch, sent, .. } = renew;
-        let grant = Grant { instance, epoch, sent, lease_ms, as_master };
+        let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed };
         if from == me {
             self.on_grant(ctx, snapshot, from, &grant);
         } else {
@@ -131,6 +139,10 @@ impl Failover {
         } else if now.since(granted.heard) > limit {
             return false;
         }
+        // After a longer silence the active may have rebooted, and then its clock has begun again.
+        if renew.confirmed != 0 || !granted.promise.binds(now) {
+            granted.confirmed = renew.confirmed;
+        }
         granted.promise.extend(now, lease);
         true
     }
@@ -140,7 +152,8 @@ impl Failover {
     pub(super) fn has_promised(&mut self, instance: &Instance, to: NodeId, until: Time) {
         let mut promise = Promise::default();
         promise.hold_until(until);
-        let granted = Granted { promise, to, epoch: Epoch(1), acked: 0, heard: Time(0) };
+        let granted =
+            Granted { promise, to, epoch: Epoch(1), acked: 0, heard: Time(0), confirmed: 0 };
         self.granted.insert(instance.clone(), granted);
     }
 

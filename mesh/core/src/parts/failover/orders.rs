@@ -684,28 +684,26 @@ impl Failover {
                 self.passed_over.remove(&instance);
                 self.fills.remove(&instance);
                 let Some(open) = self.order_queue.open.get_mut(&id) else { return };
-                match decide_run(ctx, snapshot, spec, hash, &mut open.search) {
-                    Ok(Some(what))
-                        if let Some(board) = who_prepares(ctx, order, &what)
-                            && open.prepared_on != Some(board) =>
-                    {
-                        open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
-                        open.not_before = ctx.now;
-                        return self.ask_to_prepare(ctx, id);
-                    }
-                    Ok(Some(what)) if needs_move(ctx, order, &what) => {
-                        let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
-                        let Some(signed) = signed else { return };
-                        self.order_queue.open.remove(&id);
-                        return self.pass(ctx, snapshot, asker, order, &signed);
-                    }
-                    Ok(Some(what)) => Ok(what),
-                    Ok(None) => {
-                        open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
-                        return;
-                    }
-                    Err(refusal) => Err(refusal),
+                let Some(decided) =
+                    decide_run(ctx, snapshot, spec, hash, &mut open.search).transpose()
+                else {
+                    open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
+                    return;
+                };
+                let prepares =
+                    decided.as_ref().ok().and_then(|what| who_prepares(ctx, order, what));
+                if let Some(board) = prepares.filter(|_| prepares != open.prepared_on) {
+                    open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
+                    open.not_before = ctx.now;
+                    return self.ask_to_prepare(ctx, id);
                 }
+                if decided.as_ref().is_ok_and(|what| needs_move(ctx, order, what)) {
+                    let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
+                    let Some(signed) = signed else { return };
+                    self.order_queue.open.remove(&id);
+                    return self.pass(ctx, snapshot, asker, order, &signed);
+                }
+                decided
             }
             Action::Stop(name) => decide_row(ctx, name, |row| Some(Row { retiring: true, ..row })),
             Action::Remove { service, force } => decide_row(ctx, service, |row| {

@@ -4,12 +4,16 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::active::Run;
+use super::without_data::{CONFIRM_AGAIN, CONFIRMED_FOR};
 use super::{AuthoritySnapshot, Failover};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::io::Effect;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
+use crate::state::specs::SpecHash;
+use crate::state::table::Row;
+use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::{Grant, Renew};
 
 /// How long one request keeps the link to a grantor wanted.
@@ -25,6 +29,10 @@ pub struct Lease {
     pub(super) renew_at: Time,
     /// When the link to the standby last came up.
     linked: Option<Time>,
+    /// When the newest request was sent that a master has granted.
+    confirmed: Option<Time>,
+    /// The order that was looked at last, and whether its service may lack data.
+    lacks_data: Option<(SpecHash, bool)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +44,13 @@ struct Granted {
 
 impl Lease {
     pub(super) fn new(now: Time) -> Self {
-        Self { grants: BTreeMap::new(), renew_at: now, linked: None }
+        Self {
+            grants: BTreeMap::new(),
+            renew_at: now,
+            linked: None,
+            confirmed: None,
+            lacks_data: None,
+        }
     }
 
     /// Until when the instance may run, by this board's clock.
@@ -53,6 +67,26 @@ impl Lease {
     /// When the newest request that this grantor has granted was sent.
     pub(super) fn sent(&self, grantor: &NodeId) -> Option<Time> {
         self.grants.get(grantor).map(|granted| granted.sent)
+    }
+
+    /// Whether the grants of the standby count only for some time after one of a master (rule `master-confirms-dataless`).
+    fn needs_master(&mut self, ctx: &CallContext<'_>, row: &Row) -> bool {
+        if self.lacks_data.is_none_or(|(order, _)| order != row.spec) {
+            self.lacks_data = ctx.specs.get(&row.spec).map(|spec| (row.spec, spec.may_lack_data()));
+        }
+        let is_new = row.standby.is_some_and(|standby| ctx.speaks(&standby, WIRE_GRACEFUL));
+        is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
+    }
+
+    /// Whether no master has granted a request within that time.
+    fn is_unconfirmed(&self, now: Time, within: Duration) -> bool {
+        self.confirmed.is_none_or(|confirmed| now.since(confirmed) >= within)
+    }
+
+    /// Whether the service has no data, and has stopped because no master answers.
+    pub(crate) fn waits_for_master(&self, now: Time) -> bool {
+        let lacks_data = self.lacks_data.is_some_and(|(_, lacks)| lacks);
+        lacks_data && self.confirmed.is_some() && self.is_unconfirmed(now, CONFIRMED_FOR)
     }
 
     /// Whether this standby has a new link and has granted nothing since. Perhaps it was restarted, and does
@@ -96,6 +130,10 @@ impl Failover {
         if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
             return;
         }
+        let needs_master = assignment.lease.needs_master(ctx, &assignment.row);
+        let is_overdue = |rounds| {
+            needs_master && assignment.lease.is_unconfirmed(ctx.now, CONFIRM_AGAIN * rounds)
+        };
         let row = &assignment.row;
         let fresh = |node: &NodeId, within: Duration| {
             assignment.lease.sent(node).is_some_and(|sent| ctx.now.since(sent) <= within)
@@ -104,11 +142,13 @@ impl Failover {
         // Normally the pair needs no master. It needs one if the standby has been silent for two heartbeats
         // or is about to be replaced, or if there is no lease yet.
         let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
-        if !pair_holds || row.fill.is_some() {
+        if !pair_holds || row.fill.is_some() || is_overdue(2) {
             let masters = snapshot.masters();
             // The known master, or all boards that might be master if it does not grant.
             let one = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
             grantors.extend(one.map_or(masters, |master| vec![master]));
+        } else if is_overdue(1) {
+            grantors.extend(snapshot.master);
         }
         let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
         let (epoch, members) = (row.epoch, &*ctx.members);
@@ -120,7 +160,12 @@ impl Failover {
                 let left_ms = u32::try_from(left).unwrap_or(u32::MAX);
                 let life = members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation());
                 let (instance, sent) = (instance.clone(), ctx.now.0);
-                (grantor, Renew { instance, epoch, sent, acked, left_ms, life, lease_ms })
+                let is_kept = needs_master && standby == Some(grantor);
+                let confirmed = assignment.lease.confirmed.filter(|_| is_kept).map_or(0, |at| at.0);
+                (
+                    grantor,
+                    Renew { instance, epoch, sent, acked, left_ms, life, lease_ms, confirmed },
+                )
             })
             .collect();
         for (at, (grantor, renew)) in renews.iter().enumerate() {
@@ -172,10 +217,18 @@ impl Failover {
         }
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
+        let confirmed = if grant.as_master { sent } else { Time(grant.confirmed) };
+        if confirmed.0 != 0 && confirmed <= sent {
+            assignment.lease.confirmed = assignment.lease.confirmed.max(Some(confirmed));
+        }
+        let longest = match assignment.lease.needs_master(ctx, &assignment.row) {
+            true => assignment.lease.confirmed.map_or(Time::default(), |at| at + CONFIRMED_FOR),
+            false => Time::NEVER,
+        };
         let granted =
             assignment.lease.grants.entry(from).or_insert(Granted { sent, until: Time::default() });
         granted.sent = granted.sent.max(sent);
-        granted.until = granted.until.max(sent + lease);
+        granted.until = granted.until.max(longest.min(sent + lease));
         let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
         assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
         if grant.as_master && assignment.row.fill.is_some() {

@@ -59,7 +59,7 @@ impl Failover {
     }
 
     /// Tells all members a changed report about an instance that runs here.
-    fn amend_serving(
+    pub(super) fn amend_serving(
         &mut self,
         ctx: &CallContext<'_>,
         instance: &Instance,
@@ -114,7 +114,12 @@ impl Failover {
                 _ => Text::default(),
             },
             endpoints: List::capped(endpoints),
-            later: ServingLater { reach, drill: None, update: assignment.trial.told() },
+            later: ServingLater {
+                reach,
+                drill: None,
+                update: assignment.trial.told(),
+                without_data: assignment.without_data == Some(assignment.started_by),
+            },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));

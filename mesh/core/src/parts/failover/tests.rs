@@ -98,7 +98,14 @@ impl Bench {
 
     pub(super) fn grant(&mut self, ms: u64, from: NodeId, row: &Row) -> Vec<Effect> {
         let (instance, epoch) = (row.instance(), row.epoch);
-        let grant = Grant { instance, epoch, sent: at(ms).0, lease_ms: 1_500, as_master: false };
+        let grant = Grant {
+            instance,
+            epoch,
+            sent: at(ms).0,
+            lease_ms: 1_500,
+            as_master: false,
+            confirmed: at(ms).0,
+        };
         self.act(ms, |f, ctx, snapshot| f.on_grant(ctx, snapshot, from, &grant))
     }
 

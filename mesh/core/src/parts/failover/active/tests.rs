@@ -47,7 +47,7 @@ fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_
         failover.on_table(&mut board.ctx(0));
         failover.on_kept(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
         let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
-        let grant = Grant { instance, epoch, sent, lease_ms, as_master };
+        let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
         failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);
         board.effects().into_iter().find_map(|effect| match effect {
             Effect::Start { begin, .. } => Some(begin),
@@ -74,7 +74,14 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
         failover.has_promised(&instance, to, at(5_000));
         let mut starts_at = |ms: u64| {
             let (sent, lease_ms, as_master) = (at(ms - 10).0, 1500, false);
-            let grant = Grant { instance: instance.clone(), epoch, sent, lease_ms, as_master };
+            let grant = Grant {
+                instance: instance.clone(),
+                epoch,
+                sent,
+                lease_ms,
+                as_master,
+                confirmed: 0,
+            };
             failover.on_grant(&mut board.ctx(ms), &AuthoritySnapshot::default(), giver, &grant);
             board.effects().iter().any(|effect| matches!(effect, Effect::Start { .. }))
         };
@@ -101,7 +108,7 @@ fn an_instance_that_waits_for_its_specification_starts_when_that_arrives() {
     failover.on_table(&mut board.ctx(0));
     failover.on_kept(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
     let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
-    let grant = Grant { instance, epoch, sent, lease_ms, as_master };
+    let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
     failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);
     let starts = |board: &mut Surroundings| {
         board.effects().iter().filter(|e| matches!(e, Effect::Start { .. })).count()

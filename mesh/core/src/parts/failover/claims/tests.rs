@@ -107,7 +107,8 @@ fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
         failover.on_table(&mut board.ctx(0));
         let snapshot = AuthoritySnapshot { master: Some(master), ..AuthoritySnapshot::default() };
         let (sent, lease_ms, as_master) = (at(100).0, 1500, true);
-        let grant = Grant { instance: instance.clone(), epoch, sent, lease_ms, as_master };
+        let grant =
+            Grant { instance: instance.clone(), epoch, sent, lease_ms, as_master, confirmed: 0 };
         failover.on_grant(&mut board.ctx(110), &snapshot, master, &grant);
         failover.switch_if_filled(&mut board.ctx(ms), &snapshot, &instance);
         let switching = |record: &Record| matches!(record, Record::Switching { .. });

@@ -106,7 +106,8 @@ fn an_instance_does_not_start_if_its_lease_is_too_short() {
         let (mut bench, row) = assigned(false, |_| ());
         let one = bench.one;
         let (instance, epoch) = (row.instance(), row.epoch);
-        let grant = Grant { instance, epoch, sent: at(100).0, lease_ms, as_master: false };
+        let grant =
+            Grant { instance, epoch, sent: at(100).0, lease_ms, as_master: false, confirmed: 0 };
         super::starts(&bench.act(100, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &grant)))
     };
     // Killing it takes up to 200 ms.

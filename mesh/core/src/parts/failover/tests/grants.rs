@@ -5,7 +5,7 @@ use super::*;
 fn renew(epoch: u64, sent_ms: u64, acked_ms: u64) -> Renew {
     let (sent, acked) = (at(sent_ms).0, at(acked_ms).0);
     let (epoch, life) = (Epoch(epoch), Incarnation(1));
-    Renew { instance: kv(), epoch, sent, acked, left_ms: 0, life, lease_ms: 1_500 }
+    Renew { instance: kv(), epoch, sent, acked, left_ms: 0, life, lease_ms: 1_500, confirmed: 0 }
 }
 
 /// What this board grants at that time: milliseconds, and whether as master.
@@ -221,7 +221,14 @@ fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
     assert_eq!(bench.around.links.errand(&one), at(30_750));
     assert_eq!(asked(&mut bench, 1_001), [one, master, two], "silent for two heartbeats");
     let (instance, epoch) = (kv(), Epoch(3));
-    let grant = Grant { instance, epoch, sent: at(1_001).0, lease_ms: 1_500, as_master: true };
+    let grant = Grant {
+        instance,
+        epoch,
+        sent: at(1_001).0,
+        lease_ms: 1_500,
+        as_master: true,
+        confirmed: 0,
+    };
     bench.act(1_010, |f, ctx, snapshot| f.on_grant(ctx, snapshot, master, &grant));
     assert_eq!(asked(&mut bench, 1_751), [one, master], "the known master grants");
     assert_eq!(asked(&mut bench, 2_002), [one, master, two]);
@@ -252,7 +259,8 @@ fn only_grants_of_the_standby_or_of_a_master_for_the_present_epoch_count() {
         bench.follows(0, vec![row]);
         let from = [bench.one, master, other][usize::from(from)];
         let (instance, epoch) = (kv(), Epoch(epoch));
-        let grant = Grant { instance, epoch, sent: at(100).0, lease_ms: 9_000, as_master };
+        let grant =
+            Grant { instance, epoch, sent: at(100).0, lease_ms: 9_000, as_master, confirmed: 0 };
         bench.act(110, |f, ctx, snapshot| f.on_grant(ctx, snapshot, from, &grant));
         bench.failover.assignments[&kv()].lease.until()
     };
@@ -283,11 +291,12 @@ fn a_grant_extends_a_running_service_unless_it_is_old_or_too_short() {
     let mut late = |ms| {
         let sent = at(510).0;
         let (instance, lease_ms, as_master) = (instance.clone(), 1_500, false);
-        let grant = Grant { instance, epoch, sent, lease_ms, as_master };
+        let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
         extends(bench.act(ms, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &grant)))
     };
     assert_eq!(late(1_810), None, "the service would be killed by then");
-    let future = Grant { instance, epoch, sent: at(901).0, lease_ms: 1_500, as_master: false };
+    let future =
+        Grant { instance, epoch, sent: at(901).0, lease_ms: 1_500, as_master: false, confirmed: 0 };
     let effects = bench.act(900, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &future));
     assert!(matches!(effects[..], [Effect::Event(Event::Misbehaved { .. })]));
 }

@@ -44,6 +44,7 @@ fn silence_counts_from_the_last_request_and_a_promise_delays_the_takeover() {
     let mut bench = watch(false, |_| ());
     let one = bench.one;
     let renew = |sent_ms: u64, acked_ms: u64, lease_ms| Renew {
+        confirmed: 0,
         instance: kv(),
         epoch: Epoch(3),
         sent: at(sent_ms).0,
@@ -77,8 +78,16 @@ fn an_active_counts_as_heard_for_two_heartbeats_after_its_last_request() {
     let one = bench.one;
     let (instance, life) = (kv(), Incarnation(1));
     let sent = at(1_000).0;
-    let renew =
-        Renew { instance, epoch: Epoch(3), sent, acked: 0, left_ms: 0, life, lease_ms: 1_500 };
+    let renew = Renew {
+        instance,
+        epoch: Epoch(3),
+        sent,
+        acked: 0,
+        left_ms: 0,
+        life,
+        lease_ms: 1_500,
+        confirmed: 0,
+    };
     bench.act(1_000, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew));
     assert!(hears(&mut bench, 1_500) && !hears(&mut bench, 1_501));
 }

@@ -190,7 +190,14 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
         bench.snapshot.master = Some(master);
         assignment(&mut bench).row.fill = Some(two);
         let (instance, epoch) = (kv(), Epoch(3));
-        let grant = Grant { instance, epoch, sent: at(250).0, lease_ms: 1_500, as_master: true };
+        let grant = Grant {
+            instance,
+            epoch,
+            sent: at(250).0,
+            lease_ms: 1_500,
+            as_master: true,
+            confirmed: 0,
+        };
         bench.act(260, |f, ctx, snapshot| f.on_grant(ctx, snapshot, master, &grant));
         let one = bench.one;
         bench.around.holdings.confirm(&kv(), one, state(3, 5));

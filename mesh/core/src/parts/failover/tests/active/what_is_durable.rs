@@ -66,7 +66,8 @@ fn a_board_that_lost_its_store_does_not_go_on_if_commits_may_have_been_acknowled
         assignment.switching = switching.then_some(row.revision);
         // The grant of a former standby does not count during a switch. The grant of a master does.
         let (epoch, sent) = (row.epoch, at(100).0);
-        let grant = Grant { instance: kv(), epoch, sent, lease_ms: 1_500, as_master: true };
+        let grant =
+            Grant { instance: kv(), epoch, sent, lease_ms: 1_500, as_master: true, confirmed: 0 };
         let two = bench.two;
         bench.snapshot.master = Some(two);
         starts(&bench.act(110, |f, ctx, snapshot| f.on_grant(ctx, snapshot, two, &grant))) == 1

@@ -1,0 +1,76 @@
+//! Planned moves keep what a service writes only when it is told to end.
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use crate::harness::board::{Board, until};
+use crate::health::{file, service};
+
+/// Adds `+` to its state when it starts, and `s` when it gets its stop signal.
+fn saver(keys: &str) -> String {
+    let script =
+        "trap 'printf s >> state/log; exit' TERM; printf + >> state/log; sleep 1000 & wait";
+    format!(
+        r#"name = "saver"
+command = ["sh", "-c", "{script}"]
+state = "state"
+{keys}"#
+    )
+}
+
+fn log(board: &Board) -> String {
+    fs::read_to_string(board.home.join("services/saver/state/log")).unwrap_or_default()
+}
+
+#[test]
+fn each_planned_move_lets_the_service_save_first() {
+    let mut founder = Board::founder();
+    let mut guest = Board::guest(&founder, "guest");
+    until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.json(&["run", &file(&founder, &saver(""))]);
+    let runs_with = |wanted: &str| {
+        until(wanted, || {
+            let it = service(&founder);
+            let active = if it["active"] == "guest" { &guest } else { &founder };
+            log(active) == wanted && it["state"] == "running" && it["ready"] == true
+        });
+        service(&founder)["active"].as_str().unwrap().to_owned()
+    };
+    let first = runs_with("+");
+
+    founder.json(&["failover", "saver"]);
+    assert_ne!(runs_with("+s+"), first);
+    let said = founder.text(&["failover", "saver", "--fast"]).prose();
+    assert!(!said.contains("all its data"), "{said}");
+    assert_eq!(runs_with("+s++"), first);
+    founder.json(&["drain", &first]);
+    assert_ne!(runs_with("+s++s+"), first);
+    founder.json(&["undrain", &first]);
+    founder.json(&["run", &file(&founder, &saver(r#"update = "move""#))]);
+    assert_eq!(runs_with("+s++s+s+"), first);
+    assert_eq!(first, "guest", "the master's board is the last choice");
+
+    guest.signal(Signal::POWER);
+    assert_eq!(guest.ends(), Some(0));
+    until("the founder has all", || log(&founder) == "+s++s+s+s+");
+    // Without a standby, the service is stopped in peace.
+    founder.signal(Signal::POWER);
+    assert_eq!((founder.ends(), &*log(&founder)), (Some(0), "+s++s+s+s+s"));
+}
+
+#[test]
+fn what_a_stopped_service_has_saved_outlives_its_board() {
+    let founder = Board::founder();
+    let guest = Board::guest(&founder, "guest");
+    until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
+    let file = file(&founder, &saver(""));
+    assert_eq!(founder.json(&["run", &file])["active"], "guest");
+    until("it is protected", || service(&founder)["ready"] == true);
+    founder.json(&["stop", "saver"]);
+    until("it has saved", || log(&guest) == "+s");
+    guest.json(&["leave"]);
+    // The standby takes over a moment later.
+    founder.ask(&["run", &file]);
+    until("the founder has all", || log(&founder) == "+s+");
+}

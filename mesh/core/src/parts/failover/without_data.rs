@@ -1,0 +1,100 @@
+//! A service without data starts on any board when its own boards are dead (rule `master-confirms-dataless`).
+//!
+//! A master cannot tell a dead pair from a pair that is cut off and goes on by itself. So the active of such a service uses the
+//! grants of its standby only for [`CONFIRMED_FOR`] after the last grant of a master. A master that has granted nothing for that
+//! time knows that the service runs nowhere.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{AuthoritySnapshot, Failover};
+use crate::base::id::{Epoch, Term};
+use crate::base::machine::Time;
+use crate::base::promises::promised;
+use crate::parts::call_context::CallContext;
+use crate::policy::placement::{choose_active, choose_standby};
+use crate::service::order::Instance;
+use crate::state::table::{CheckpointId, Row};
+use crate::wire::WIRE_GRACEFUL;
+
+/// How long a service without data runs without a master: long enough for an election with each preset.
+pub(super) const CONFIRMED_FOR: Duration = Duration::from_secs(20);
+/// The active asks the master again after this time.
+pub(super) const CONFIRM_AGAIN: Duration = Duration::from_secs(3);
+
+/// As master: since when each row has asked for its present epoch to run, in this reign. Every grant of an earlier master is
+/// older.
+#[derive(Debug, Default)]
+pub(super) struct Watched(BTreeMap<Instance, ((Term, Epoch), Time)>);
+
+impl Failover {
+    /// As master: places the services without data anew whose active cannot run them any longer, or ends their removal.
+    pub(super) fn replace_lost_pairs(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let (Some((term, _)), Some(newest)) = (snapshot.reign, ctx.directory.newest()) else {
+            return;
+        };
+        let before = core::mem::take(&mut self.watched).0;
+        // The active of a stopped service asks for no grants.
+        for row in newest.table.rows.iter().filter(|row| !row.retiring || row.removing) {
+            let (instance, under) = (row.instance(), (term, row.epoch));
+            let known = before.get(&instance).filter(|(known, _)| *known == under);
+            let since = known.map_or(ctx.now, |(_, since)| *since);
+            self.watched.0.insert(instance.clone(), (under, since));
+            let granted = self.granted.get(&instance).map_or(since, |it| it.promise.until());
+            let is_over = ctx.now >= since.max(granted) + promised(CONFIRMED_FOR);
+            if !is_over || snapshot.changing.contains_key(&instance) || !depends_on_master(ctx, row)
+            {
+                continue;
+            }
+            if row.removing {
+                self.change(row, None);
+            } else if let Some(placed) = place_anew(ctx, snapshot, row) {
+                self.change(row, Some(placed));
+            }
+        }
+    }
+
+    /// The runtime says that the containers of an instance have no volume to write to. Only the images can tell that.
+    pub(super) fn on_without_data(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if ctx.specs.get(&assignment.started_by).is_some_and(|spec| spec.may_lack_data()) {
+            assignment.without_data = Some(assignment.started_by);
+            self.amend_serving(ctx, instance, |serving| serving.later.without_data = true);
+        }
+    }
+}
+
+/// Whether the service of this row has no data, and its active follows this rule.
+fn depends_on_master(ctx: &CallContext<'_>, row: &Row) -> bool {
+    let told = ctx.directory.serving(&row.instance()).filter(|it| it.spec == row.spec);
+    let has_no_state = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+    let mut boards = [row.active].into_iter().chain(row.standby);
+    (has_no_state || told.is_some_and(|it| it.later.without_data))
+        && boards.all(|board| ctx.speaks(&board, WIRE_GRACEFUL))
+}
+
+/// The row with which the service begins on other boards, as if it had never run.
+fn place_anew(ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot, row: &Row) -> Option<Row> {
+    let (spec, table) = (ctx.specs.get(&row.spec)?, &ctx.directory.newest()?.table);
+    let (me, mut silent) = (ctx.me.id(), snapshot.suspected.clone());
+    silent.insert(row.active);
+    let active = choose_active(&row.instance(), spec, ctx.members, table, &me, &silent).ok()?;
+    let placed = Row {
+        epoch: row.next_epoch(table.version.generation),
+        previous: Epoch::default(),
+        base: CheckpointId::default(),
+        active,
+        standby: None,
+        fill: None,
+        able: None,
+        released: false,
+        lost: false,
+        ..row.clone()
+    };
+    let standby = choose_standby(&placed, spec, ctx.members, table, &me, &silent).ok();
+    Some(Row { standby, ready: standby.is_some() && spec.state.is_none(), ..placed })
+}
