@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Effect;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -30,8 +30,6 @@ pub(super) struct Sweeper {
     workers: Workers,
     /// The table that was looked at last, and its services.
     seen: Option<(Version, Vec<Instance>)>,
-    /// The board that has the files of each service. A removed service stays here while this board has its store.
-    actives: BTreeMap<Instance, NodeId>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
@@ -49,8 +47,7 @@ pub(super) struct Sweep {
 
 impl Sweeper {
     pub(super) fn new(home: &Path, stores: StoreWorkers, workers: Workers) -> Self {
-        let (home, actives, is_due) = (home.to_owned(), BTreeMap::new(), Arc::default());
-        Self { home, stores, workers, seen: None, actives, is_due }
+        Self { home: home.to_owned(), stores, workers, seen: None, is_due: Arc::default() }
     }
 
     /// Sweeps at the first table, and when a service was removed.
@@ -59,13 +56,6 @@ impl Sweeper {
         if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
             return;
         }
-        for row in &table.rows {
-            match row.lost {
-                true => self.actives.remove(&row.instance()),
-                false => self.actives.insert(row.instance(), row.active),
-            };
-        }
-        self.actives.retain(|it, _| table.row(it).is_some() || self.stores.known(it).is_some());
         let services = table.rows.iter().map(|row| row.instance()).collect();
         let before = self.seen.replace((table.version, services));
         if before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none())) {
@@ -106,10 +96,7 @@ impl Sweeper {
 
     fn before_forgetting(&self, instance: &Instance, node: &Node) {
         if table_of(node).is_some_and(|table| table.row(instance).is_none()) {
-            let active = self.actives.get(instance);
-            let is_elsewhere =
-                active.is_some_and(|it| *it != node.id() && node.members().is_up(it));
-            self.put(instance, move |worker| worker.retire_store(is_elsewhere));
+            self.put(instance, StoreWorker::retire_store);
         }
     }
 

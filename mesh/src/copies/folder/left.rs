@@ -163,12 +163,9 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// The store of a removed service is about to be deleted. Keeps the states in it that may be nowhere else.
-    /// `is_elsewhere`: another board that is up ran the service last.
-    pub(crate) fn retire_store(&mut self, is_elsewhere: bool) -> Result<(), FolderError> {
-        if is_elsewhere {
-            return Ok(());
-        }
+    /// The store of a removed service is about to be deleted. Keeps the states in it that no folder here has. They may be the
+    /// only ones: a board that has just died still counts as up.
+    pub(crate) fn retire_store(&mut self) -> Result<(), FolderError> {
         let has_files = |mark: &Mark| !is_empty(&self.service.join(&mark.state));
         let ran = Mark::read(&self.service)?.filter(has_files).map(|mark| mark.epoch);
         let (ran, all) = (ran.max(self.retired), self.complete()?);

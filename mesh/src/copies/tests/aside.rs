@@ -10,10 +10,10 @@ use super::*;
 use crate::copies::aside::entries;
 
 /// What a board does when the service was removed.
-async fn removed(queue: &Queue, is_elsewhere: bool) {
+async fn removed(queue: &Queue) {
     on(queue, move |worker| {
         worker.retire(Epoch(100)).unwrap();
-        worker.retire_store(is_elsewhere).unwrap();
+        worker.retire_store().unwrap();
         worker.keep(&[]).unwrap();
     })
     .await;
@@ -29,15 +29,13 @@ fn prune(home: &Home) {
 
 #[tokio::test]
 async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state() {
-    for (has_folder, is_elsewhere, kept) in
-        [(true, false, &["newer"][..]), (false, false, &["old"]), (false, true, &[])]
-    {
+    for (has_folder, kept) in [(true, ["newer"]), (false, ["old"])] {
         let home = Home::new();
         let (_shelves, queue) = moved_on(&home).await;
         if !has_folder {
             fs::remove_dir_all(home.service()).unwrap();
         }
-        removed(&queue, is_elsewhere).await;
+        removed(&queue).await;
         assert_eq!(set_aside(&home, "removed"), kept);
     }
 }
@@ -67,7 +65,7 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
         let (_shelves, queue) = moved_on(home).await;
         on(&queue, |worker| worker.go_back(Epoch(4), id(3, 1))).await.unwrap();
         assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
-        removed(&queue, false).await;
+        removed(&queue).await;
         assert_eq!(begin(&queue, &home.service(), 101, ANEW).await, Begun::Ready);
         assert!(!home.state().join("orders").exists());
         assert_eq!([set_aside(home, "restored"), set_aside(home, "removed")], [["newer"], ["old"]]);
@@ -86,7 +84,7 @@ async fn a_removed_service_leaves_plain_files_and_no_image() {
     fs::write(home.state().join("orders"), "newer").unwrap();
     on(&queue, |worker| worker.go_back(Epoch(5), id(3, 1))).await.unwrap();
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
-    removed(&queue, false).await;
+    removed(&queue).await;
     assert!(!home.service().join(".hedgerow-snapshots").exists());
     assert_eq!([set_aside(&home, "restored"), set_aside(&home, "removed")], [["newer"], ["old"]]);
     prune(&home);

@@ -81,14 +81,15 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     assert_eq!(content(&volumes.join("conf")), "changed\n");
     assert_eq!(content(&volumes.join("pages")), "newer\0");
     assert_eq!(set_aside(operator, Some("text")), "edited\n");
-    assert_eq!(set_aside(operator, Some("layer")), "1\n");
+    assert!(set_aside(operator, Some("layer")).contains("1\n"));
     let dropped = set_aside(operator, Some("volume"));
     assert!(dropped.contains("row\n") && dropped.contains("added\n"), "{dropped}");
 
     run(&site, "store", &fewer, &["--set-aside"]).json();
     assert_eq!(site.service()["instance"], "store");
-    until("the former service is listed", || {
-        set_aside(operator, Some("removed")).contains("start")
+    until("its active and its standby list the former service", || {
+        listed(operator).iter().any(|it| it["about"].to_string().contains("a copy of the removed"))
+            && set_aside(operator, Some("removed")).contains("changed\n")
     });
     site.settle();
     assert!(listed(operator).iter().any(|it| it["reason"] == "images"));
