@@ -155,10 +155,11 @@ impl StoreWorker {
         if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
             self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
         }
+        // As long as the mark is there, a list waits for the last place of the data.
+        self.empty_image();
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain([MARK]) {
             forget(&service, file)?;
         }
-        self.empty_image();
         self.free_snapshots();
         Ok(())
     }
