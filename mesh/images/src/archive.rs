@@ -14,7 +14,7 @@ use tar::EntryType;
 use crate::busy::Claim;
 use crate::digest::{Digest, Hashed};
 use crate::entries::Entries;
-use crate::recipe::{INDEXES_MAX, Manifest, Part};
+use crate::recipe::{self, INDEXES_MAX, LAYERS_MAX, Manifest, Part};
 use crate::room::Room;
 use crate::store::Folder;
 use crate::tree::{self, Tree};
@@ -22,6 +22,8 @@ use crate::{ImageError, compression};
 
 /// The most files in an archive with an image.
 pub const ARCHIVE_FILES_MAX: usize = 20_000;
+/// The most bytes of all their names and links.
+const NAMES_BYTES_MAX: usize = 4 << 20;
 /// Old archives have links for layers that occur twice.
 const LINKS_MAX: usize = 8;
 /// Where a descriptor has the full name of an image, if `docker save` wrote it.
@@ -92,6 +94,10 @@ impl Import<'_> {
         ImageError::NotAnImage { what: self.what.clone(), cause: cause.to_owned() }
     }
 
+    fn too_large(&self, limit: String) -> ImageError {
+        ImageError::TooLarge { what: self.what.clone(), limit }
+    }
+
     fn missing(&self, file: &str) -> ImageError {
         ImageError::Damaged { what: self.what.clone(), cause: format!("{file} is missing") }
     }
@@ -99,7 +105,7 @@ impl Import<'_> {
     fn unpack(&mut self, archive: File) -> Result<(), ImageError> {
         let damaged = |error| ImageError::damaged(&self.what)(error);
         let mut entries = Entries::new(compression::plain(archive).map_err(damaged)?);
-        let mut files = HashMap::new();
+        let (mut files, mut count, mut name_bytes) = (HashMap::new(), 0, 0);
         while let Some(entry) =
             entries.next().map_err(|error| ImageError::damaged(&self.what)(error))?
         {
@@ -116,9 +122,14 @@ impl Import<'_> {
                 _ => continue,
             };
             files.insert(parent.join(name), content);
-            if files.len() > ARCHIVE_FILES_MAX {
-                let limit = format!("{ARCHIVE_FILES_MAX} files");
-                return Err(ImageError::TooLarge { what: self.what.clone(), limit });
+            // A name can be there many times.
+            count += 1;
+            name_bytes += entry.name.len() + entry.link.len();
+            if count > ARCHIVE_FILES_MAX {
+                return Err(self.too_large(format!("{ARCHIVE_FILES_MAX} files")));
+            }
+            if name_bytes > NAMES_BYTES_MAX {
+                return Err(self.too_large(format!("{NAMES_BYTES_MAX} bytes of names")));
             }
         }
         self.source = Source::Archive(files);
@@ -250,13 +261,16 @@ impl Import<'_> {
             repo_tags: Option<Vec<String>>,
             layers: Vec<PathBuf>,
         }
-        let list: Vec<Old> = serde_json::from_slice(&self.read(list)?)
-            .map_err(|error| self.not_an_image(&format!("its manifest.json is broken: {error}")))?;
+        let list: Vec<Old> =
+            recipe::parse(&format!("the manifest.json of {}", self.what), &self.read(list)?)?;
         let [image] = &list[..] else {
             return Err(
                 self.not_an_image("it has several images, or none. Save each image on its own")
             );
         };
+        if image.layers.len() > LAYERS_MAX {
+            return Err(self.too_large(format!("{LAYERS_MAX} layers")));
+        }
         let mut describe = |kind, path: &Path| {
             let file = self.file(path)?.ok_or_else(|| self.missing(&path.display().to_string()))?;
             let digest: oci_spec::image::Digest =

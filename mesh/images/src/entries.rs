@@ -1,13 +1,13 @@
 //! Reads tar archives entry by entry.
 //!
 //! The `tar` crate splits extended headers at line ends. The value of `security.capability` is binary and can have one. This
-//! reader goes by the lengths that the headers tell, and it limits the memory that a header takes.
+//! reader goes by the lengths that the headers tell, and it limits the memory that the headers of an entry take.
 
 use std::io::{self, ErrorKind, Read};
 
 use tar::{EntryType, Header};
 
-/// The largest extended header, bytes. It has long names and extended attributes.
+/// The most bytes of all extended headers of one entry. They have long names and extended attributes.
 pub const HEADER_BYTES_MAX: u64 = 1024 * 1024;
 /// No system has longer names.
 const NAME_BYTES_MAX: usize = 4096;
@@ -43,16 +43,20 @@ impl<R: Read> Entries<R> {
 
     /// The next entry. What is left of the content before it is skipped.
     pub(crate) fn next(&mut self) -> io::Result<Option<Entry>> {
-        let mut extended = Extended::default();
+        let (mut extended, mut left) = (Extended::default(), HEADER_BYTES_MAX);
         loop {
             self.skip()?;
             let Some(header) = self.header()? else { return Ok(None) };
             self.expect(header.entry_size()?);
             match header.entry_type() {
-                EntryType::GNULongName => extended.name = Some(until_zero(self.extension()?)),
-                EntryType::GNULongLink => extended.link = Some(until_zero(self.extension()?)),
-                EntryType::XHeader => extended.read(&self.extension()?)?,
-                EntryType::XGlobalHeader => {}
+                EntryType::GNULongName => {
+                    extended.name = Some(until_zero(self.extension(&mut left)?))
+                }
+                EntryType::GNULongLink => {
+                    extended.link = Some(until_zero(self.extension(&mut left)?))
+                }
+                EntryType::XHeader => extended.read(&self.extension(&mut left)?)?,
+                EntryType::XGlobalHeader => drop(self.extension(&mut left)?),
                 _ => {
                     let entry = extended.complete(&header)?;
                     self.expect(entry.size);
@@ -101,10 +105,10 @@ impl<R: Read> Entries<R> {
         Ok(Some(header))
     }
 
-    fn extension(&mut self) -> io::Result<Vec<u8>> {
-        if self.content > HEADER_BYTES_MAX {
-            return Err(invalid("a header is too long"));
-        }
+    /// Reads an extended header. `left` are the bytes that this entry may still have. An empty header counts, too.
+    fn extension(&mut self, left: &mut u64) -> io::Result<Vec<u8>> {
+        let rest = left.checked_sub(self.content.max(BLOCK));
+        *left = rest.ok_or_else(|| invalid("the headers of a file are too long"))?;
         let mut bytes = Vec::new();
         self.read_to_end(&mut bytes)?;
         Ok(bytes)

@@ -5,10 +5,11 @@ use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Instant;
 
 use crate::blobs::{self, Blobs};
 use crate::busy::{Claim, lock};
-use crate::digest::{Digest, Hashed};
+use crate::digest::{self, Digest, Hashed};
 use crate::recipe::{Part, Recipe};
 use crate::registry::{Logins, Registry};
 use crate::room::Room;
@@ -72,8 +73,16 @@ impl<'a> Fetch<'a> {
         let working = self.claim(&recipe.manifest);
         let _working = lock(&working);
         if !self.folder.root(&recipe.manifest).exists() {
+            self.folder.refusals.check(&recipe.manifest)?;
             self.layers(&recipe)?;
-            self.unpack(&recipe)?;
+            let began = Instant::now();
+            // A layer that the disk has damaged is gone, and the next attempt gets it again.
+            let is_whole = || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
+            self.unpack(&recipe).inspect_err(|error| {
+                if is_whole() {
+                    self.folder.refusals.note(&recipe.manifest, error, began.elapsed());
+                }
+            })?;
         }
         Ok(self.folder.image(digest, recipe))
     }
@@ -221,8 +230,11 @@ impl<'a> Fetch<'a> {
             let unpacked = unpacker.layer(&what, &mut layer);
             let damaged = matches!(unpacked, Err(ImageError::Damaged { .. }));
             if damaged || (unpacked.is_ok() && layer.digest() != *plain) {
-                // The disk can have damaged it since it came. The next attempt gets it again.
-                self.folder.blobs.remove(&part.digest);
+                // Another download helps only if the disk has damaged the layer since it came.
+                let now = digest::of(self.folder.blobs.open(&part.digest)?);
+                if !now.is_ok_and(|now| now == part.digest) {
+                    self.folder.blobs.remove(&part.digest);
+                }
                 unpacked?;
                 return Err(ImageError::Damaged {
                     what,

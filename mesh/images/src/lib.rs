@@ -19,6 +19,7 @@ mod fetch;
 mod files;
 mod health;
 mod recipe;
+mod refusals;
 mod registry;
 mod room;
 mod store;

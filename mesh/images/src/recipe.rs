@@ -12,6 +12,8 @@ use crate::{HealthCheck, ImageError, variant};
 pub const MANIFEST_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// The most layers of an image.
 pub const LAYERS_MAX: usize = 4096;
+/// The most values in a manifest or configuration. Three bytes of JSON can take hundreds in memory.
+const VALUES_MAX: usize = 100_000;
 /// How many indexes can lie one in the other.
 pub(crate) const INDEXES_MAX: usize = 3;
 
@@ -138,7 +140,13 @@ impl Manifest {
     }
 }
 
-fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, ImageError> {
+/// Reads JSON of an image. `what` names it for people.
+pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, ImageError> {
+    // One of these stands before each value. In texts they are too rare to matter.
+    if json.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
+        let limit = format!("{VALUES_MAX} values in a manifest or configuration");
+        return Err(ImageError::TooLarge { what: what.into(), limit });
+    }
     serde_json::from_slice(json)
         .map_err(|error| ImageError::NotAnImage { what: what.into(), cause: error.to_string() })
 }

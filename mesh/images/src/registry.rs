@@ -1,5 +1,7 @@
 //! Talks to the registry that the name of an image means.
 
+mod http;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
@@ -9,15 +11,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use docker_credential::DockerCredential;
-use futures::TryStreamExt;
-use oci_client::client::{BlobResponse, ClientConfig, ClientProtocol};
-use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference, RegistryOperation};
+use oci_spec::distribution::{ParseError, Reference};
+use reqwest::StatusCode;
 use tokio::runtime::Runtime;
 
+use self::http::{Credentials, HttpError, Repository};
 use crate::ImageError;
-use crate::digest::Digest;
+use crate::digest::{self, Digest};
 use crate::recipe::Part;
 
 /// A registry that sends nothing for so long counts as silent.
@@ -26,14 +26,6 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub const MANIFEST_TIME_MAX: Duration = Duration::from_secs(60);
 /// So often a download may break in a row without one byte more.
 pub const ATTEMPTS_MAX: u32 = 5;
-const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// What all registries and clients understand.
-const MANIFESTS: &[&str] = &[
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-];
 
 /// The digest that a name such as `redis:7` has in its registry now. A name that has a digest keeps it.
 ///
@@ -55,8 +47,8 @@ pub type Logins = BTreeMap<String, (String, String)>;
 pub fn needed_logins(name: &str) -> Logins {
     let Ok(image) = parse(name) else { return Logins::new() };
     let host = image.resolve_registry();
-    let RegistryAuth::Basic(user, password) = credentials(host) else { return Logins::new() };
-    match Registry::reach(&image, &RegistryAuth::Anonymous).and_then(|registry| registry.digest()) {
+    let Some((user, password)) = credentials(host) else { return Logins::new() };
+    match Registry::reach(&image, &None).and_then(|registry| registry.digest()) {
         Ok(_) => Logins::new(),
         Err(_) => Logins::from([(host.to_owned(), (user, password))]),
     }
@@ -71,8 +63,8 @@ pub fn is_path(name: &str) -> bool {
 /// A connection for one image.
 pub(crate) struct Registry {
     image: Reference,
-    client: Client,
-    credentials: RegistryAuth,
+    repository: Repository,
+    is_anonymous: bool,
     runtime: Runtime,
 }
 
@@ -89,64 +81,56 @@ impl Registry {
         let host = image.resolve_registry();
         let own = credentials(host);
         if let Some((user, password)) = logins.get(host).cloned() {
-            let given = Registry::reach(&image, &RegistryAuth::Basic(user, password));
+            let given = Registry::reach(&image, &Some((user, password)));
             // The password in an old order may have expired.
-            if own == RegistryAuth::Anonymous || given.as_ref().is_ok_and(|it| it.digest().is_ok())
-            {
+            if own.is_none() || given.as_ref().is_ok_and(|it| it.digest().is_ok()) {
                 return given;
             }
         }
         Registry::reach(&image, &own)
     }
 
-    fn reach(image: &Reference, credentials: &RegistryAuth) -> Result<Registry, ImageError> {
-        let log_in = |protocol| Registry::log_in(image.clone(), credentials.clone(), protocol);
+    fn reach(image: &Reference, credentials: &Credentials) -> Result<Registry, ImageError> {
+        let log_in = |scheme| Registry::log_in(image.clone(), credentials.clone(), scheme);
         let host = image.resolve_registry();
         let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let is_here =
             host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
-        match log_in(ClientProtocol::Https) {
+        match log_in("https") {
             // As docker does: what stays on this board needs no encryption.
-            Err(ImageError::Unreachable { .. }) if is_here => log_in(ClientProtocol::Http),
+            Err(ImageError::Unreachable { .. }) if is_here => log_in("http"),
             connected => connected,
         }
     }
 
     fn log_in(
         image: Reference,
-        credentials: RegistryAuth,
-        protocol: ClientProtocol,
+        credentials: Credentials,
+        scheme: &str,
     ) -> Result<Registry, ImageError> {
-        // Another part of the program can have chosen the cryptography before. That one is fine, too.
-        _ = rustls::crypto::ring::default_provider().install_default();
-        let host = image.resolve_registry().to_owned();
-        let config = ClientConfig {
-            protocol,
-            read_timeout: Some(SILENCE_MAX),
-            connect_timeout: Some(CONNECT_MAX),
-            user_agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")),
-            ..ClientConfig::default()
-        };
-        let unreachable = |cause| ImageError::Unreachable { registry: host.clone(), cause };
-        let client = Client::try_from(config).map_err(|error| unreachable(innermost(&error)))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| unreachable(error.to_string()))?;
-        let registry = Registry { credentials, image, client, runtime };
-        let login =
-            registry.client.auth(&registry.image, &registry.credentials, RegistryOperation::Pull);
-        registry.in_time(login)?;
-        Ok(registry)
+        let runtime = runtime.map_err(|error| ImageError::Unreachable {
+            registry: image.registry().to_owned(),
+            cause: error.to_string(),
+        })?;
+        let is_anonymous = credentials.is_none();
+        let login = Repository::log_in(scheme, &image, credentials);
+        let repository = runtime.block_on(in_time(&image, is_anonymous, login))?;
+        Ok(Registry { image, repository, is_anonymous, runtime })
     }
 
     fn digest(&self) -> Result<String, ImageError> {
-        self.in_time(self.client.fetch_manifest_digest(&self.image, &self.credentials))
+        let reference = self.image.digest().or(self.image.tag()).unwrap_or("latest");
+        if let Some(digest) = self.wait_for(self.repository.digest(reference))? {
+            return Ok(digest);
+        }
+        // Only this answer has a body that explains an error.
+        let manifest = self.wait_for(self.repository.manifest(reference))?;
+        Ok(digest::of(&manifest[..]).map_err(ImageError::damaged("the manifest"))?.to_string())
     }
 
     pub(crate) fn manifest(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
-        let image = self.image.clone_with_digest(digest.to_string());
-        let (manifest, _) =
-            self.in_time(self.client.pull_manifest_raw(&image, &self.credentials, MANIFESTS))?;
-        Ok(manifest.to_vec())
+        self.wait_for(self.repository.manifest(&digest.to_string()))
     }
 
     /// Writes the rest of the part to `to`, the file `path`, which has its beginning. `progress` gets the bytes that are there.
@@ -192,19 +176,15 @@ impl Registry {
             return Ok(());
         }
         let digest = part.digest.to_string();
-        let response =
-            self.client.pull_blob_stream_partial(&self.image, &*digest, have, None).await;
-        let mut content = match response.map_err(|error| self.pause(error))? {
-            BlobResponse::Partial(content) => content,
+        let answer = self.repository.blob(&digest, have).await;
+        let mut content = answer.map_err(|error| self.pause(error))?;
+        if content.status() != StatusCode::PARTIAL_CONTENT {
             // The registry cannot go on in the middle.
-            BlobResponse::Full(content) => {
-                to.set_len(0).and_then(|()| to.rewind()).map_err(disk)?;
-                have = 0;
-                content
-            }
-        };
+            to.set_len(0).and_then(|()| to.rewind()).map_err(disk)?;
+            have = 0;
+        }
         while let Some(bytes) =
-            content.try_next().await.map_err(|error| Pause::Broken(innermost(&error)))?
+            content.chunk().await.map_err(|error| Pause::Broken(innermost(&error)))?
         {
             have += bytes.len() as u64;
             if have > part.size {
@@ -221,13 +201,13 @@ impl Registry {
         }
     }
 
-    fn pause(&self, error: OciDistributionError) -> Pause {
+    fn pause(&self, error: HttpError) -> Pause {
         match error {
-            OciDistributionError::RequestError(error) => Pause::Broken(innermost(&error)),
-            OciDistributionError::ServerError { code: 500.., message, .. } => {
-                Pause::Broken(message)
+            HttpError::Request(error) => Pause::Broken(innermost(&error)),
+            HttpError::Status(status, words) if status.is_server_error() => {
+                Pause::Broken(said(status, &words))
             }
-            error => Pause::Failed(self.explain(error)),
+            error => Pause::Failed(explain(&self.image, self.is_anonymous, error)),
         }
     }
 
@@ -235,89 +215,80 @@ impl Registry {
         self.image.registry()
     }
 
-    fn in_time<T>(
+    fn wait_for<T>(
         &self,
-        request: impl Future<Output = Result<T, OciDistributionError>>,
+        request: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, ImageError> {
-        self.runtime.block_on(async {
-            match tokio::time::timeout(MANIFEST_TIME_MAX, request).await {
-                Ok(answer) => answer.map_err(|error| self.explain(error)),
-                Err(_) => {
-                    let cause = format!("no complete answer in {} s", MANIFEST_TIME_MAX.as_secs());
-                    Err(ImageError::Unreachable { registry: self.host().to_owned(), cause })
-                }
-            }
-        })
+        self.runtime.block_on(in_time(&self.image, self.is_anonymous, request))
     }
+}
 
-    fn explain(&self, error: OciDistributionError) -> ImageError {
-        let (registry, name) = (self.host().to_owned(), self.image.whole());
-        let refused = |registry, name| match self.credentials {
-            RegistryAuth::Anonymous => ImageError::CredentialsNeeded { registry, name },
-            _ => ImageError::CredentialsRefused { registry, name },
-        };
-        match error {
-            OciDistributionError::RequestError(error) => match innermost(&error) {
-                // The error of rustls is hidden in several errors of other types.
-                cause if cause.contains("peer certificate") => {
-                    ImageError::Untrusted { registry, cause }
-                }
-                cause => ImageError::Unreachable { registry, cause },
-            },
-            OciDistributionError::AuthenticationFailure(_)
-            | OciDistributionError::UnauthorizedError { .. }
-            | OciDistributionError::ServerError { code: 401 | 403, .. } => refused(registry, name),
-            OciDistributionError::ImageManifestNotFoundError(_)
-            | OciDistributionError::ServerError { code: 404, .. } => {
-                ImageError::NoSuchImage { registry, name }
-            }
-            OciDistributionError::RegistryError { envelope, .. } => {
-                match envelope.errors.first().map(|e| &e.code) {
-                    Some(OciErrorCode::Unauthorized | OciErrorCode::Denied) => {
-                        refused(registry, name)
-                    }
-                    Some(
-                        OciErrorCode::ManifestUnknown
-                        | OciErrorCode::NameUnknown
-                        | OciErrorCode::NotFound
-                        | OciErrorCode::BlobUnknown
-                        | OciErrorCode::ManifestBlobUnknown,
-                    ) => ImageError::NoSuchImage { registry, name },
-                    _ => ImageError::Registry { registry, name, cause: envelope.to_string() },
-                }
-            }
-            error => ImageError::Registry { registry, name, cause: innermost(&error) },
+async fn in_time<T>(
+    image: &Reference,
+    is_anonymous: bool,
+    request: impl Future<Output = Result<T, HttpError>>,
+) -> Result<T, ImageError> {
+    match tokio::time::timeout(MANIFEST_TIME_MAX, request).await {
+        Ok(answer) => answer.map_err(|error| explain(image, is_anonymous, error)),
+        Err(_) => {
+            let cause = format!("no complete answer in {} s", MANIFEST_TIME_MAX.as_secs());
+            Err(ImageError::Unreachable { registry: image.registry().to_owned(), cause })
         }
     }
+}
+
+fn explain(image: &Reference, is_anonymous: bool, error: HttpError) -> ImageError {
+    let (registry, name) = (image.registry().to_owned(), image.whole());
+    match error {
+        HttpError::Request(error) => match innermost(&error) {
+            // The error of rustls is hidden in several errors of other types.
+            cause if cause.contains("peer certificate") => {
+                ImageError::Untrusted { registry, cause }
+            }
+            cause => ImageError::Unreachable { registry, cause },
+        },
+        HttpError::Refused if is_anonymous => ImageError::CredentialsNeeded { registry, name },
+        HttpError::Refused => ImageError::CredentialsRefused { registry, name },
+        HttpError::NotFound => ImageError::NoSuchImage { registry, name },
+        HttpError::Status(status, words) => {
+            ImageError::Registry { registry, name, cause: said(status, &words) }
+        }
+        HttpError::TooLarge(bytes) => ImageError::TooLarge {
+            what: format!("an answer of the registry {registry} about {name}"),
+            limit: format!("{bytes} bytes"),
+        },
+    }
+}
+
+fn said(status: StatusCode, words: &str) -> String {
+    if words.is_empty() { status.to_string() } else { format!("{words} ({status})") }
 }
 
 fn parse(name: &str) -> Result<Reference, ImageError> {
     if is_path(name) {
         return Err(ImageError::OnlyOnBoards(name.to_owned()));
     }
-    name.parse().map_err(|error: oci_client::ParseError| ImageError::Name {
+    name.parse().map_err(|error: ParseError| ImageError::Name {
         name: name.to_owned(),
         cause: error.to_string(),
     })
 }
 
 /// What `docker login` left on this board for the registry.
-fn credentials(host: &str) -> RegistryAuth {
+fn credentials(host: &str) -> Credentials {
     // Docker keeps the credentials of its own registry under this name.
     let key = if host == "index.docker.io" { "https://index.docker.io/v1/" } else { host };
     match docker_credential::get_credential(key) {
-        Ok(DockerCredential::UsernamePassword(user, password)) => {
-            RegistryAuth::Basic(user, password)
-        }
+        Ok(DockerCredential::UsernamePassword(user, password)) => Some((user, password)),
         Ok(DockerCredential::IdentityToken(_)) => {
             tracing::warn!(
                 host,
                 "cannot use an identity token. Run `docker login` with an access token as the password"
             );
-            RegistryAuth::Anonymous
+            None
         }
         // Most boards have none. A registry that wants some says so.
-        Err(_) => RegistryAuth::Anonymous,
+        Err(_) => None,
     }
 }
 

@@ -22,6 +22,7 @@ use crate::digest::Digest;
 use crate::fetch::{Fetch, Progress};
 use crate::files::{self, Packed};
 use crate::recipe::{Part, Recipe};
+use crate::refusals::Refusals;
 use crate::{HealthCheck, ImageError, Logins, blobs, tree};
 
 /// The images of one board. Clones share them. All methods block: call them from a thread that may.
@@ -78,7 +79,8 @@ impl Store {
     }
 
     /// Makes the image be here. Each part comes from this board, else from `others`, else from the registry that `name` means.
-    /// Two calls at the same time get each part once. After an error, the next call goes on with what is here.
+    /// Two calls at the same time get each part once. After an error, the next call goes on with what is here. An image
+    /// that could not be unpacked gives the same error for a while, without another attempt.
     ///
     /// # Errors
     /// See [`ImageError`].
@@ -176,6 +178,7 @@ pub(crate) struct Folder {
     pub(crate) path: PathBuf,
     pub(crate) blobs: Shelf,
     pub(crate) busy: Busy,
+    pub(crate) refusals: Refusals,
     temporaries: AtomicU64,
     /// Locked as long as this process uses the folder.
     _lock: File,
@@ -202,6 +205,7 @@ impl Folder {
             blobs: Shelf::new(path.join("blobs")),
             path: path.to_owned(),
             busy: Busy::default(),
+            refusals: Refusals::default(),
             temporaries: AtomicU64::new(0),
             _lock: lock,
         })

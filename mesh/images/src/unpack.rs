@@ -23,8 +23,11 @@ use crate::tree::{self, Removal, Tree};
 pub const ENTRIES_MAX: u64 = 2_000_000;
 /// The most bytes that the files of one image have together.
 pub const UNPACKED_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
-/// The most folders whose times wait in memory.
+/// The most bytes of the plain archives of one image, with their headers and with what is not unpacked.
+const ARCHIVE_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + ENTRIES_MAX * 2048;
+/// The most folders whose times wait in memory, and the most bytes of their paths.
 const TIMES_MAX: usize = 10_000;
+const TIMES_BYTES_MAX: usize = 2 << 20;
 
 /// A name that starts so removes a name of the layers below.
 const WHITEOUT: &[u8] = b".wh.";
@@ -43,6 +46,8 @@ pub(crate) struct Unpacker {
     whiteouts: bool,
     entries: u64,
     bytes: u64,
+    /// The bytes that further archives may have.
+    archive_left: u64,
 }
 
 /// What one layer did up to now.
@@ -53,6 +58,7 @@ struct Layer {
     hasher: RandomState,
     /// The times of folders. They are set later, because each new name in a folder changes them.
     times: Vec<(PathBuf, (i64, u32))>,
+    times_bytes: usize,
 }
 
 impl Layer {
@@ -73,6 +79,7 @@ impl Unpacker {
             whiteouts: true,
             entries: 0,
             bytes: 0,
+            archive_left: ARCHIVE_BYTES_MAX,
         })
     }
 
@@ -88,6 +95,17 @@ impl Unpacker {
 
     /// Applies a plain tar. `what` names it for people.
     pub(crate) fn layer(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
+        let mut archive = archive.take(self.archive_left);
+        let applied = self.apply(what, &mut archive);
+        self.archive_left = archive.limit();
+        if self.archive_left == 0 {
+            Err(too_large(format!("{UNPACKED_BYTES_MAX} bytes")))
+        } else {
+            applied
+        }
+    }
+
+    fn apply(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
         let mut entries = Entries::new(archive);
         let mut layer = Layer::default();
         while let Some(entry) = entries.next().map_err(ImageError::damaged(what))? {
@@ -146,9 +164,10 @@ impl Unpacker {
             self.describe(kind, entry, folder.as_fd(), &name).map_err(self.failed(&path))?;
         }
         if kind == FileType::Directory {
+            layer.times_bytes += path.as_os_str().len();
             layer.times.push((path, entry.time));
             // Archives have the content of a folder right behind it, so most of these folders are complete.
-            if layer.times.len() == TIMES_MAX {
+            if layer.times.len() == TIMES_MAX || layer.times_bytes > TIMES_BYTES_MAX {
                 self.set_times(layer)?;
             }
         }
@@ -156,6 +175,7 @@ impl Unpacker {
     }
 
     fn set_times(&self, layer: &mut Layer) -> Result<(), ImageError> {
+        layer.times_bytes = 0;
         for (path, time) in layer.times.drain(..) {
             // A later entry can have replaced the folder.
             if let Ok(folder) = self.tree.folder(&path) {

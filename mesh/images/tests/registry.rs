@@ -254,3 +254,71 @@ fn a_broken_download_goes_on_where_it_stopped() {
     });
     assert_eq!(*ranges.lock().unwrap(), ["0-".to_owned(), format!("{}-", layer.len() / 2)]);
 }
+
+/// Answers one request as a registry with tokens does. The name of the repository says which answer has no end. A token
+/// is valid once.
+fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Result<()> {
+    let (mut request, own) = (String::new(), connection.local_addr()?);
+    let mut reader = BufReader::new(connection.try_clone()?);
+    // The client tries TLS first.
+    if !reader.fill_buf()?.first().is_some_and(u8::is_ascii_uppercase) {
+        return Ok(());
+    }
+    while reader.read_line(&mut request)? > 2 {}
+    let (status, body) = match request.split(' ').nth(1).unwrap() {
+        path if path.starts_with("/token") && path.contains("endless-token") => (200, None),
+        path if path.starts_with("/token") && path.ends_with("&service=test") => {
+            (200, Some(json!({ "access_token": token.to_string() }).to_string()))
+        }
+        _ if !request.contains(&format!("Bearer {token}\r")) => (401, Some(String::new())),
+        path => {
+            *token += 1;
+            match path.split('/').nth(2).unwrap() {
+                "endless-manifest" => (200, None),
+                "endless-error" => (500, None),
+                "busy" => {
+                    let error = json!({ "code": "TOOMANYREQUESTS", "message": "slow down" });
+                    (429, Some(json!({ "errors": [error] }).to_string()))
+                }
+                _ => (200, Some("{}".to_owned())),
+            }
+        }
+    };
+    let challenge = format!(r#"Bearer realm="http://{own}/token",service="test""#);
+    let head = format!("HTTP/1.1 {status} X\r\nconnection: close\r\nwww-authenticate: {challenge}");
+    write!(connection, "{head}\r\n\r\n")?;
+    match body {
+        _ if request.starts_with("HEAD") => Ok(()),
+        Some(body) => connection.write_all(body.as_bytes()),
+        None => {
+            (0..1024).try_for_each(|_| connection.write_all(&[b' '; 64 * 1024]))?;
+            panic!("the client has read 64 MiB");
+        }
+    }
+}
+
+#[test]
+fn tokens_are_renewed_and_no_answer_is_read_without_end() {
+    let home = Folder::new("endless");
+    let test = "tokens_are_renewed_and_no_answer_is_read_without_end";
+    if !installed(&["openssl"]) || !alone(test, &home.0) {
+        return;
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let mut token = 0;
+        // An error means that the client has stopped reading.
+        listener.incoming().for_each(|it| drop(answer_with_tokens(it.unwrap(), &mut token)));
+    });
+    for (name, told) in [
+        ("endless-token", "is too large"),
+        ("endless-manifest", "is too large"),
+        ("endless-error", "500 Internal Server Error"),
+        ("busy", "slow down (429 Too Many Requests)"),
+    ] {
+        let error = resolve(&format!("{address}/{name}:1")).unwrap_err().to_string();
+        assert!(error.contains(told), "{name}: {error}");
+    }
+    assert_eq!(resolve(&format!("{address}/good:1")).unwrap(), common::digest(b"{}"));
+}
