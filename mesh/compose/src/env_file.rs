@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::error::{ComposeError, Place};
 use crate::file::read_text;
-use crate::variables::{Variables, expand};
+use crate::variables::{Expansion, Variables};
 use crate::warnings::Warnings;
 
 /// Reads the variables of the file. Their values can contain others of the file, and `outer` ones.
@@ -14,11 +14,14 @@ pub(crate) fn read(
     outer: &Variables<'_>,
     warnings: &mut Warnings,
 ) -> Result<BTreeMap<String, String>, ComposeError> {
-    let text = read_text(path)?.replace("\r\n", "\n");
+    let text = read_text(path, outer.budget)?.replace("\r\n", "\n");
     let mut found = BTreeMap::new();
     let mut rest = text.trim_start();
+    let (mut line, mut counted) = (1, 0);
     while !rest.is_empty() {
-        let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
+        let begins = text.len() - rest.len();
+        line += text[counted..begins].matches('\n').count();
+        counted = begins;
         let at = Place { line, column: 1, ..Place::whole(path) };
         if rest.starts_with('#') {
             rest = after_line(rest).trim_start();
@@ -40,13 +43,14 @@ pub(crate) fn read(
                 let problem = |problem| at.error(format!("`{name}`: {problem}"));
                 let (raw, after) = value(after).map_err(problem)?;
                 rest = after;
-                let mut unset = Vec::new();
                 let get = |name: &str| outer.get(name).or_else(|| found.get(name).cloned());
-                let value = expand(&raw, &get, &mut unset).map_err(problem)?;
-                warnings.unset(&at, &unset);
+                let mut expansion = Expansion::new(&get, outer.budget);
+                let value = expansion.text(&raw).map_err(problem)?;
+                warnings.unset(&at, &expansion.unset);
                 Some(value)
             }
         };
+        outer.budget.spend_at(value.as_ref().map_or(0, String::len), &at)?;
         found.extend(value.map(|value| (name.to_owned(), value)));
         rest = rest.trim_start();
     }

@@ -1,10 +1,15 @@
 //! `extends`: a service that begins with the keys of another one.
 
+use crate::budget::Budget;
 use crate::error::ComposeError;
 use crate::yaml::{Node, Value};
 
 /// The service with the keys of those that it extends.
-pub(crate) fn resolve(service: &Node, services: &Node) -> Result<Node, ComposeError> {
+pub(crate) fn resolve(
+    service: &Node,
+    services: &Node,
+    budget: &Budget,
+) -> Result<Node, ComposeError> {
     let mut whole = service.clone();
     let mut names = Vec::new();
     let mut current = service;
@@ -22,6 +27,7 @@ pub(crate) fn resolve(service: &Node, services: &Node) -> Result<Node, ComposeEr
             return Err(extends.error(format!("`{name}` extends itself in a circle")));
         }
         names.push(name);
+        budget.spend_at(base.bytes() + whole.bytes(), &extends.at)?;
         whole = merge(base, &whole, "")?;
         current = base;
     }

@@ -1,15 +1,25 @@
 //! Reads a text file, whichever editor has saved it.
 
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
+use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 
+/// The largest file, bytes.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
 /// The text of the file, without a byte-order mark.
-pub(crate) fn read_text(path: &Path) -> Result<String, ComposeError> {
+pub(crate) fn read_text(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
     let whole = Place::whole(path);
-    let bytes =
-        fs::read(path).map_err(|error| whole.error(format!("cannot read this file: {error}")))?;
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.map_err(|error| whole.error(format!("cannot read this file: {error}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(whole.error("this file has more than 1 MiB: is it the right one?"));
+    }
+    budget.spend_at(bytes.len(), &whole)?;
     // PowerShell and older versions of Notepad write UTF-16.
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes[2..].chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));

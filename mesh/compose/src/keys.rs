@@ -177,6 +177,8 @@ impl Keys {
                 continue;
             }
             let all = self.known.iter().chain(self.no_effect.iter().map(|(other, _)| other));
+            // The comparison is slow, and a long text is no typing mistake.
+            let all = all.filter(|other| name.len() <= 2 * other.len() + 2);
             let nearest = all.map(|other| (mistakes(name, other), *other)).min();
             match nearest {
                 Some((count, other)) if count <= 1 + usize::from(name.len() > 5) => {

@@ -1,6 +1,7 @@
 //! Reads a compose file as one service of a Hedgerow mesh: its containers run on one board, and its volumes are the state
 //! that is copied to the standby.
 
+mod budget;
 mod env_file;
 mod error;
 mod extends;
@@ -20,6 +21,7 @@ mod yaml;
 
 use std::path::{Path, PathBuf};
 
+use budget::Budget;
 pub use error::{ComposeError, Place};
 use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers, Mount};
 use mounts::Paths;
@@ -102,8 +104,10 @@ pub fn read_again(
         .map_err(|error| whole.error(format!("cannot find this file: {error}")))?;
     let absolute = mounts::plain(&absolute);
     let folder = absolute.parent().unwrap_or(&absolute);
-    let mut file = yaml::parse(path, &file::read_text(path)?)?;
-    let variables = Variables::read(path.parent().unwrap_or(path), environment, &mut warnings)?;
+    let budget = Budget::default();
+    let mut file = yaml::parse(path, &file::read_text(path, &budget)?, &budget)?;
+    let variables =
+        Variables::read(path.parent().unwrap_or(path), environment, &budget, &mut warnings)?;
     variables.fill(&mut file, &mut warnings)?;
 
     keys::FILE.check(&file, &mut warnings)?;
@@ -179,7 +183,7 @@ fn services(
                 "`{name}` cannot be the name of a service: use up to 63 letters, digits, `-`, `_` and `.`, beginning with a letter or digit"
             )));
         }
-        let service = extends::resolve(service, all)?;
+        let service = extends::resolve(service, all, variables.budget)?;
         let profiles = service.get("profiles").map_or(Ok(Vec::new()), Node::texts)?;
         match profiles.first() {
             Some(profile) if !profiles.iter().any(is_on) => {

@@ -183,7 +183,10 @@ fn environment(
         }
         // A name alone takes over the variable of the caller.
         match value.or_else(|| paths.variables.get(&name)) {
-            Some(value) => drop(all.insert(name, value)),
+            Some(value) => {
+                paths.variables.budget.spend_at(value.len(), &at)?;
+                all.insert(name, value);
+            }
             None => {
                 let text = "has no value, neither here nor outside: the container does not get it";
                 warnings.add(&at, format_args!("`{name}` {text}"));

@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::budget::Budget;
 use crate::env_file;
 use crate::error::ComposeError;
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
+
+/// The most defaults that lie one in the other, as in `${A:-${B:-c}}`.
+const DEPTH_MAX: usize = 32;
 
 /// The variables that a compose file can use.
 pub(crate) struct Variables<'a> {
     /// Those of the caller. They go before those of the file.
     caller: &'a dyn Fn(&str) -> Option<String>,
     file: BTreeMap<String, String>,
+    pub(crate) budget: &'a Budget,
 }
 
 impl<'a> Variables<'a> {
@@ -20,9 +25,10 @@ impl<'a> Variables<'a> {
     pub(crate) fn read(
         folder: &Path,
         caller: &'a dyn Fn(&str) -> Option<String>,
+        budget: &'a Budget,
         warnings: &mut Warnings,
     ) -> Result<Self, ComposeError> {
-        let mut all = Self { caller, file: BTreeMap::new() };
+        let mut all = Self { caller, file: BTreeMap::new(), budget };
         let path = folder.join(".env");
         if path.is_file() {
             all.file = env_file::read(&path, &all, warnings)?;
@@ -43,10 +49,10 @@ impl<'a> Variables<'a> {
         match &mut node.value {
             Value::Empty => {}
             Value::Text(text) => {
-                let mut unset = Vec::new();
-                *text = expand(text, &|name| self.get(name), &mut unset)
-                    .map_err(|problem| node.at.error(problem))?;
-                warnings.unset(&node.at, &unset);
+                let get = |name: &str| self.get(name);
+                let mut expansion = Expansion::new(&get, self.budget);
+                *text = expansion.text(text).map_err(|problem| node.at.error(problem))?;
+                warnings.unset(&node.at, &expansion.unset);
             }
             Value::List(list) => {
                 list.iter_mut().try_for_each(|item| self.fill(item, warnings))?;
@@ -59,76 +65,98 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Replaces `$NAME`, `${NAME}` and the forms with `-`, `?` and `+`. `$$` is a dollar sign. `unset` gets the variables that have
-/// no value and no default. A problem never contains a value: it may be a password.
-pub(crate) fn expand(
-    text: &str,
-    get: &dyn Fn(&str) -> Option<String>,
-    unset: &mut Vec<String>,
-) -> Result<String, String> {
-    let mut done = String::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('$') {
-        done.push_str(before);
-        if let Some(after) = after.strip_prefix('$') {
-            done.push('$');
-            rest = after;
-        } else if let Some(after) = after.strip_prefix('{') {
-            let end = closing(after).ok_or("`${` has no `}`: write `$$` for a dollar sign")?;
-            done.push_str(&braces(&after[..end], get, unset)?);
-            rest = &after[end + 1..];
-        } else {
-            let (name, after) = after.split_at(name_length(after));
-            match name {
-                "" => done.push('$'),
-                name => done.push_str(&value(name, get, unset)),
+/// Puts variables into a text. A problem never contains a value: it may be a password.
+pub(crate) struct Expansion<'a> {
+    get: &'a dyn Fn(&str) -> Option<String>,
+    budget: &'a Budget,
+    depth: usize,
+    /// The variables that have no value and no default.
+    pub(crate) unset: Vec<String>,
+}
+
+impl<'a> Expansion<'a> {
+    pub(crate) fn new(get: &'a dyn Fn(&str) -> Option<String>, budget: &'a Budget) -> Self {
+        Self { get, budget, depth: 0, unset: Vec::new() }
+    }
+
+    /// Replaces `$NAME`, `${NAME}` and the forms with `-`, `?` and `+`. `$$` is a dollar sign.
+    pub(crate) fn text(&mut self, text: &str) -> Result<String, String> {
+        if self.depth > DEPTH_MAX {
+            return Err(format!("more than {DEPTH_MAX} variables lie one in the other here"));
+        }
+        let mut done = String::new();
+        let mut rest = text;
+        while let Some((before, after)) = rest.split_once('$') {
+            done.push_str(before);
+            if let Some(after) = after.strip_prefix('$') {
+                done.push('$');
+                rest = after;
+            } else if let Some(after) = after.strip_prefix('{') {
+                let end = closing(after).ok_or("`${` has no `}`: write `$$` for a dollar sign")?;
+                self.depth += 1;
+                done.push_str(&self.braces(&after[..end])?);
+                self.depth -= 1;
+                rest = &after[end + 1..];
+            } else {
+                let (name, after) = after.split_at(name_length(after));
+                match name {
+                    "" => done.push('$'),
+                    name => done.push_str(&self.value(name)?),
+                }
+                rest = after;
             }
-            rest = after;
+        }
+        Ok(done + rest)
+    }
+
+    /// What stands for `${inner}`.
+    fn braces(&mut self, inner: &str) -> Result<String, String> {
+        let (name, rest) = inner.split_at(name_length(inner));
+        let unknown = || {
+            format!(
+                "`${{{name}…}}` cannot be read: write `${{NAME}}`, or with a default `${{NAME:-default}}`"
+            )
+        };
+        if name.is_empty() {
+            return Err(unknown());
+        }
+        if rest.is_empty() {
+            return self.value(name);
+        }
+        // With a colon, an empty variable counts as none.
+        let (found, rest) = match rest.strip_prefix(':') {
+            Some(rest) => (self.find(name)?.filter(|value| !value.is_empty()), rest),
+            None => (self.find(name)?, rest),
+        };
+        let mut rest = rest.chars();
+        match (rest.next(), found) {
+            (Some('-' | '?'), Some(value)) => Ok(value),
+            (Some('-'), None) | (Some('+'), Some(_)) => self.text(rest.as_str()),
+            (Some('+'), None) => Ok(String::new()),
+            (Some('?'), None) => {
+                let why = self.text(rest.as_str())?;
+                let why = if why.is_empty() { "the file needs it" } else { &why };
+                Err(format!(
+                    "the variable `{name}` has no value ({why}): set it in the file `.env`"
+                ))
+            }
+            _ => Err(unknown()),
         }
     }
-    Ok(done + rest)
-}
 
-/// What stands for `${inner}`.
-fn braces(
-    inner: &str,
-    get: &dyn Fn(&str) -> Option<String>,
-    unset: &mut Vec<String>,
-) -> Result<String, String> {
-    let (name, rest) = inner.split_at(name_length(inner));
-    let unknown = || {
-        format!(
-            "`${{{name}…}}` cannot be read: write `${{NAME}}`, or with a default `${{NAME:-default}}`"
-        )
-    };
-    if name.is_empty() {
-        return Err(unknown());
+    fn value(&mut self, name: &str) -> Result<String, String> {
+        Ok(self.find(name)?.unwrap_or_else(|| {
+            self.unset.push(name.to_owned());
+            String::new()
+        }))
     }
-    // With a colon, an empty variable counts as none.
-    let (found, rest) = match rest.strip_prefix(':') {
-        Some(rest) => (get(name).filter(|value| !value.is_empty()), rest),
-        None => (get(name), rest),
-    };
-    let mut rest = rest.chars();
-    match (rest.next(), found) {
-        (None, _) if inner == name => Ok(value(name, get, unset)),
-        (Some('-' | '?'), Some(value)) => Ok(value),
-        (Some('-'), None) | (Some('+'), Some(_)) => expand(rest.as_str(), get, unset),
-        (Some('+'), None) => Ok(String::new()),
-        (Some('?'), None) => {
-            let why = expand(rest.as_str(), get, unset)?;
-            let why = if why.is_empty() { "the file needs it" } else { &why };
-            Err(format!("the variable `{name}` has no value ({why}): set it in the file `.env`"))
-        }
-        _ => Err(unknown()),
-    }
-}
 
-fn value(name: &str, get: &dyn Fn(&str) -> Option<String>, unset: &mut Vec<String>) -> String {
-    get(name).unwrap_or_else(|| {
-        unset.push(name.to_owned());
-        String::new()
-    })
+    fn find(&self, name: &str) -> Result<Option<String>, String> {
+        let found = (self.get)(name);
+        let bytes = size_of::<String>() + found.as_ref().map_or(0, String::len);
+        self.budget.spend(bytes).map_err(|error| error.to_string())?;
+        Ok(found)
+    }
 }
 
 /// The place of the `}` that ends this. A default can contain `${…}` itself.
@@ -164,7 +192,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        expand(text, &get, &mut Vec::new())
+        Expansion::new(&get, &Budget::default()).text(text)
     }
 
     #[test]

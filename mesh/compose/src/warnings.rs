@@ -2,13 +2,20 @@
 
 use crate::error::Place;
 
+/// Nobody reads more.
+const WARNINGS_MAX: usize = 200;
+
 /// The warnings so far.
 #[derive(Default)]
 pub(crate) struct Warnings(pub(crate) Vec<String>);
 
 impl Warnings {
     pub(crate) fn add(&mut self, at: &Place, text: impl std::fmt::Display) {
-        let warning = format!("{at}: {text}");
+        let warning = match self.0.len() {
+            ..WARNINGS_MAX => format!("{at}: {text}"),
+            WARNINGS_MAX => format!("{at}: further warnings are left out"),
+            _ => return,
+        };
         // An anchor with a strange value can be used many times.
         if !self.0.contains(&warning) {
             self.0.push(warning);

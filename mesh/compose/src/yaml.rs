@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
 
+use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
 
 /// The most values of a file. A few lines of aliases can stand for billions.
 const NODES_MAX: usize = 100_000;
+/// The most lists and maps that lie one in the other.
+const DEPTH_MAX: usize = 64;
 
 /// A value and its place.
 #[derive(Clone, Debug)]
@@ -36,10 +39,17 @@ pub(crate) struct Key {
 }
 
 /// Reads the text of `file`.
-pub(crate) fn parse(file: &Path, text: &str) -> Result<Node, ComposeError> {
+pub(crate) fn parse(file: &Path, text: &str, budget: &Budget) -> Result<Node, ComposeError> {
     let file = Arc::from(file);
-    let mut tree =
-        Tree { text, events: Parser::new_from_str(text), file, anchors: HashMap::new(), nodes: 0 };
+    let mut tree = Tree {
+        text,
+        events: Parser::new_from_str(text),
+        file,
+        anchors: HashMap::new(),
+        budget,
+        nodes: 0,
+        depth: 0,
+    };
     let mut root = None;
     while let Some((event, place)) = tree.next()? {
         match event {
@@ -58,7 +68,9 @@ struct Tree<'a> {
     events: Parser<'a, StrInput<'a>>,
     file: Arc<Path>,
     anchors: HashMap<usize, Node>,
+    budget: &'a Budget,
     nodes: usize,
+    depth: usize,
 }
 
 impl<'a> Tree<'a> {
@@ -88,14 +100,17 @@ impl<'a> Tree<'a> {
 
     /// The node that begins with this event.
     fn node(&mut self, event: Event<'a>, at: Place) -> Result<Node, ComposeError> {
-        self.count(1, &at)?;
+        self.count(1, 0, &at)?;
         let anchor = event.anchor_id();
         let value = match event {
             Event::Alias { anchor_id, .. } => {
                 let Some(node) = self.anchors.get(&anchor_id).cloned() else {
                     return Err(at.error("this alias stands inside of what it repeats"));
                 };
-                self.count(node.size(), &at)?;
+                self.count(node.size(), node.bytes(), &at)?;
+                if self.depth + node.depth() > DEPTH_MAX {
+                    return Err(too_deep(&at));
+                }
                 return Ok(node);
             }
             Event::Scalar { value, style, .. } => {
@@ -105,24 +120,40 @@ impl<'a> Tree<'a> {
                     _ => Value::Text(value.into_owned()),
                 }
             }
-            Event::SequenceStart { .. } => Value::List(self.list()?),
-            Event::MappingStart { .. } => Value::Map(self.map()?),
+            Event::SequenceStart { .. } => Value::List(self.inside(&at, Self::list)?),
+            Event::MappingStart { .. } => Value::Map(self.inside(&at, Self::map)?),
             _ => return Err(at.error("this is not YAML")),
         };
         let node = Node { at, value };
         if let Some(anchor) = anchor {
-            self.count(node.size(), &node.at)?;
+            self.count(node.size(), node.bytes(), &node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(node)
     }
 
-    fn count(&mut self, nodes: usize, at: &Place) -> Result<(), ComposeError> {
+    /// Counts values, and the bytes of their copies.
+    fn count(&mut self, nodes: usize, bytes: usize, at: &Place) -> Result<(), ComposeError> {
         self.nodes += nodes;
         match self.nodes {
-            0..=NODES_MAX => Ok(()),
+            0..=NODES_MAX => self.budget.spend_at(bytes, at),
             _ => Err(at.error(format!("the file has more than {NODES_MAX} values, with aliases"))),
         }
+    }
+
+    /// Reads the content of a list or map.
+    fn inside<T>(
+        &mut self,
+        at: &Place,
+        read: fn(&mut Self) -> Result<T, ComposeError>,
+    ) -> Result<T, ComposeError> {
+        if self.depth == DEPTH_MAX {
+            return Err(too_deep(at));
+        }
+        self.depth += 1;
+        let content = read(self);
+        self.depth -= 1;
+        content
     }
 
     fn list(&mut self) -> Result<Vec<Node>, ComposeError> {
@@ -138,7 +169,7 @@ impl<'a> Tree<'a> {
 
     fn map(&mut self) -> Result<Vec<(Key, Node)>, ComposeError> {
         let mut map: Vec<(Key, Node)> = Vec::new();
-        let mut merged = Vec::new();
+        let (mut merged, mut lines) = (Vec::new(), HashMap::new());
         while let Some((event, at)) = self.next()? {
             if matches!(event, Event::MappingEnd { .. }) {
                 break;
@@ -153,8 +184,7 @@ impl<'a> Tree<'a> {
                 merged.push(value);
                 continue;
             }
-            if let Some((first, _)) = map.iter().find(|(other, _)| other.name == name) {
-                let line = first.at.line;
+            if let Some(line) = lines.insert(name.clone(), key.at.line) {
                 return Err(key
                     .at
                     .error(format!("`{name}` is there twice, first in line {line}: remove one")));
@@ -169,7 +199,7 @@ impl<'a> Tree<'a> {
             };
             for other in maps {
                 for (key, value) in other.map()? {
-                    if !map.iter().any(|(own, _)| own.name == key.name) {
+                    if lines.insert(key.name.clone(), key.at.line).is_none() {
                         map.push((key.clone(), value.clone()));
                     }
                 }
@@ -177,6 +207,10 @@ impl<'a> Tree<'a> {
         }
         Ok(map)
     }
+}
+
+fn too_deep(at: &Place) -> ComposeError {
+    at.error(format!("more than {DEPTH_MAX} lists or maps lie one in the other here"))
 }
 
 /// What is wrong with the spaces of this line, if YAML does not take them for spaces.
@@ -196,6 +230,26 @@ impl Node {
             Value::Empty | Value::Text(_) => 0,
             Value::List(list) => list.iter().map(Self::size).sum(),
             Value::Map(map) => map.iter().map(|(_, node)| 1 + node.size()).sum(),
+        }
+    }
+
+    /// The memory that a copy takes.
+    pub(crate) fn bytes(&self) -> usize {
+        let entry = |(key, node): &(Key, Self)| size_of::<Key>() + key.name.len() + node.bytes();
+        size_of::<Self>()
+            + match &self.value {
+                Value::Empty => 0,
+                Value::Text(text) => text.len(),
+                Value::List(list) => list.iter().map(Self::bytes).sum(),
+                Value::Map(map) => map.iter().map(entry).sum(),
+            }
+    }
+
+    fn depth(&self) -> usize {
+        match &self.value {
+            Value::Empty | Value::Text(_) => 0,
+            Value::List(list) => 1 + list.iter().map(Self::depth).max().unwrap_or(0),
+            Value::Map(map) => 1 + map.iter().map(|(_, node)| node.depth()).max().unwrap_or(0),
         }
     }
 

@@ -1,0 +1,32 @@
+//! The limit of what a compose file can grow to. A few lines of aliases, variables or `extends` can stand for gigabytes.
+
+use std::cell::Cell;
+
+use crate::error::{ComposeError, Place};
+
+/// The most bytes that are read or copied for one compose file, with the files that it names.
+const GROWN_BYTES_MAX: usize = 16 << 20;
+
+/// The bytes that were read or copied so far.
+#[derive(Default)]
+pub(crate) struct Budget(Cell<usize>);
+
+/// The budget is used up.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "with its aliases, variables and `extends`, the file grows to more than {} MiB: look for a value that repeats itself",
+    GROWN_BYTES_MAX >> 20
+)]
+pub(crate) struct TooLarge;
+
+impl Budget {
+    pub(crate) fn spend(&self, bytes: usize) -> Result<(), TooLarge> {
+        self.0.set(self.0.get().saturating_add(bytes));
+        if self.0.get() <= GROWN_BYTES_MAX { Ok(()) } else { Err(TooLarge) }
+    }
+
+    /// The same, with an error about this place.
+    pub(crate) fn spend_at(&self, bytes: usize, at: &Place) -> Result<(), ComposeError> {
+        self.spend(bytes).map_err(|error| at.error(error.to_string()))
+    }
+}
