@@ -15,6 +15,8 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, uma
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt as _;
+use tracing_subscriber::fmt::format::debug_fn;
 
 use crate::args::UpArgs;
 use crate::context::Context;
@@ -253,7 +255,16 @@ fn log_to_stderr(verbose: u8) -> Outcome {
         })?,
         _ => EnvFilter::new(default),
     };
+    // Values can come from images, files and other boards.
+    let fields = debug_fn(|out, field, value| {
+        let value = crate::text::for_terminal(&format!("{value:?}"));
+        match field.name() {
+            "message" => out.write_str(&value),
+            name => write!(out, "{name}={value}"),
+        }
+    });
     let format = tracing_subscriber::fmt()
+        .fmt_fields(fields.delimited(" "))
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal());
