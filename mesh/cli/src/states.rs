@@ -45,7 +45,7 @@ fn for_people(listed: &StatesView) -> String {
             None => drop(rows.insert(place, (state, vec![board + kept]))),
         }
     }
-    let mut table = Table::new(&[("STATE", 20), ("TIME", 26), ("BOARDS", 0)]);
+    let mut table = Table::new(&["STATE", "TIME", "BOARDS"]);
     for (state, boards) in rows.values() {
         let time = state.at.map_or_else(|| "unknown".to_owned(), at::local);
         table.row(vec![state.state.clone(), time, boards.join("; ")]);

@@ -9,6 +9,10 @@ use jiff::Timestamp;
 /// The width of the screen for all texts.
 pub(crate) const WIDTH: usize = 80;
 const GAP: &str = "  ";
+/// The last column of a table needs this width, unless all its words are shorter. An endpoint fits.
+const LAST_WIDTH_MIN: usize = 26;
+/// The indentation of a last column that stands below its row.
+const BELOW_INDENT: usize = 4;
 
 /// Removes from a text of several lines what a terminal would obey, but not its line breaks. Every text that this program prints
 /// passes here, so nothing can control the terminal.
@@ -64,18 +68,16 @@ fn words(text: &str, width: usize) -> Vec<&str> {
     words
 }
 
-/// A table with headings. The last column takes the rest of the line and is wrapped. Cells of other columns
-/// are cut at the limit of the column.
+/// A table with headings. No cell is cut: users copy names. The last column takes the rest of the line and is wrapped. If long
+/// names leave it no room, it stands below its row.
 pub(crate) struct Table {
-    limits: Vec<usize>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table with these headings, and the largest width of each column except the last.
-    pub(crate) fn new(columns: &[(&str, usize)]) -> Self {
-        let headings = columns.iter().map(|(heading, _)| (*heading).to_owned()).collect();
-        Self { limits: columns.iter().map(|column| column.1).collect(), rows: vec![headings] }
+    /// A table with these headings.
+    pub(crate) fn new(headings: &[&str]) -> Self {
+        Self { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
     }
 
     /// Adds a row with one cell for each heading.
@@ -85,30 +87,21 @@ impl Table {
 
     /// The table, ending in a line break.
     pub(crate) fn render(&self) -> String {
-        let last = self.limits.len() - 1;
-        let widths: Vec<usize> = (0..last)
-            .map(|i| {
-                let widest = self.rows.iter().map(|row| length(&row[i])).max().unwrap_or(0);
-                widest.min(self.limits[i])
-            })
-            .collect();
+        let last = self.rows[0].len() - 1;
+        let widest = |i: usize| self.rows.iter().map(|row| length(&row[i])).max().unwrap_or(0);
+        let widths: Vec<usize> = (0..last).map(widest).collect();
         let before = widths.iter().map(|width| width + GAP.len()).sum::<usize>();
+        let words = self.rows.iter().flat_map(|row| row[last].split_whitespace());
+        let is_beside = before + words.map(length).max().unwrap_or(0).min(LAST_WIDTH_MIN) <= WIDTH;
+        let indent = if is_beside { before } else { BELOW_INDENT };
         let mut text = String::new();
         for row in &self.rows {
-            let mut line = String::new();
-            for (cell, width) in row.iter().zip(&widths) {
-                line.push_str(&pad(&cut(cell, *width), *width));
-                line.push_str(GAP);
-            }
-            let rest = wrap_to(&row[last], WIDTH.saturating_sub(before).max(12), 0);
-            line.push_str(rest.first().map_or("", String::as_str));
-            text.push_str(line.trim_end());
+            let cells = row.iter().zip(&widths).map(|(cell, width)| pad(cell, *width) + GAP);
+            let mut rest = wrap_to(&row[last], WIDTH - indent, 0).into_iter();
+            let beside = if is_beside { rest.next() } else { None };
+            text.push_str(cells.chain(beside).collect::<String>().trim_end());
             text.push('\n');
-            for more in rest.iter().skip(1) {
-                text.push_str(&" ".repeat(before));
-                text.push_str(more);
-                text.push('\n');
-            }
+            text.extend(rest.map(|more| format!("{:indent$}{more}\n", "")));
         }
         text
     }
@@ -116,14 +109,6 @@ impl Table {
 
 fn length(text: &str) -> usize {
     text.chars().count()
-}
-
-pub(crate) fn cut(text: &str, width: usize) -> String {
-    if length(text) <= width {
-        return text.to_owned();
-    }
-    let kept: String = text.chars().take(width.saturating_sub(1)).collect();
-    kept + "…"
 }
 
 fn pad(text: &str, width: usize) -> String {
@@ -175,11 +160,11 @@ mod tests {
 
     #[test]
     fn a_table_fits_the_screen_whatever_is_in_it() {
-        let mut table = Table::new(&[("NODE", 10), ("STATE", 8), ("WHY", 0)]);
+        let mut table = Table::new(&["NODE", "STATE", "WHY"]);
         table.row(vec!["a-name-that-never-ends".into(), "down".into(), "word ".repeat(40)]);
         let text = table.render();
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
-        assert!(text.contains("a-name-th…"), "{text}");
+        assert!(text.contains("a-name-that-never-ends  down"), "{text}");
         assert_eq!(text.matches("word").count(), 40);
     }
 

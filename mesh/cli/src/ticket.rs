@@ -63,13 +63,7 @@ async fn list(context: &Context) -> Outcome {
         if listed.is_empty() {
             return wrap("No ticket was made in this data folder yet.", 0);
         }
-        let mut table = Table::new(&[
-            ("TICKET", 10),
-            ("ROLE", 8),
-            ("ISSUED (UTC)", 16),
-            ("EXPIRES (UTC)", 16),
-            ("STATE", 0),
-        ]);
+        let mut table = Table::new(&["TICKET", "ROLE", "ISSUED (UTC)", "EXPIRES (UTC)", "STATE"]);
         for ListedTicket { entry, state } in listed {
             table.row(vec![
                 entry.id.to_string().chars().take(10).collect(),

@@ -3,13 +3,11 @@
 use hedgerow::control::schema::{InstanceView, NodeView, Status, ViewState};
 
 use crate::output::{active, copy};
-use crate::text::{Table, WIDTH, ago, cut, wrap};
+use crate::text::{Table, WIDTH, ago, wrap};
 
 /// The indentation of the lines about services.
 const WORKLOADS_INDENT: usize = 11;
 
-/// The width of the column with the names of members.
-const NAME_WIDTH: usize = 20;
 /// How many letters of an id tell members with the same name apart.
 const ID_SHOWN: usize = 6;
 
@@ -39,20 +37,12 @@ pub(super) fn status(status: &Status) -> String {
         text.push_str(&wrap(note, 2));
         text.push('\n');
     }
-    let mut table = Table::new(&[
-        ("NODE", NAME_WIDTH),
-        ("STATE", 8),
-        ("CLASS", 6),
-        ("PATH", 20),
-        ("RTT", 8),
-        ("SEEN", 5),
-        ("WHY", 0),
-    ]);
+    let mut table = Table::new(&["NODE", "STATE", "CLASS", "PATH", "RTT", "SEEN", "WHY"]);
     let is_master = |node: &NodeView| status.master.as_ref().is_some_and(|m| m.node == node.node);
     for node in sorted(&status.nodes) {
         let marks = format!("{}{}", mark(node.me, " *"), mark(is_master(node), " M"));
         table.row(vec![
-            told_apart(node, &status.nodes, NAME_WIDTH - marks.len()) + &marks,
+            told_apart(node, &status.nodes) + &marks,
             node.state.to_owned(),
             format!("{:?}", node.class),
             status.network.paths.get(&node.node).map_or(node.path, |it| &it.path).to_owned(),
@@ -82,12 +72,12 @@ fn deltas(status: &Status) -> String {
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command
 /// takes instead of the name.
-fn told_apart(node: &NodeView, all: &[NodeView], width: usize) -> String {
+fn told_apart(node: &NodeView, all: &[NodeView]) -> String {
     if all.iter().all(|other| other.node == node.node || other.name != node.name) {
         return node.name.clone();
     }
     let id: String = node.node.short().chars().take(ID_SHOWN).collect();
-    format!("{} {id}", cut(&node.name, width - ID_SHOWN - 1))
+    format!("{} {id}", node.name)
 }
 
 /// One line for each instance, and what is wrong with it.
@@ -118,14 +108,7 @@ fn workloads(instances: &[InstanceView]) -> String {
 
 /// One line for each member, with its id and its addresses.
 pub(super) fn nodes(nodes: &[NodeView]) -> String {
-    let mut table = Table::new(&[
-        ("NODE", 20),
-        ("ID", 10),
-        ("STATE", 8),
-        ("CLASS", 6),
-        ("VERSION", 10),
-        ("ADDRESSES", 0),
-    ]);
+    let mut table = Table::new(&["NODE", "ID", "STATE", "CLASS", "VERSION", "ADDRESSES"]);
     for node in sorted(nodes) {
         table.row(vec![
             format!("{}{}", node.name, mark(node.me, " *")),
@@ -199,7 +182,7 @@ mod tests {
         .unwrap();
         let text = status(&told);
         for id in &ids[..2] {
-            assert!(text.contains(&format!("… {}", &id.to_string()[..ID_SHOWN])), "{text}");
+            assert!(text.contains(&format!("{twin} {}", &id.to_string()[..ID_SHOWN])), "{text}");
         }
         assert!(text.contains(" *  up") && text.contains("barn   "), "{text}");
     }

@@ -12,7 +12,7 @@ use crate::text;
 /// The line of a step of unknown length.
 const SPINNER: &str = "{elapsed:>3} {wide_msg}";
 /// The line of a download.
-const BYTES: &str = "{msg:20!} [{wide_bar}] {decimal_bytes:>9} of {decimal_total_bytes:9} {eta:>3}";
+const BYTES: &str = "{msg:20} [{wide_bar}] {decimal_bytes:>9} of {decimal_total_bytes:9} {eta:>3}";
 
 /// The callback that shows the progress of orders.
 pub(crate) fn printer(context: Context) -> impl Fn(Progress<'_>) + Send + Sync + 'static {

@@ -83,17 +83,10 @@ pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
     all
 }
 
-/// Endpoints and reasons can be long, and users copy them. So they share the last column, which is wrapped
-/// and never cut.
+/// Endpoints and reasons can be long. So they share the last column, which is wrapped.
 fn table(instances: &[InstanceView]) -> String {
-    let mut table = Table::new(&[
-        ("INSTANCE", 12),
-        ("STATE", 8),
-        ("ACTIVE", 10),
-        ("STANDBY", 9),
-        ("EPOCH", EPOCH_WIDTH),
-        ("ENDPOINTS, COPY, WHY", 0),
-    ]);
+    let mut table =
+        Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
     for instance in instances {
         let mut last = instance.endpoints.clone();
         last.extend(reach(instance));
@@ -125,7 +118,7 @@ mod tests {
         let text = table(&[InstanceView {
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
-            active: "a-board-with-a-long-name".to_owned(),
+            active: "a-long-board-name".to_owned(),
             standby: Some("another-board".to_owned()),
             epoch: 123_456_789,
             endpoints: vec!["http=255.255.255.255:65535".to_owned(), "b=[::1]:2".to_owned()],

@@ -217,8 +217,7 @@ fn keys(context: &Context, location: &Location) -> Outcome {
     let held = draft.keyring.keys()?;
     let file =
         |key: &PublicKey| held.iter().find(|it| it.public() == *key).map(|it| name_of(&it.path));
-    let mut table =
-        Table::new(&[("ROLE", 16), ("SIGNERS", 7), ("EXPIRES", 10), ("KEY", 12), ("YOUR FILE", 0)]);
+    let mut table = Table::new(&["ROLE", "SIGNERS", "EXPIRES", "KEY", "YOUR FILE"]);
     let mut roles = Vec::new();
     for role in draft.repository.roles() {
         let published = !role.draft && role.version > 0;

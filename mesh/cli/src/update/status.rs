@@ -104,8 +104,7 @@ fn for_people(status: &Status) -> String {
     for it in &status.releases {
         lines.extend([progress(it)].into_iter().chain(reasons(it)).map(|line| wrap(&line, 2)));
         if count(it, Phase::Committed) < it.boards.len() {
-            let mut table =
-                Table::new(&[("BOARD", 16), ("WAVE", 4), ("HAS", 10), ("STATE", 10), ("WHY", 0)]);
+            let mut table = Table::new(&["BOARD", "WAVE", "HAS", "STATE", "WHY"]);
             for board in &it.boards {
                 let has =
                     if board.committed == 0 { "-".to_owned() } else { board.committed.to_string() };
