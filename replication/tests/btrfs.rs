@@ -117,6 +117,56 @@ fn an_image_grows_while_it_is_used() {
 }
 
 #[test]
+fn an_image_follows_the_free_space_of_its_disk() {
+    // Only for its namespace. The disk of this test is an ext4 of 2 GiB.
+    let Some(own) = Disk::new() else { return };
+    let (file, disk) = (own.base.join("ext4"), own.base.join("outer"));
+    File::create(&file).unwrap().set_len(2 << 30).unwrap();
+    fs::create_dir(&disk).unwrap();
+    let script = r#"PATH=$PATH:/usr/sbin; mkfs.ext4 -q -m 0 "$0" && mount -o loop "$0" "$1""#;
+    assert!(
+        Command::new("sh").args(["-c", script]).args([&file, &disk]).status().unwrap().success()
+    );
+    fs::remove_file(&file).unwrap();
+    let free = || rustix::fs::statvfs(&disk).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let take = |path: &Path, bytes| {
+        fallocate(File::create(path).unwrap(), FallocateFlags::empty(), 0, bytes).unwrap();
+    };
+
+    let whole = free();
+    let image = open(&disk).unwrap();
+    image.follow_disk().unwrap();
+    assert!((whole * 9 / 10..whole).contains(&image.room().unwrap().free));
+    assert!(free() > whole * 8 / 10, "the image has taken little");
+    take(&image.folder().join("video"), 1 << 30);
+    image.follow_disk().unwrap();
+    assert!(free() < whole - (1 << 30), "the promise is reserved on the disk");
+
+    // Another program fills the disk. The service gets the usual error, and keeps what it wrote.
+    take(&disk.join("other"), free() - (1 << 20));
+    image.follow_disk().unwrap();
+    let (log, block) = (File::create(image.folder().join("log")).unwrap(), noise(1, 1 << 20));
+    let failed = (0..1024).find_map(|at| Some((at, log.write_all_at(&block, at << 20).err()?)));
+    let (written, error) = failed.unwrap();
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+    log.sync_all().unwrap();
+    drop(log);
+    Image::close(&disk.join("image"), image.folder()).unwrap();
+    assert!(image.follow_disk().is_err(), "it is not mounted");
+    let image = open(&disk).unwrap();
+    let log = fs::read(image.folder().join("log")).unwrap();
+    assert_eq!(log.chunks(1 << 20).take_while(|it| *it == block).count() as u64, written);
+    assert!(image.room().unwrap().free < 16 << 20);
+
+    fs::remove_file(disk.join("other")).unwrap();
+    image.follow_disk().unwrap();
+    assert!(image.room().unwrap().free > 128 << 20);
+    Image::remove(&disk.join("image"), image.folder()).unwrap();
+    rustix::mount::unmount(&disk, rustix::mount::UnmountFlags::DETACH).unwrap();
+    fs::remove_dir(&disk).unwrap();
+}
+
+#[test]
 fn a_full_disk_refuses_an_image() {
     let Some(disk) = Disk::new() else { return };
     let error = disk.image.grow(1 << 50).unwrap_err();

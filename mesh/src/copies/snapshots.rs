@@ -18,11 +18,11 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod follower;
 mod worker;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -36,6 +36,7 @@ use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::{CkptId, SealedManifest, Store, place};
 use hedgerow_sys::beneath::{Folder, Status};
 
+use self::follower::Follower;
 pub(super) use self::worker::LongFill;
 use super::folder::{Mark, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
@@ -54,9 +55,6 @@ const OPEN: u32 = 0o755;
 
 /// An image has so much more room than its state needs, bytes.
 const ROOM_BYTES: u64 = 64 << 20;
-/// A service may write as much as its state has at once, before its image grows, but at least and at most so many bytes.
-/// Such an image is larger than the state, and disks may be small.
-const SPARE_BYTES: RangeInclusive<u64> = 128 << 20..=1 << 30;
 
 /// The snapshots of one service.
 #[derive(Debug)]
@@ -68,8 +66,8 @@ pub(super) struct StateSnapshots {
     pub(super) newest: Option<SealedManifest>,
     /// What [`subvolume::changed_in`] said just before that.
     pub(super) changed_in: Option<u64>,
-    /// Whether the log says that the disk has no room for a larger image.
-    told_full: bool,
+    /// Keeps the image as large as its disk allows, from the moment that a service can write to it.
+    follower: Option<Follower>,
 }
 
 /// Why a state is not held as a snapshot.
@@ -177,7 +175,12 @@ impl StateSnapshots {
         let all = Snapshots::open_own(&folder)?;
         Folder::open(service).and_then(|it| it.set_mode(FOLDER, OPEN)).map_err(failed(&folder))?;
         let service = service.to_owned();
-        Ok(Self { service, image, all, newest: None, changed_in: None, told_full: false })
+        let mut this = Self { service, image, all, newest: None, changed_in: None, follower: None };
+        // The service may have outlived the last agent.
+        if open_image(&this.service).is_some_and(|folder| folder.has("live")) {
+            this.give_room();
+        }
+        Ok(this)
     }
 
     /// Whether the state folder `link` leads to these snapshots.
@@ -231,20 +234,11 @@ impl StateSnapshots {
         self.all.keep(&[])
     }
 
-    /// Gives the service room to write. It is told "no space" when the image is full.
-    pub(super) fn keep_room(&mut self) {
-        let keep = |image: &Image| {
-            let Room { total, free } = image.room()?;
-            image.keep_room((total - free).clamp(*SPARE_BYTES.start(), *SPARE_BYTES.end()))
-        };
-        let kept = self.image.as_ref().map_or(Ok(()), keep);
-        match &kept {
-            Err(error) if !self.told_full => {
-                tracing::warn!(%error, "a state folder may soon be full");
-            }
-            _ => {}
+    /// Lets the service use the free space of the disk.
+    fn give_room(&mut self) {
+        if self.follower.is_none() {
+            self.follower = self.image.clone().and_then(Follower::start);
         }
-        self.told_full = kept.is_err();
     }
 
     /// Gives the service a folder that is a copy of this snapshot, and lets `link` lead to it.
@@ -253,7 +247,7 @@ impl StateSnapshots {
         forget_disk(&self.service).map_err(failed(&self.service))?;
         self.all.begin_from(id)?;
         self.changed_in = None;
-        self.keep_room();
+        self.give_room();
         self.point(link).map_err(failed(link))
     }
 
@@ -262,7 +256,7 @@ impl StateSnapshots {
         // What an earlier service has left, and its operator has removed the link to.
         subvolume::delete(&self.all.live())?;
         self.all.begin_empty()?;
-        self.keep_room();
+        self.give_room();
         self.point(link).map_err(failed(link))
     }
 
@@ -292,6 +286,7 @@ impl StateSnapshots {
         if !subvolume::list(&folder)?.is_empty() {
             return Ok(false);
         }
+        self.follower = None;
         match self.image {
             Some(_) => Image::remove(&file, &folder)?,
             None => remove(&folder).map_err(failed(&folder))?,

@@ -1,7 +1,8 @@
 //! A btrfs in a file, for folders on disks with another file system.
 //!
-//! All space of the file is reserved when it is made. In a sparse file, a full disk would be an I/O error for the
-//! service, and not "no space left". So the image begins small and grows.
+//! A write to a hole of the file is an I/O error for the service if the disk is full, and not "no space left". So the
+//! part that btrfs writes to is reserved. [`Image::follow_disk`] adds a hole as large as the free space of the disk, and
+//! reserves each part of it that btrfs takes into use.
 //!
 //! A process may be killed at any step. The next one continues:
 //!
@@ -9,22 +10,23 @@
 //! |---|---|
 //! | `FILE.new-PROCESS`, perhaps half-made | [`Image::open`] makes it anew |
 //! | a device with the file, mounted or not | [`Image::open`] uses it |
-//! | a file that is longer than its btrfs | [`Image::open`] lets btrfs grow |
+//! | a file that is longer than its btrfs | [`Image::open`] lets btrfs grow, if all of the file is reserved |
 //! | a file without a mount | [`Image::remove`] deletes it |
 //! | a mount whose file was deleted | [`Image::open`] and [`Image::remove`] unmount it |
 
 #![warn(clippy::disallowed_methods)]
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
 use hedgerow_sys::beneath::{Access, Folder};
-use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
+use rustix::fs::{FallocateFlags, FlockOperation, StatVfs, fallocate, flock, fstatvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::geteuid;
@@ -35,6 +37,9 @@ use crate::place::open_above;
 
 /// Follows the name of an image that is being made; then comes the process that makes it.
 const UNFINISHED: &str = ".new-";
+const MIB: u64 = 1 << 20;
+/// Allows for what lies before and between the block groups: superblocks, and gaps that `mkfs.btrfs` leaves.
+const HEAD_BYTES: u64 = 32 << 20;
 /// The smallest image, in bytes.
 pub const IMAGE_BYTES_MIN: u64 = 64 << 20;
 /// The kernel resizes a btrfs to this size at least.
@@ -43,6 +48,8 @@ const GROWN_BYTES_MIN: u64 = 256 << 20;
 const RESERVE_SHARE: u64 = 20;
 /// … this many bytes. Other programs, and the states in packs, need room, too.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// The size of an image follows its disk in steps of this part of what it leaves free.
+const STEP_SHARE: u64 = 4;
 /// A program that another thread starts has all open files of this process for a moment. This is how long to wait
 /// for that.
 const BUSY_ATTEMPTS: u32 = 50;
@@ -51,10 +58,16 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 /// A mounted image.
 ///
 /// It stays mounted when this is dropped, and when the process ends.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Image {
     file: PathBuf,
     folder: PathBuf,
+}
+
+/// The file and the mount of an image whose size only this thread changes.
+struct Locked {
+    content: File,
+    folder: File,
 }
 
 /// The space in an image, in bytes.
@@ -103,9 +116,9 @@ impl Image {
                     .map_err(|error| name("mount", &image.file)(error.into()))?
             }
         }
-        let bytes = content.metadata().map_err(name("look at", &image.file))?.len();
-        if image.room()?.total < bytes {
-            image.fill_device()?;
+        let found = content.metadata().map_err(name("look at", &image.file))?;
+        if image.room()?.total < found.len() && reserved(&found) >= found.len() {
+            image.resize(&image.lock()?, found.len())?;
         }
         Ok(image)
     }
@@ -132,7 +145,7 @@ impl Image {
     /// The disk below has no room. The image works on as it is.
     pub fn keep_room(&self, spare: u64) -> Result<(), BtrfsError> {
         let Room { total, free } = self.room()?;
-        let most = to_spare(&self.file)? / 2;
+        let most = to_spare(&self.file)?.0 / 2;
         let wanted = spare.min(most).max(total / 3);
         if free >= wanted {
             return Ok(());
@@ -146,21 +159,71 @@ impl Image {
     /// # Errors
     /// As for [`Image::keep_room`].
     pub fn grow(&self, bytes: u64) -> Result<(), BtrfsError> {
-        let content = open_both_ways(&self.file).map_err(name("open", &self.file))?;
-        let before = content.metadata().map_err(name("look at", &self.file))?.len();
+        let locked = self.lock()?;
+        let before = self.room()?.total;
         if bytes <= before {
             return Ok(());
         }
         let bytes = whole(bytes.max(GROWN_BYTES_MIN));
-        reserve(&content, &self.file, before, bytes)?;
-        let device = Loop::of(&content).map_err(name("make a loop device of", &self.file))?;
-        ioctl::resized_loop(&device.device).map_err(name("resize the device of", &self.file))?;
-        self.fill_device()
+        reserve(&locked.content, &self.file, before, bytes)?;
+        self.resize(&locked, bytes)
     }
 
-    fn fill_device(&self) -> Result<(), BtrfsError> {
+    /// Makes the image as large as its disk allows, and smaller again when others fill the disk. Call this several times
+    /// a second while a program writes to the image: btrfs must not write to a hole for long.
+    ///
+    /// # Errors
+    /// The disk below has no room, or the image is not mounted any more.
+    pub fn follow_disk(&self) -> Result<(), BtrfsError> {
+        let locked = self.lock()?;
+        let look = || locked.content.metadata().map_err(name("look at", &self.file));
+        let total = self.room()?.total;
+        if total < GROWN_BYTES_MIN {
+            // The kernel could not make it this small again.
+            reserve(&locked.content, &self.file, total, GROWN_BYTES_MIN)?;
+        }
+        // btrfs puts a new block group at the first free place, so they all lie at the start of the file.
+        let used = ioctl::in_block_groups(&locked.folder).map_err(name("look at", &self.folder))?;
+        let used = whole(used + HEAD_BYTES).min(total).max(GROWN_BYTES_MIN);
+        let backed = match reserved(&look()?) < used {
+            // These bytes are promised to the service, so they may come from the part of the disk that is left free.
+            true => fallocate(&locked.content, FallocateFlags::empty(), 0, used),
+            false => Ok(()),
+        };
+        let (spare, kept) = to_spare(&self.file)?;
+        let bytes = ((reserved(&look()?) + spare) & !(MIB - 1)).max(used);
+        let is_last_step = spare == 0 && bytes < total;
+        if bytes.abs_diff(total) > kept / STEP_SHARE || is_last_step {
+            self.resize(&locked, bytes)?;
+        }
+        backed.map_err(|error| name("reserve space for", &self.file)(error.into()))
+    }
+
+    /// Waits until no other thread changes the size.
+    fn lock(&self) -> Result<Locked, BtrfsError> {
+        let content = open_both_ways(&self.file).map_err(name("open", &self.file))?;
+        flock(&content, FlockOperation::LockExclusive)
+            .map_err(|error| name("lock", &self.file)(error.into()))?;
         let folder = open_folder(&self.folder).map_err(name("open", &self.folder))?;
-        ioctl::use_whole_device(&folder).map_err(name("resize", &self.file))
+        let disk =
+            |file: &File| file.metadata().map(|it| it.dev()).map_err(name("look at", &self.file));
+        // Without the mount, a resize would reach the disk below.
+        if disk(&folder)? == disk(&content)? {
+            return Err(name("find the mount of", &self.file)(io::ErrorKind::NotFound.into()));
+        }
+        Ok(Locked { content, folder })
+    }
+
+    /// The file never gets shorter, so no crash can cut off what btrfs uses.
+    fn resize(&self, Locked { content, folder }: &Locked, bytes: u64) -> Result<(), BtrfsError> {
+        if content.metadata().map_err(name("look at", &self.file))?.len() < bytes {
+            content.set_len(bytes).map_err(name("resize", &self.file))?;
+        }
+        // A btrfs that is larger than its file cannot be mounted after a power cut.
+        content.sync_all().map_err(name("sync", &self.file))?;
+        let device = Loop::of(content).map_err(name("make a loop device of", &self.file))?;
+        ioctl::resized_loop(&device.device).map_err(name("resize the device of", &self.file))?;
+        ioctl::resize(folder, bytes).map_err(name("resize", &self.file))
     }
 
     /// Unmounts the image `file` from `folder`, and deletes both. Does nothing if they are not there.
@@ -251,7 +314,7 @@ fn format(file: &Path) -> Result<(), BtrfsError> {
 
 /// Makes `content` `bytes` long, with space on the disk for all of them, unless the disk gets too full.
 fn reserve(content: &File, file: &Path, before: u64, bytes: u64) -> Result<(), BtrfsError> {
-    let free_bytes = to_spare(file)?;
+    let (free_bytes, _) = to_spare(file)?;
     let needed_bytes = bytes - before;
     if needed_bytes > free_bytes {
         return Err(BtrfsError::DiskFull { path: file.to_owned(), needed_bytes, free_bytes });
@@ -260,16 +323,21 @@ fn reserve(content: &File, file: &Path, before: u64, bytes: u64) -> Result<(), B
         .map_err(|error| name("reserve space for", file)(error.into()))
 }
 
-/// What the disk below an image can give it.
-fn to_spare(file: &Path) -> Result<u64, BtrfsError> {
+/// What the disk below an image can give it, and what it keeps for others.
+fn to_spare(file: &Path) -> Result<(u64, u64), BtrfsError> {
     let disk = space(above(file))?;
     let kept = (disk.f_blocks * disk.f_frsize / RESERVE_SHARE).min(RESERVE_BYTES_MAX);
-    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(kept))
+    Ok(((disk.f_bavail * disk.f_frsize).saturating_sub(kept), kept))
+}
+
+/// The bytes that a file has on its disk.
+fn reserved(file: &Metadata) -> u64 {
+    file.blocks() * 512
 }
 
 /// A device cannot end within a block.
 fn whole(bytes: u64) -> u64 {
-    bytes.next_multiple_of(1 << 20)
+    bytes.next_multiple_of(MIB)
 }
 
 fn space(path: &Path) -> Result<StatVfs, BtrfsError> {

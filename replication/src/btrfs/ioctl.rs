@@ -13,13 +13,14 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 
 use linux_raw_sys::btrfs::{
-    BTRFS_SEND_FLAG_NO_FILE_DATA, BTRFS_SUBVOL_RDONLY, btrfs_ioctl_get_subvol_info_args,
-    btrfs_ioctl_send_args, btrfs_ioctl_vol_args, btrfs_ioctl_vol_args_v2,
+    BTRFS_SEND_FLAG_NO_FILE_DATA, BTRFS_SUBVOL_RDONLY, btrfs_ioctl_dev_info_args,
+    btrfs_ioctl_get_subvol_info_args, btrfs_ioctl_send_args, btrfs_ioctl_vol_args,
+    btrfs_ioctl_vol_args_v2,
 };
 use linux_raw_sys::ctypes::c_char;
 use linux_raw_sys::ioctl::{
-    BTRFS_IOC_GET_SUBVOL_INFO, BTRFS_IOC_RESIZE, BTRFS_IOC_SEND, BTRFS_IOC_SNAP_CREATE_V2,
-    BTRFS_IOC_SNAP_DESTROY, BTRFS_IOC_SUBVOL_CREATE,
+    BTRFS_IOC_DEV_INFO, BTRFS_IOC_GET_SUBVOL_INFO, BTRFS_IOC_RESIZE, BTRFS_IOC_SEND,
+    BTRFS_IOC_SNAP_CREATE_V2, BTRFS_IOC_SNAP_DESTROY, BTRFS_IOC_SUBVOL_CREATE,
 };
 use linux_raw_sys::loop_device::{
     LO_FLAGS_AUTOCLEAR, LOOP_CONFIGURE, LOOP_CTL_GET_FREE, LOOP_GET_STATUS64, LOOP_SET_CAPACITY,
@@ -60,9 +61,18 @@ pub(super) fn subvolume_info(subvolume: &File) -> io::Result<SubvolumeInfo> {
     Ok(SubvolumeInfo { id: info.treeid, changed_in: info.ctransid })
 }
 
-/// Lets a mounted btrfs use its whole device.
-pub(super) fn use_whole_device(mounted: &File) -> io::Result<()> {
-    call(mounted, BTRFS_IOC_RESIZE, &mut named(OsStr::new("max"))?).map(drop)
+/// Lets a mounted btrfs use so many bytes of its only device.
+pub(super) fn resize(mounted: &File, bytes: u64) -> io::Result<()> {
+    call(mounted, BTRFS_IOC_RESIZE, &mut named(OsStr::new(&bytes.to_string()))?).map(drop)
+}
+
+/// The bytes of its only device that a mounted btrfs has given to block groups. It writes nowhere else.
+pub(super) fn in_block_groups(mounted: &File) -> io::Result<u64> {
+    // SAFETY: the struct consists of numbers.
+    let mut info: btrfs_ioctl_dev_info_args = unsafe { core::mem::zeroed() };
+    info.devid = 1;
+    call(mounted, BTRFS_IOC_DEV_INFO, &mut info)?;
+    Ok(info.bytes_used)
 }
 
 /// Writes to `to` how `snapshot` differs from the snapshot `parent`, without the content of files. Returns when

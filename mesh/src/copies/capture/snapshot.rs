@@ -22,7 +22,6 @@ pub(super) fn capture(
     freezer: &dyn Freezer,
 ) -> Result<(Capture, Option<Weight>), CaptureFailure> {
     let known = snapshots.newest.clone().filter(|known| unless.map(ckpt) == Some(known.ckpt));
-    snapshots.keep_room();
     let live = snapshots.all.live();
     subvolume::sync(&live)?;
     let changed_in = Some(subvolume::changed_in(&live)?);

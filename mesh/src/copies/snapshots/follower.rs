@@ -1,0 +1,58 @@
+//! The thread that lets the size of an image follow the free space of its disk. The thread of the store cannot do that: one
+//! capture may take minutes.
+
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use hedgerow_replication::btrfs::Image;
+
+/// Other programs must not use up within this time what an image leaves free on its disk.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// An attempt that fails can have moved much data.
+const AFTER_FAILURE: Duration = Duration::from_secs(2);
+
+/// The thread has ended when this is dropped, so the image can be unmounted.
+#[derive(Debug)]
+pub(super) struct Follower {
+    stop: SyncSender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Follower {
+    /// The image has its size when this returns. None: there is no thread, and the image keeps its size.
+    pub(super) fn start(image: Image) -> Option<Self> {
+        let (stop, stopped) = sync_channel(1);
+        let (running, is_sized) = sync_channel::<()>(0);
+        let follow = move || {
+            let mut works = follow(&image, true);
+            drop(running);
+            let pause = |works| if works { LOOK_AGAIN } else { AFTER_FAILURE };
+            while stopped.recv_timeout(pause(works)) == Err(RecvTimeoutError::Timeout) {
+                works = follow(&image, works);
+            }
+        };
+        let thread = thread::Builder::new().name("hedgerow-image".to_owned()).spawn(follow);
+        let thread =
+            thread.inspect_err(|error| tracing::warn!(%error, "a state folder cannot grow"));
+        let _ = is_sized.recv();
+        Some(Self { stop, thread: Some(thread.ok()?) })
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.stop.try_send(());
+        // A panic was printed.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Returns whether it has worked. Only the first failure in a row is logged.
+fn follow(image: &Image, has_worked: bool) -> bool {
+    let followed = image.follow_disk();
+    if let (Err(error), true) = (&followed, has_worked) {
+        tracing::warn!(%error, "a state folder may soon be full");
+    }
+    followed.is_ok()
+}
