@@ -40,7 +40,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Begin, CommitOutcome, Report};
 use hedgerow_core::parts::failover::active::Found;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::service::spec::{ServiceSpec, is_service_name};
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::trust::record::Name;
 use hedgerow_network::swarm::Swarm;
@@ -188,7 +188,8 @@ impl Workloads {
     fn go_on(&self, found: process::Found) {
         match found {
             process::Found::Running(mut handle) => {
-                let Ok(what) = instance::Instance::load(handle.files()) else {
+                let what = instance::Instance::load(handle.files()).ok();
+                let Some(what) = what.filter(|what| is_service_name(&what.service)) else {
                     tracing::warn!(
                         "a shim without a readable instance file: it ends with its lease"
                     );

@@ -39,6 +39,7 @@ pub type Word = Text<512>;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ServiceSpec {
     /// The name of the service, unique in the mesh.
+    #[serde(deserialize_with = "service_name")]
     pub name: Name,
     /// The program and its arguments. `${PORT_NAME}` stands for the port of that name.
     pub command: List<Word, COMMAND_WORDS_MAX>,
