@@ -10,7 +10,7 @@ use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
 
 use super::run::{IMAGES_WAIT, STEADY_LOOKS};
-use super::{Error, Orders, Result, ServiceFile, Started, containers};
+use super::{Error, Orders, Progress, Result, ServiceFile, Started, containers};
 use crate::notes::everywhere::EverywhereAction;
 
 /// After this time, a service that has not appeared does not fit this board.
@@ -32,6 +32,11 @@ impl Orders {
 }
 
 pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Started> {
+    if let Some(what) = readable_parts(&spec) {
+        orders.report(Progress::Warning(&format!(
+            "with `everywhere = true`, {what} unencrypted to every member, whatever `place` says: put no password there"
+        )));
+    }
     if let Some(mut all) = spec.containers() {
         // Every member reads this order. The boards get a private image from each other.
         all.logins.clear();
@@ -50,7 +55,7 @@ pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Starte
         looks >= STEADY_LOOKS || it.failing
     });
     match settled.await?.0 {
-        Some(it) if it.current => Ok(Started::Running(Box::new(it))),
+        Some(it) if it.current && !it.failing => Ok(Started::Running(Box::new(it))),
         other => {
             let message = format!(
                 "the order for {name} was accepted, but it does not run here: {}",
@@ -58,6 +63,18 @@ pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Starte
             );
             Err(Error::NotRunning { message, instance: None })
         }
+    }
+}
+
+/// The parts of the order in which people write passwords, with a verb. None: it has none of them.
+fn readable_parts(spec: &ServiceSpec) -> Option<&'static str> {
+    let containers = spec.containers().unwrap_or_default().containers;
+    let has_env = !spec.env.is_empty() || containers.iter().any(|it| !it.env.is_empty());
+    let has_arguments = spec.command.len() > 1 || containers.iter().any(|it| it.command.is_some());
+    match (has_env, has_arguments) {
+        (true, _) => Some("`env` and the command go"),
+        (false, true) => Some("the command goes"),
+        (false, false) => None,
     }
 }
 
