@@ -1,4 +1,7 @@
 //! The life of one container: it waits for the containers that come first, runs, is checked, and is started again.
+//!
+//! A container fails alone: it is started again after longer and longer pauses, and the others run on. It ends the service only
+//! if that cannot do without it. Then the board starts all containers again, or another board does.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -8,26 +11,28 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hedgerow_core::service::containers::{ENDS_WITHIN, RestartContainer, Until, is_awaited};
+use hedgerow_core::service::containers::{RestartContainer, Until, is_awaited};
 use serde::{Deserialize, Serialize};
 use tokio::process::Child;
 use tokio::sync::{RwLock, watch};
 use tokio::time::{sleep, timeout};
 
-use super::error::HealthError;
+use super::error::{HealthError, RuncError};
+use super::failures::Failures;
 use super::news::{Failure, News};
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
 
-/// The pauses before a container is started again, milliseconds. They leave a database the time to come up. One more end
-/// within [`ENDS_WITHIN`] ends the service. Then its board starts it again, or another one.
-const PAUSES_MS: [u64; 6] = [500, 1_000, 2_000, 4_000, 8_000, 8_000];
 /// A single container that fails within this time at its first start cannot run.
 const AT_ONCE: Duration = Duration::from_secs(1);
 /// A container is checked at least this often until it passes: other containers may wait for that.
 const FIRST_EVERY: Duration = Duration::from_secs(1);
 /// The operator learns after this time that a container has not passed its first check.
 const LATE_AFTER: Duration = Duration::from_secs(5);
+/// The exit code of a container that cannot be started, as with docker.
+const NOT_STARTED: u8 = 127;
+/// The most characters of a reason for a failure. The news about all containers have one limit together.
+const WHY_CHARS_MAX: usize = 200;
 
 /// What a container is doing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug, Serialize, Deserialize)]
@@ -53,6 +58,8 @@ pub(super) struct Group {
     service: PathBuf,
     pub(super) plan: Plan,
     pub(super) states: watch::Sender<States>,
+    /// The containers that keep failing or have failed for good, with a sentence for users.
+    pub(super) failing: watch::Sender<BTreeMap<String, String>>,
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
     pub(super) starts: RwLock<()>,
     stopping: watch::Sender<bool>,
@@ -65,7 +72,8 @@ impl Group {
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        Self { service: service.to_owned(), plan, states, starts: RwLock::default(), stopping }
+        let (failing, starts) = Default::default();
+        Self { service: service.to_owned(), plan, states, failing, starts, stopping }
     }
 
     /// The containers that run.
@@ -76,6 +84,31 @@ impl Group {
 
     pub(super) fn has_several(&self) -> bool {
         self.plan.containers.len() > 1
+    }
+
+    /// The sentences about all containers that fail.
+    pub(super) fn failing_text(&self) -> String {
+        self.failing.borrow().values().map(String::as_str).collect::<Vec<_>>().join("; ")
+    }
+
+    /// The result of the service when all containers have ended.
+    pub(super) fn last_words(&self) -> Result<(), Failure> {
+        let failing = self.failing_text();
+        let is_fine = failing.is_empty() || *self.stopping.borrow();
+        if is_fine { Ok(()) } else { Err(Failure::Ended(failing)) }
+    }
+
+    /// The containers that start after this one.
+    fn dependents(&self, name: &str) -> impl Iterator<Item = &str> {
+        let all = self.plan.containers.iter().map(|planned| &planned.container);
+        all.filter(move |it| it.after.iter().any(|first| first.container == name))
+            .map(|it| &*it.name)
+    }
+
+    /// Whether a container runs that does not keep failing.
+    fn one_works(&self) -> bool {
+        let failing = self.failing.borrow();
+        self.states.borrow().iter().any(|(name, state)| state.runs() && !failing.contains_key(name))
     }
 
     /// Asks all containers to end, in the reverse order of their start.
@@ -104,7 +137,22 @@ pub(super) struct Container {
 enum End {
     Code(u8),
     Unhealthy { why: HealthError, has_passed: bool },
+    NotStarted(RuncError),
     Stopped,
+}
+
+impl End {
+    /// How it ended, for users.
+    fn text(&self) -> String {
+        let text = match self {
+            Self::Code(0) => "exit code 0, but its command must stay in the foreground".to_owned(),
+            Self::Code(code) => format!("exit code {code}"),
+            Self::Unhealthy { why, .. } => format!("it did not pass its health check: {why}"),
+            Self::NotStarted(why) => format!("it could not be started: {why}"),
+            Self::Stopped => "it was stopped".to_owned(),
+        };
+        text.chars().take(WHY_CHARS_MAX).collect()
+    }
 }
 
 impl Container {
@@ -115,52 +163,123 @@ impl Container {
     /// Runs the container until it is to run no more. `restored` is its runc if it runs already. An error ends the service.
     pub(super) async fn keep(self, mut restored: Option<Child>) -> Result<(), Failure> {
         match self.state() {
-            State::Ended(_) => return Ok(()),
+            State::Ended(code) => {
+                self.end_for_good(code, &End::Code(code));
+                return Ok(());
+            }
             State::Runs | State::Healthy => {}
             State::Waits => tokio::select! {
                 came = self.wait_for_others() => came?,
                 () = self.group.stopped() => return Ok(()),
             },
         }
-        let name = &self.runc.name;
-        let (mut ends, mut was_unhealthy) = (Vec::<Instant>::new(), false);
+        let (mut failures, mut was_unhealthy) = (Failures::default(), false);
         loop {
-            let runc = match restored.take() {
-                Some(runc) => runc,
-                None => self.start().await?,
-            };
-            let began = Instant::now();
-            let end = self.watch(runc).await;
+            let (end, worked) = self.run(restored.take(), failures.recovered_after()).await;
             self.set(State::Waits);
             let code = match &end {
                 End::Stopped => return Ok(()),
-                End::Unhealthy { why, has_passed: false } if was_unhealthy => {
-                    return Err(Failure::Unhealthy(format!("container {name}: {why}")));
-                }
+                End::Code(code) => *code,
+                End::NotStarted(_) => NOT_STARTED,
                 End::Unhealthy { .. } => 1,
-                End::Code(code) if self.starts_again(*code) => *code,
-                End::Code(code) => {
-                    self.set(State::Ended(*code));
-                    return Ok(());
-                }
             };
-            was_unhealthy = matches!(end, End::Unhealthy { .. });
-            let at_once = ends.is_empty() && !was_unhealthy && began.elapsed() < AT_ONCE;
-            ends.retain(|end| end.elapsed() < ENDS_WITHIN);
-            let pause = PAUSES_MS.get(ends.len()).filter(|_| !at_once || self.group.has_several());
-            let Some(pause) = pause else {
-                let hint = if code == 0 { ": its command must stay in the foreground" } else { "" };
-                return Err(Failure::Ended(format!(
-                    "container {name} ends with code {code}{hint}"
-                )));
-            };
-            eprintln!("hedgerow: container {name} has ended (code {code}), and is started again");
-            ends.push(Instant::now());
+            failures.count(worked, code != 0);
+            let is_unhealthy = matches!(end, End::Unhealthy { .. });
+            let starts_again = is_unhealthy || self.starts_again(code);
+            if starts_again || matches!(end, End::NotStarted(_)) {
+                self.judge(&end, worked, &failures, was_unhealthy)?;
+            }
+            if !starts_again {
+                self.end_for_good(code, &end);
+                return Ok(());
+            }
+            was_unhealthy = is_unhealthy;
+            let (name, how) = (&self.runc.name, end.text());
+            eprintln!("hedgerow: container {name} has ended ({how}), and is started again");
+            // One such run takes minutes.
+            let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
+            if failures.keeps_failing() || never_passed {
+                self.tell_failing(Some(format!("container {name} keeps failing ({how})")));
+            }
             tokio::select! {
-                () = sleep(Duration::from_millis(*pause)) => {}
+                () = sleep(failures.pause()) => {}
                 () = self.group.stopped() => return Ok(()),
             }
         }
+    }
+
+    /// Decides whether this end of the container is the end of the service.
+    fn judge(
+        &self,
+        end: &End,
+        worked: Duration,
+        failures: &Failures,
+        was_unhealthy: bool,
+    ) -> Result<(), Failure> {
+        let name = &self.runc.name;
+        let is_only = !self.group.has_several();
+        let is_needed = is_only || self.group.dependents(name).next().is_some();
+        let none_works = !self.group.one_works();
+        let gives_up = failures.is_hopeless() && (is_needed || none_works);
+        let at_once = is_only && failures.is_first() && worked < AT_ONCE;
+        match end {
+            End::NotStarted(why) if is_needed || gives_up => {
+                Err(Failure::NotStarted(format!("container {name}: {why}")))
+            }
+            End::Unhealthy { why, has_passed }
+                if none_works && (failures.is_hopeless() || (was_unhealthy && !has_passed)) =>
+            {
+                Err(Failure::Unhealthy(format!("container {name}: {why}")))
+            }
+            End::Code(code) if gives_up || at_once => {
+                let hint =
+                    if *code == 0 { ": its command must stay in the foreground" } else { "" };
+                Err(Failure::Ended(format!("container {name} ends with code {code}{hint}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// One run of the container: how it has ended, and for how long it has worked.
+    async fn run(&self, restored: Option<Child>, recovered_after: Duration) -> (End, Duration) {
+        let runc = match restored {
+            Some(runc) => runc,
+            None => match self.start().await {
+                Ok(runc) => runc,
+                Err(why) => return (End::NotStarted(why), Duration::ZERO),
+            },
+        };
+        let began = Instant::now();
+        let recovers = async {
+            sleep(recovered_after).await;
+            self.group.wait_for(&self.runc.name, |state| state == State::Healthy).await;
+            self.tell_failing(None);
+            pending().await
+        };
+        let end = tokio::select! {
+            end = self.watch(runc) => end,
+            never = recovers => never,
+        };
+        match end {
+            End::Unhealthy { has_passed: false, .. } => (end, Duration::ZERO),
+            _ => (end, began.elapsed()),
+        }
+    }
+
+    fn end_for_good(&self, code: u8, end: &End) {
+        let (name, how) = (&self.runc.name, end.text());
+        let text = format!("container {name} has failed ({how}), and has `restart: \"no\"`");
+        self.tell_failing((code != 0).then_some(text));
+        self.set(State::Ended(code));
+    }
+
+    /// None: the container does not fail.
+    fn tell_failing(&self, text: Option<String>) {
+        let name = &self.runc.name;
+        self.group.failing.send_if_modified(|failing| match text {
+            Some(text) => failing.insert(name.clone(), text.clone()) != Some(text),
+            None => failing.remove(name).is_some(),
+        });
     }
 
     fn starts_again(&self, code: u8) -> bool {
@@ -188,11 +307,9 @@ impl Container {
         Ok(())
     }
 
-    async fn start(&self) -> Result<Child, Failure> {
+    async fn start(&self) -> Result<Child, RuncError> {
         let _no_checkpoint = self.group.starts.read().await;
-        let started = self.runc.start(None, self.group.has_several()).await;
-        let failed = |why| Failure::NotStarted(format!("container {}: {why}", self.runc.name));
-        started.map_err(failed).inspect(|_| self.set(State::Runs))
+        self.runc.start(None, self.group.has_several()).await.inspect(|_| self.set(State::Runs))
     }
 
     /// Returns when the container has ended.
@@ -221,10 +338,8 @@ impl Container {
     /// Returns when the service stops, and no container needs this one.
     async fn turn_to_stop(&self) {
         self.group.stopped().await;
-        for Planned { container: other, .. } in &self.group.plan.containers {
-            if other.after.iter().any(|first| first.container == self.runc.name) {
-                self.group.wait_for(&other.name, |state| !state.runs()).await;
-            }
+        for other in self.group.dependents(&self.runc.name) {
+            self.group.wait_for(other, |state| !state.runs()).await;
         }
     }
 

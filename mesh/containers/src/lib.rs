@@ -16,6 +16,7 @@ mod cgroup;
 pub mod check;
 mod container;
 mod error;
+mod failures;
 pub mod memory;
 mod names;
 mod network;

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use hedgerow_core::service::order::Condition;
 use serde::{Deserialize, Serialize};
 
 use super::plan::FOLDER;
@@ -11,6 +12,8 @@ use super::plan::FOLDER;
 const ADDRESS: &str = "address";
 const WORKS: &str = "works";
 const LATE: &str = "late";
+const STARTING: &str = "starting";
+const FAILING: &str = "failing";
 const FAILURE: &str = "failure.json";
 
 /// Why the supervisor has ended the service. The texts are for users.
@@ -22,10 +25,10 @@ pub enum Failure {
     /// A container could not continue with its memory. Another state may work.
     #[error("{0}")]
     NotRestored(String),
-    /// A container ends again and again.
+    /// A container ends again and again, and the service cannot do without it.
     #[error("{0}")]
     Ended(String),
-    /// A container fails its health check, also after a restart.
+    /// A container fails its health check, also after a restart, and no other one works.
     #[error("{0}")]
     Unhealthy(String),
 }
@@ -50,6 +53,13 @@ impl News {
         self.0.join(WORKS).exists()
     }
 
+    /// Whether the containers still start, and which of them fail.
+    pub fn condition(&self) -> Condition {
+        // In this order: a start that ends with a failure must not look like a good one.
+        let is_starting = self.0.join(STARTING).exists();
+        Condition::new(is_starting, &fs::read_to_string(self.0.join(FAILING)).unwrap_or_default())
+    }
+
     /// The containers that need long for their first health check, for users.
     pub fn late(&self) -> Vec<String> {
         let files = fs::read_dir(self.0.join(LATE)).into_iter().flatten().flatten();
@@ -63,6 +73,21 @@ impl News {
 
     pub(super) fn tell_address(&self, ip: Ipv4Addr) {
         let _ = fs::write(self.0.join(ADDRESS), ip.to_string());
+    }
+
+    /// The agent says this, and the supervisor takes it back: that also works on a full disk.
+    pub(super) fn tell_starting(&self, is_starting: bool) {
+        let path = self.0.join(STARTING);
+        let _ = if is_starting { fs::write(path, "") } else { fs::remove_file(path) };
+    }
+
+    /// Empty: no container fails.
+    pub(super) fn tell_failing(&self, text: &str) {
+        let (path, next) = (self.0.join(FAILING), self.0.join(FAILING).with_extension("next"));
+        let _ = match text {
+            "" => fs::remove_file(path),
+            _ => fs::write(&next, text).and_then(|()| fs::rename(next, path)),
+        };
     }
 
     pub(super) fn tell_works(&self, works: bool) {

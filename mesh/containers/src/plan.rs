@@ -10,6 +10,7 @@ use hedgerow_core::service::containers::{Container, ContainerHealth};
 pub use hedgerow_shim::view::CONTAINERS as FOLDER;
 use serde::{Deserialize, Serialize};
 
+use super::news::News;
 use super::runc::Runc;
 const FILE: &str = "plan.json";
 
@@ -83,6 +84,7 @@ impl Plan {
             fs::remove_dir_all(&folder)?;
         }
         fs::create_dir(&folder)?;
+        News::of(service).tell_starting(true);
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
     }
 

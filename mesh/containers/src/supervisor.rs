@@ -1,12 +1,15 @@
 //! The first process of a service with containers. It prepares them, runs them, and ends when the service has ended.
 
 use std::path::Path;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::fs::Mode;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
 
 use super::cgroup::Parent;
 use super::container::{Container, Group, State};
@@ -16,6 +19,13 @@ use super::plan::Plan;
 use super::ports::Ports;
 use super::setup::Setup;
 use super::{network, root, texts};
+
+/// A start is over when no container has started or ended for this time.
+const QUIET: Duration = Duration::from_secs(3);
+/// The time instead while a container waits for another one, or for its next start.
+const QUIET_WHILE_WAITING: Duration = Duration::from_secs(15);
+/// A start is over after this time in any case.
+const START_MAX: Duration = Duration::from_secs(60);
 
 /// `shim-containers FOLDER`: runs the containers of the service in that folder.
 pub fn main(service: &Path) -> ExitCode {
@@ -39,7 +49,7 @@ pub fn main(service: &Path) -> ExitCode {
 
 async fn supervise(service: &Path) -> Result<(), Failure> {
     let cannot = |what: &str, error| Failure::NotStarted(format!("cannot {what}: {error}"));
-    let mut stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
+    let stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
     let plan = Plan::load(service).map_err(not_started)?;
     let ips = network::free_addresses(&plan.service, plan.containers.len());
     let ips = ips.map_err(not_started)?;
@@ -76,13 +86,25 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     if let Some(memory) = memory {
         tokio::spawn(memory.serve(group.clone()));
     }
-    let (mut states, mut result) = (group.states.subscribe(), Ok(()));
+    watch(&group, running, stop, &news).await
+}
+
+/// Tells the agent how the containers do, until all have ended.
+async fn watch(
+    group: &Group,
+    mut running: JoinSet<Result<(), Failure>>,
+    mut stop: Signal,
+    news: &News,
+) -> Result<(), Failure> {
+    let (mut states, mut failing) = (group.states.subscribe(), group.failing.subscribe());
+    let mut start = pin!(timeout(START_MAX, come_to_rest(group)));
+    let (mut is_starting, mut result) = (true, Ok(()));
     loop {
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
         news.tell_works(states.borrow_and_update().values().all(works));
         tokio::select! {
             ended = running.join_next() => match ended {
-                None => return result,
+                None => return result.and(group.last_words()),
                 // The others cannot do without it.
                 Some(Ok(Err(failure))) => {
                     result = result.and(Err(failure));
@@ -91,7 +113,25 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
                 Some(_) => {}
             },
             _ = states.changed() => {}
+            _ = failing.changed() => news.tell_failing(&group.failing_text()),
+            _ = &mut start, if is_starting => {
+                is_starting = false;
+                news.tell_failing(&group.failing_text());
+                news.tell_starting(false);
+            }
             _ = stop.recv() => group.stop(),
+        }
+    }
+}
+
+/// Returns when no container has started or ended for a while.
+async fn come_to_rest(group: &Group) {
+    let mut states = group.states.subscribe();
+    loop {
+        let waits = states.borrow_and_update().values().any(|state| *state == State::Waits);
+        let quiet = if waits { QUIET_WHILE_WAITING } else { QUIET };
+        if timeout(quiet, states.changed()).await.is_err() {
+            return;
         }
     }
 }

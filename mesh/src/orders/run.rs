@@ -19,6 +19,8 @@ const RUN_WAIT: Duration = Duration::from_secs(5);
 const GRACE_WAIT: Duration = Duration::from_secs(60);
 /// The same for a service whose images may have to be fetched.
 pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
+/// How long `run` lets a container fail. It may need another one that is not up yet.
+const CONTAINER_WAIT: Duration = Duration::from_secs(10);
 /// How many checks in a row must find the service running.
 pub(super) const STEADY_LOOKS: u32 = 10;
 
@@ -147,18 +149,32 @@ impl Orders {
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
         trial::order(self, spec).await?;
         drop(preparing);
-        let (begun, mut looks) = (Instant::now(), 0);
+        let (begun, mut looks, mut fails_since) = (Instant::now(), 0, None);
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
         let instance = self.wait(&name, longest, |it| {
             self.report(Progress::Instance(it));
-            let runs = it.state == "running" && it.current && it.spec.is_none_or(|it| it == digest);
+            let is_ordered = it.spec.is_none_or(|it| it == digest);
+            let runs = it.state == "running" && it.current && is_ordered;
             let runs = runs && !(is_checked && it.endpoints.is_empty());
             // A service that ends at once does not count as running.
-            looks = if runs { looks + 1 } else { 0 };
-            looks >= STEADY_LOOKS || it.failing && begun.elapsed() > RUN_WAIT
+            looks = if runs && !it.failing { looks + 1 } else { 0 };
+            let has_failed = it.failing
+                && match it.state {
+                    "running" => {
+                        is_ordered
+                            && fails_since.get_or_insert_with(Instant::now).elapsed()
+                                > CONTAINER_WAIT
+                    }
+                    _ => begun.elapsed() > RUN_WAIT,
+                };
+            looks >= STEADY_LOOKS || has_failed
         });
         match instance.await? {
             (Some(instance), true) if !instance.failing => Ok(Started::Running(Box::new(instance))),
+            (Some(instance), true) if instance.state == "running" => {
+                let message = format!("{name} runs, but not as ordered: {}", instance.why);
+                Err(Error::NotRunning { message, instance: Some(Box::new(instance)) })
+            }
             (Some(instance), _) => {
                 let message = format!(
                     "the order for {name} was accepted, but the service does not run as ordered after {} s; \

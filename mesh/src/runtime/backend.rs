@@ -5,7 +5,7 @@
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
@@ -28,6 +28,8 @@ use crate::runtime::hosts::Hosts;
 
 /// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
 pub(super) const STEADY: Duration = Duration::from_secs(2);
+/// There, a part may keep failing for this time: it may wait for a database.
+const FAILING_MAX: Duration = Duration::from_secs(20);
 
 /// One way to run services. Each call has a thread of its own, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
@@ -48,6 +50,24 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// Whether all parts of the service in this folder work, beyond the fact that it has `Started`.
     fn works(&self, _folder: &Path) -> bool {
         true
+    }
+
+    /// The parts of the service in this folder that keep failing while the others run, for users.
+    fn failing(&self, _folder: &Path) -> Option<String> {
+        None
+    }
+}
+
+/// Finds out when a part of a service has failed for so long that its trial or its drill has failed, too.
+#[derive(Default)]
+pub(super) struct Patience(Option<Instant>);
+
+impl Patience {
+    /// Call it again and again. Returns what fails when the patience is over.
+    pub(super) fn look(&mut self, backend: &dyn Backend, folder: &Path) -> Option<String> {
+        let failing = backend.failing(folder);
+        self.0 = failing.as_ref().map(|_| self.0.unwrap_or_else(Instant::now));
+        failing.filter(|_| self.0.is_some_and(|since| since.elapsed() > FAILING_MAX))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The runtime of services that are containers. Its program under the shim is the supervisor ([`hedgerow_containers`]).
 
+mod condition;
 mod fallback;
 pub(super) mod images;
 pub(super) mod left;
@@ -58,6 +59,7 @@ impl Backend for Oci {
         let what = self.shims.describe(job, run, plan()?)?;
         loop {
             fallback::note_start(&job.folder, run);
+            condition::report(thread, &News::of(&job.folder));
             let Some(handle) = self.shims.start(thread, (job, run), &what, None)? else {
                 return Ok(Exit::Stopped);
             };
@@ -91,7 +93,8 @@ impl Backend for Oci {
         };
         let watched =
             Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
-        let exit = thread.watch(handle, watched, &self.shims.tasks);
+        let watch = || thread.watch(handle, watched, &self.shims.tasks);
+        let exit = condition::report_during(thread, &News::of(&what.folder), watch);
         fallback::note_end(&what.folder, &exit);
         plan.remove_secrets(&what.folder);
         match (exit, News::of(&what.folder).failure()) {
@@ -102,6 +105,10 @@ impl Backend for Oci {
 
     fn works(&self, folder: &Path) -> bool {
         News::of(folder).works()
+    }
+
+    fn failing(&self, folder: &Path) -> Option<String> {
+        Some(News::of(folder).condition().failing.to_string()).filter(|it| !it.is_empty())
     }
 }
 

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
 use hedgerow_core::interface::views::NO_EPOCH;
-use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_network::swarm::Swarm;
@@ -76,6 +76,8 @@ struct Seen {
     /// The wanted version, if it has ended, and how.
     ended: Option<(Digest16, String)>,
     wanted: Digest16,
+    /// How the containers of the wanted version do.
+    containers: Condition,
 }
 
 #[derive(Clone, Default)]
@@ -170,8 +172,12 @@ impl Everywhere {
 
     /// The instances on this board, for `ps`.
     pub(crate) fn instances(&self) -> impl Iterator<Item = InstanceView> {
-        self.all().into_iter().map(|(Wanted { spec, digest, .. }, Seen { serving, ended, .. })| {
-            let current = serving.as_ref().is_some_and(|it| it.0 == digest);
+        self.all().into_iter().map(|(Wanted { spec, digest, .. }, seen)| {
+            let Seen { serving, ended, containers, .. } = seen;
+            let current =
+                serving.as_ref().is_some_and(|it| it.0 == digest) && !containers.is_starting;
+            let failing = Some(containers.failing.to_string()).filter(|it| !it.is_empty());
+            let failing = failing.or(ended.filter(|_| !current).map(|(_, why)| why));
             let ports = serving.iter().flat_map(|(_, ports)| ports.iter());
             InstanceView {
                 instance: spec.name.to_string(),
@@ -182,8 +188,8 @@ impl Everywhere {
                 endpoints: ports.map(|(name, port)| format!("{name}=127.0.0.1:{port}")).collect(),
                 spec: Some(spec.digest()),
                 current,
-                failing: ended.is_some() && !current,
-                why: ended.filter(|_| !current).map(|(_, why)| why).unwrap_or_default(),
+                failing: failing.is_some(),
+                why: failing.unwrap_or_default(),
                 about: spec.later.about.to_string(),
                 published: spec
                     .later

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use super::backend::{Backend, Job, STEADY};
+use super::backend::{Backend, Job, Patience, STEADY};
 use super::worker::Thread;
 use super::workers::{Order, Workers};
 
@@ -34,13 +34,15 @@ impl Gate {
         let task = tasks.spawn(async move {
             let Ok(started) = started.await else { return };
             let (began, mut since) = (Instant::now(), Instant::now());
+            let mut patience = Patience::default();
             while since.elapsed() < STEADY {
                 sleep(LOOK_AGAIN).await;
                 if !backend.works(&folder) {
                     since = Instant::now();
                 }
-                if since - began > longest {
-                    let why = format!("its containers did not all work within {longest:?}");
+                let late = (since - began > longest)
+                    .then(|| format!("its containers did not all work within {longest:?}"));
+                if let Some(why) = patience.look(&*backend, &folder).or(late) {
                     workers.tell(&instance, Order::Unhealthy(why));
                     return;
                 }

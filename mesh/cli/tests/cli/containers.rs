@@ -1,5 +1,6 @@
 //! Services made of containers: they run as their compose file says, and survive the death of their board.
 
+mod failing;
 mod settings;
 mod supervisor;
 

@@ -224,6 +224,15 @@ pub enum ServiceReason {
     Remembered,
     /// Its board has not started it yet.
     Starting,
+    /// It runs, but some of its containers fail.
+    ContainersFail {
+        /// Which ones, and how, as its board says it.
+        failing: String,
+        /// The service, and its board.
+        logs: (String, String),
+        /// What else is wrong with the service.
+        also: Option<Box<Self>>,
+    },
     /// It runs, but its state cannot be copied.
     NotCopied {
         /// Its board.

@@ -6,6 +6,7 @@ use crate::base::bounded::List;
 use crate::base::id::{Digest16, Epoch};
 use crate::service::drill::Drill;
 use crate::service::exit::{Exit, plain};
+use crate::service::order::Condition;
 use crate::service::spec::PORTS_MAX;
 use crate::state::specs::SpecHash;
 use crate::trust::record::Name;
@@ -73,6 +74,13 @@ pub enum Report {
     WithoutData {
         /// The epoch that it runs under.
         epoch: Epoch,
+    },
+    /// How the containers of the instance do. The report may come before `Started`, and may be repeated.
+    Containers {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// Their condition.
+        condition: Condition,
     },
 }
 

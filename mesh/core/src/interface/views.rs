@@ -165,7 +165,7 @@ pub struct InstanceView<W = String> {
     /// The digest of its specification. None if this node does not know the order with the specification.
     #[serde(default)]
     pub spec: Option<Digest16>,
-    /// Whether the running process was started with the present specification.
+    /// Whether the running process was started with the present specification. With containers, their start must be over, too.
     #[serde(default)]
     pub current: bool,
     /// Why it is not both running and protected, and what to do next.
@@ -173,7 +173,7 @@ pub struct InstanceView<W = String> {
     /// The purpose of the service, from its service file. Empty if the file names none.
     #[serde(default)]
     pub about: String,
-    /// Whether it has ended or could not be started, and is started again.
+    /// Whether it has ended or could not be started, and is started again. Or it runs, and one of its containers fails.
     #[serde(default)]
     pub failing: bool,
     /// The ports on which every board answers, `name=port`.

@@ -111,6 +111,10 @@ impl Node {
         let fault = there
             .filter(|serving| serving.runs)
             .map(|serving| serving.later.reach.fault.to_string());
+        let current = serving.filter(|serving| serving.runs && serving.spec == row.spec);
+        let containers = current.map(|serving| &serving.later.containers);
+        let failing = containers.map(|it| &*it.failing);
+        let failing = failing.filter(|it| state == Phase::Running && !it.is_empty());
         InstanceView {
             instance: instance.to_string(),
             state: state.name(),
@@ -130,16 +134,18 @@ impl Node {
                 .and_then(Source::confirmed_at)
                 .map(|at| now.since(at).as_millis() as u64),
             spec: self.specs.get(&row.spec).map(ServiceSpec::digest),
-            current: serving.is_some_and(|serving| serving.runs && serving.spec == row.spec),
-            why: self.instance_why(now, row, state, here, serving),
+            current: containers.is_some_and(|it| !it.is_starting),
+            why: self.with_failing(row, failing, self.instance_why(now, row, state, here, serving)),
             about: self
                 .specs
                 .get(&row.spec)
                 .map(|spec| spec.later.about.to_string())
                 .unwrap_or_default(),
             // The end of the run with the former specification is no failure of the present one.
-            failing: state == Phase::Starting
-                && there.is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
+            failing: failing.is_some()
+                || state == Phase::Starting
+                    && there
+                        .is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
             published: reach
                 .published
                 .iter()
@@ -152,6 +158,14 @@ impl Node {
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
         }
+    }
+
+    /// Puts the containers that fail before another reason. They may fail for months, and must not hide it.
+    fn with_failing(&self, row: &Row, failing: Option<&str>, other: Reason) -> Reason {
+        let Some(failing) = failing.map(str::to_owned) else { return other };
+        let also = if let Reason::Service(also) = other { Some(Box::new(also)) } else { None };
+        let logs = (row.service.to_string(), self.name_of(&row.active));
+        ServiceReason::ContainersFail { failing, logs, also }.into()
     }
 
     /// Whether the standby could take over: it is up, and it has a state and the program.

@@ -21,7 +21,7 @@ pub const CONTAINERS_MAX: usize = 16;
 pub const COMMAND: &str = "@containers";
 /// The state folder of a service with containers. It has one folder for each volume.
 pub const VOLUMES: &str = "volumes";
-/// A container that ends again and again within this time ends its service.
+/// About the longest time that a container which ends again and again needs to end its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,
 /// so authors do not allow for a database that sets itself up on a slow board.
@@ -259,7 +259,7 @@ pub enum Until {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartContainer {
-    /// The service ends, and is started again as its specification says.
+    /// It is started again.
     #[default]
     Always,
     /// The same, unless the container has ended without an error.

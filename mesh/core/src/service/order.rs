@@ -28,6 +28,9 @@ pub const SERVING_WHY_BYTES_MAX: usize = 256;
 /// The longest explanation of why addresses do not lead to a service, bytes.
 pub const ADDRESS_FAULT_BYTES_MAX: usize = 1024;
 
+/// The longest explanation of which containers fail, bytes.
+pub const FAILING_BYTES_MAX: usize = 1536;
+
 /// How many boards one order may name as gone for good.
 pub const DEAD_MAX: usize = 16;
 
@@ -318,6 +321,31 @@ pub struct ServingLater {
     pub update: Option<Update>,
     /// Whether the containers have no volume to write to, so that any board can start them.
     pub without_data: bool,
+    /// How its containers do. Wire version 4 added it, and it is written only if there is something to tell.
+    #[serde(default, skip_serializing_if = "Condition::is_fine")]
+    pub containers: Condition,
+}
+
+/// How the containers of a running service do.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Condition {
+    /// Whether they still start, so that it is too early to say that they run.
+    pub is_starting: bool,
+    /// The containers that keep failing, each with its last exit, for people. Empty: none does.
+    pub failing: Text<FAILING_BYTES_MAX>,
+}
+
+impl Condition {
+    /// A text that is too long is cut.
+    pub fn new(is_starting: bool, failing: &str) -> Self {
+        Self { is_starting, failing: Text::capped(failing) }
+    }
+
+    /// Whether there is nothing to tell.
+    pub fn is_fine(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// An update by a planned move that has not succeeded.
@@ -484,5 +512,14 @@ mod tests {
         for service in ["", ".", "..", "../kv", "/etc", "a/b", "-kv", "KV", "a\0", "a\n"] {
             assert!(read(service).is_err(), "{service:?}");
         }
+    }
+
+    #[test]
+    fn the_name_in_a_specification_cannot_lead_out_of_the_data_folder() {
+        let read = |name: &str| {
+            let spec = ServiceSpec { name: Text::capped(name), ..samples::spec() };
+            codec::decode::<ServiceSpec>(&codec::encode(&spec).unwrap())
+        };
+        assert!(read("kv").is_ok() && read("../kv").is_err());
     }
 }

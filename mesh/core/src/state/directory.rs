@@ -376,6 +376,7 @@ mod tests {
                 without_data: false,
                 drill: None,
                 update: None,
+                containers: Default::default(),
                 reach: Reach {
                     published: List::capped([Publish {
                         name: "http".try_into().unwrap(),

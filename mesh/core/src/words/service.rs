@@ -77,6 +77,10 @@ impl Explain for ServiceReason {
                 "since this board started, no master has told it what runs: this is what it remembers",
             ),
             Self::Starting => f.write_str("its board is starting it"),
+            Self::ContainersFail { failing, logs: (service, active), also } => {
+                write!(f, "{failing}; `{hedgerow} logs {service}` on {active} shows the output")?;
+                also.iter().try_for_each(|also| write!(f, "; {}", also.in_terms(terms)))
+            }
             Self::NotCopied { active, why } => write!(
                 f,
                 "{active} cannot copy its state, so what the service writes now would be lost with \

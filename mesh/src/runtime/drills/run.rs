@@ -21,7 +21,7 @@ use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::sandbox::Room;
 use crate::board::facts::memory_bytes;
-use crate::runtime::backend::{Backend, Backends, Job, Run, STEADY};
+use crate::runtime::backend::{Backend, Backends, Job, Patience, Run, STEADY};
 use crate::runtime::error::StartError;
 
 /// The copy outlives a dead agent by this time at most.
@@ -109,6 +109,7 @@ impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
         let instance = &self.job.instance;
         let (mut started, mut since) = (false, None);
+        let mut patience = Patience::default();
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
             if memory_bytes("MemAvailable") < reserve {
@@ -124,6 +125,9 @@ impl Drill<'_> {
                         .tell(instance, Order::Commit { ticket, outcome: CommitOutcome::Ok(0) });
                 }
                 _ => {}
+            }
+            if let Some(why) = patience.look(self.backend, &self.job.folder) {
+                return Err(DrillError::Ended(Exit::Error { why }));
             }
             let works = started && self.backend.works(&self.job.folder);
             since = works.then(|| since.unwrap_or_else(Instant::now));

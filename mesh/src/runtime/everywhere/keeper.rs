@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::Report;
-use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::plain::clean;
 use hedgerow_network::swarm::Swarm;
@@ -52,6 +52,7 @@ struct Running {
     ports: Option<Ports>,
     /// The ports with which an earlier agent has started it.
     found: Option<Ports>,
+    containers: Condition,
     stop_at: Option<Instant>,
     is_stopping: bool,
 }
@@ -107,6 +108,9 @@ impl Keeper {
             }
             Report::Started { ports, .. } => {
                 drop(self.running.entry(instance).and_modify(|it| it.ports = Some(ports)))
+            }
+            Report::Containers { condition, .. } => {
+                drop(self.running.entry(instance).and_modify(|it| it.containers = condition))
             }
             Report::Ended { exit, .. } => {
                 let Some(Running { digest: Some(digest), is_stopping: false, .. }) =
@@ -202,7 +206,9 @@ impl Keeper {
             .of(&wanted.spec.name)
             .filter(|it| !it.is_stopping)
             .filter_map(|it| it.digest.zip(it.ports.clone()));
+        let running = self.of(&wanted.spec.name).find(|it| it.digest == Some(wanted.digest));
         Seen {
+            containers: running.map(|it| it.containers.clone()).unwrap_or_default(),
             serving: serving.max_by_key(|(digest, _)| *digest == wanted.digest),
             ended: self.ended.get(&wanted.spec.name).map(|it| (it.digest, it.why.clone())),
             wanted: wanted.digest,

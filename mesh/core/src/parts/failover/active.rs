@@ -369,6 +369,7 @@ impl Failover {
             | Report::Missing { epoch, .. }
             | Report::Address { epoch, .. }
             | Report::WithoutData { epoch }
+            | Report::Containers { epoch, .. }
                 if self.is_of_another_epoch(instance, epoch) => {}
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
             Report::Started { ports, .. } => self.on_started(ctx, instance, Some(&ports)),
@@ -393,6 +394,7 @@ impl Failover {
                 self.on_checked(ctx, instance, order, result);
             }
             Report::WithoutData { .. } => self.on_without_data(ctx, instance),
+            Report::Containers { condition, .. } => self.on_containers(ctx, instance, condition),
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
             // The `copies` part answers commits.
             Report::Commit { .. } => {}
@@ -476,6 +478,7 @@ impl Failover {
         assignment.has_settled |= served && ctx.now.since(assignment.runs_since) >= SETTLED_AFTER;
         let why = exit.to_string();
         assignment.address_fault.clear();
+        assignment.containers = Default::default();
         assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
         if !stopping && exit != Exit::Fenced {

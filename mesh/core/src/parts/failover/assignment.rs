@@ -12,7 +12,7 @@ use crate::interface::io::Exit;
 use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
-use crate::service::order::Instance;
+use crate::service::order::{Condition, Instance};
 use crate::service::spec::Restart;
 use crate::state::holdings::Holdings;
 use crate::state::noted::Noted;
@@ -43,6 +43,8 @@ pub struct Assignment {
     pub last_exit: Option<Exit>,
     /// Why a floating address does not lead to the instance. Empty: it does.
     pub(super) address_fault: String,
+    /// How the containers of the present run do.
+    pub(super) containers: Condition,
     /// The further time that the running instance gets to end by itself.
     pub(super) stop_grace: Duration,
     /// How often the instance was started in this epoch.
@@ -134,6 +136,7 @@ impl Assignment {
             run: Run::Idle,
             last_exit: None,
             address_fault: String::new(),
+            containers: Condition::default(),
             stop_grace: Duration::ZERO,
             starts: 0,
             run_epoch: Epoch::default(),

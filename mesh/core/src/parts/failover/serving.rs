@@ -11,7 +11,7 @@ use crate::base::signed::Signed;
 use crate::parts::call_context::CallContext;
 use crate::service::drill::Drill;
 use crate::service::exit::Exit;
-use crate::service::order::{Endpoint, Instance, Reach, Serving, ServingLater};
+use crate::service::order::{Condition, Endpoint, Instance, Reach, Serving, ServingLater};
 use crate::service::spec::PORTS_MAX;
 use crate::trust::record::Name;
 use crate::trust::ticket::host_in;
@@ -32,6 +32,20 @@ impl Failover {
         let fault = Text::capped(&why);
         assignment.address_fault = why;
         self.amend_serving(ctx, instance, |serving| serving.later.reach.fault = fault);
+    }
+
+    /// Tells all members how the containers of an instance that runs here do.
+    pub(super) fn on_containers(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        condition: Condition,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        assignment.containers = condition.clone();
+        if ctx.directory.serving(instance).is_some_and(|told| told.later.containers != condition) {
+            self.amend_serving(ctx, instance, |serving| serving.later.containers = condition);
+        }
     }
 
     /// As standby: tells the active about the last drill, unless all members know it. The runtime repeats its report.
@@ -119,6 +133,7 @@ impl Failover {
                 drill: None,
                 update: assignment.trial.told(),
                 without_data: assignment.without_data == Some(assignment.started_by),
+                containers: assignment.containers.clone(),
             },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {

@@ -1,0 +1,61 @@
+//! Counts the failures of one container: how long it pauses, and when it counts as failing.
+
+use std::time::Duration;
+
+/// The pauses before a container is started again, milliseconds. The first ones leave a database the time to come up.
+const PAUSES_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 8_000, 16_000, 30_000];
+/// After a run of this length, the pauses begin anew. Docker has the same time.
+const LONG_RUN: Duration = Duration::from_secs(10);
+/// After so many short runs in a row, another start on this board is unlikely to help.
+const SHORT_RUNS_MAX: usize = 7;
+/// After so many failures in a row, the operator is told.
+const TOLD_FROM: usize = 3;
+/// A run of this length ends a row of failures.
+const GOOD_RUN: Duration = Duration::from_secs(60);
+/// A container has recovered when it outlives its last run twice, and by this time.
+const RECOVERED_AFTER: Duration = Duration::from_secs(2);
+
+/// The recent failures of a container.
+#[derive(Default)]
+pub(super) struct Failures {
+    in_a_row: usize,
+    short_runs: usize,
+    last_run: Duration,
+}
+
+impl Failures {
+    /// Counts an end after which the container is started again. It has `worked` for this time. `is_error` is false for the
+    /// exit code 0: a job that ends well after a long run, and is repeated, does not fail.
+    pub(super) fn count(&mut self, worked: Duration, is_error: bool) {
+        let is_long = worked >= LONG_RUN;
+        self.short_runs = if is_long { 1 } else { self.short_runs.saturating_add(1) };
+        self.in_a_row = match worked >= GOOD_RUN || (is_long && !is_error) {
+            true => usize::from(is_error),
+            false => self.in_a_row.saturating_add(1),
+        };
+        self.last_run = worked;
+    }
+
+    /// Whether the container has ended only once.
+    pub(super) fn is_first(&self) -> bool {
+        self.short_runs == 1
+    }
+
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.in_a_row >= TOLD_FROM
+    }
+
+    pub(super) fn is_hopeless(&self) -> bool {
+        self.short_runs >= SHORT_RUNS_MAX
+    }
+
+    /// The pause before the next start.
+    pub(super) fn pause(&self) -> Duration {
+        Duration::from_millis(PAUSES_MS[self.short_runs.clamp(1, PAUSES_MS.len()) - 1])
+    }
+
+    /// How long the next run must last until the container does not count as failing.
+    pub(super) fn recovered_after(&self) -> Duration {
+        (self.last_run.saturating_mul(2).saturating_add(RECOVERED_AFTER)).min(GOOD_RUN)
+    }
+}

@@ -1,0 +1,57 @@
+//! Passes on to the node what the supervisor says about its containers. The node tells all members.
+
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use hedgerow_containers::news::News;
+use hedgerow_core::interface::io::Report;
+use hedgerow_core::service::order::Condition;
+
+use crate::runtime::worker::Thread;
+
+/// `run` waits for the news about a start.
+const LOOK_AGAIN_AT_START: Duration = Duration::from_millis(100);
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// A node that has just started drops a report until it knows the row of the service.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// Reports the present condition. Call it before a start, so that the service is never seen without one.
+pub(super) fn report(thread: &Thread, news: &News) {
+    thread.report(Report::Containers { epoch: thread.epoch, condition: news.condition() });
+}
+
+/// Reports each change of the condition while `watch` runs. No report follows the return.
+pub(super) fn report_during<T>(thread: &Thread, news: &News, watch: impl FnOnce() -> T) -> T {
+    let (instance, epoch, reports) = (&thread.instance, thread.epoch, &thread.reports);
+    let (running, ended) = sync_channel::<()>(0);
+    let follow = move || {
+        let mut told: Option<(Condition, Instant)> = None;
+        loop {
+            let condition = news.condition();
+            let pause = if condition.is_starting { LOOK_AGAIN_AT_START } else { LOOK_AGAIN };
+            let is_known = told.as_ref().is_some_and(|(told, at)| {
+                *told == condition && (condition.is_fine() || at.elapsed() < REPEAT_AFTER)
+            });
+            if !is_known {
+                told = Some((condition.clone(), Instant::now()));
+                // An error means that the driver is gone.
+                let _ = reports
+                    .blocking_send((instance.clone(), Report::Containers { epoch, condition }));
+            }
+            if ended.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    };
+    // The news are files, and the caller passes on the lease: it must not wait for a disk.
+    thread::scope(|scope| {
+        let name = "hedgerow-news".to_owned();
+        if let Err(error) = thread::Builder::new().name(name).spawn_scoped(scope, follow) {
+            tracing::warn!(%instance, %error, "cannot watch whether its containers fail");
+            thread.report(Report::Containers { epoch, condition: Condition::default() });
+        }
+        let _running = running;
+        watch()
+    })
+}
