@@ -1,0 +1,47 @@
+//! What commands print about long names and strange files.
+
+use std::fs;
+
+use crate::harness::board::{Board, Ended, Place, until};
+
+#[test]
+fn names_are_whole_and_files_get_plain_answers() {
+    let (name, service) = ("b".repeat(63), "s".repeat(63));
+    let mut board = Board::new();
+    board.json(&["init", "home"]);
+    board.up(&name);
+    let place = Place::new();
+    let run = |file: &str, text: &str| {
+        let path = place.0.join(file);
+        fs::write(&path, text).unwrap();
+        board.text(&["run", path.to_str().unwrap()])
+    };
+
+    let idle = "command = ['sleep', '600']\nenv = { A = 'b' }";
+    let ended = run("one.toml", &format!("name = '{service}'\n{idle}"));
+    assert!(ended.code == Some(0) && !ended.err.contains("unencrypted"), "{ended:?}");
+    for command in ["ps", "status", "nodes"] {
+        let text = board.text(&[command]).out;
+        assert!(text.contains(&name) && !text.contains('…'), "{text}");
+        assert!(command == "nodes" || text.contains(&service), "{text}");
+    }
+
+    let ended = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    assert!(ended.err.contains("`env` and the command go unencrypted"), "{ended:?}");
+
+    for (file, text, told) in [
+        ("a.yaml", r#"services: {a: {image: ./none.tar, "\e[2J\x9b": 1}}"#, "`[2J` is unknown"),
+        ("a.toml", r#""\u001b[2J\u009b" = 1"#, "[2J"),
+        ("b.toml", &"# a comment\n".repeat(100_000), "it has more than 256 KiB"),
+    ] {
+        let Ended { code, err, .. } = run(file, text);
+        let words = err.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(code != Some(0) && words.contains(told), "{err:?}");
+        assert!(!err.contains(['\u{1b}', '\u{9b}']), "{err:?}");
+    }
+
+    board.json(&["rm", &service]);
+    board.json(&["rm", "all"]);
+    until("nothing runs", || board.ps()[0].is_null());
+}
