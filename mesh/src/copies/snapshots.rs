@@ -315,10 +315,10 @@ pub(super) fn open_image(service: &Path) -> Option<Folder> {
     Folder::open(service).and_then(|service| service.folder(FOLDER)).ok()
 }
 
-/// Where a service has its snapshots, if it has some, and the size of their image.
+/// Where a service has its snapshots, if it has some, and the space that their image takes.
 pub(crate) fn place_and_bytes(service: &Path) -> Option<(PathBuf, u64)> {
     let folder = Folder::open(service).ok()?;
-    let image = folder.status(IMAGE).ok().map(|image| (service.join(IMAGE), image.len));
+    let image = folder.status(IMAGE).ok().map(|image| (service.join(IMAGE), image.blocks * 512));
     image.or_else(|| folder.has(FOLDER).then(|| (service.join(FOLDER), 0)))
 }
 
