@@ -12,9 +12,9 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_network::swarm::Swarm;
 
+use super::Workloads;
 use super::error::StartError;
 use super::workers::locked;
-use super::{Workloads, in_process};
 use crate::copies::store_worker::StoreWorker;
 
 /// Within one epoch, the version changes only if the active restarts. So not each state needs a check.
@@ -40,7 +40,7 @@ impl Workloads {
         order: SpecHash,
         spec: Option<&ServiceSpec>,
     ) -> impl FnOnce() -> Result<(), StartError> + use<> {
-        let spec = spec.filter(|spec| in_process::is_meant(spec));
+        let spec = spec.filter(|spec| spec.is_hosted());
         let service = spec.and_then(|_| self.backends.hosts.registered(&instance.service));
         if let Some(spec) = spec.filter(|_| service.is_some()) {
             let mut all = locked(&self.versions.0);
@@ -66,6 +66,6 @@ impl Workloads {
         asked.fetched = Some((epoch, Instant::now()));
         let (order, spec) = (asked.order, asked.spec.clone());
         drop(all);
-        self.check(instance.clone(), order, Some(spec), swarm);
+        self.check(instance.clone(), order, Some(spec), None, swarm);
     }
 }
