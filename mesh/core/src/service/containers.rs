@@ -5,12 +5,15 @@
 //! last field of a message can grow. Unknown fields are an error: a board that does not know a setting must not run the
 //! containers without it.
 
+mod options;
+
 use core::net::IpAddr;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::options::{Options, Propagation};
 use crate::base::id::NodeId;
 
 /// The largest description, bytes.
@@ -106,7 +109,7 @@ pub struct Container {
     /// Capabilities beside the usual ones, such as `NET_ADMIN`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cap_add: BTreeSet<String>,
-    /// Capabilities that it does not get. `ALL` removes all usual ones.
+    /// Capabilities that it does not get. `ALL` removes all usual ones. One entry may hold its [`Options`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cap_drop: BTreeSet<String>,
     /// Whether programs such as `sudo` cannot give it further rights.
