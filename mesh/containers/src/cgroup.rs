@@ -29,9 +29,13 @@ impl Parent {
         let own = text.lines().find_map(|line| line.strip_prefix("0::")).map(PathBuf::from);
         let own = own.filter(|own| is_ours(own));
         let folder = own.as_ref().and_then(|_| cgroup::own());
-        let path = own.unwrap_or_else(|| format!("/{PREFIX}{service}").into());
+        // With only cgroup v1, the shim has a group in the freezer, and thaws the groups below it for a kill.
+        let in_freezer = text.lines().find_map(|line| line.split_once(":freezer:"));
+        let in_freezer = in_freezer.map(|(_, path)| PathBuf::from(path)).filter(|it| is_ours(it));
+        let path = own.or(in_freezer).unwrap_or_else(|| format!("/{PREFIX}{service}").into());
         if !Path::new(ROOT).join("cgroup.controllers").exists() {
-            sweep_version_1(&path, folder.as_deref());
+            // Without version 2, the shim removes the groups.
+            folder.iter().for_each(|unified| sweep_version_1(&path, unified));
             let controllers = wanted.filter(|it| Path::new(ROOT).join(it).exists()).collect();
             return Self { path, controllers };
         }
@@ -64,13 +68,13 @@ fn is_ours(group: &Path) -> bool {
     group.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX))
 }
 
-/// With cgroup v1, runc makes a group in the folder of every controller, and no shim removes those. This removes the empty
+/// With cgroup v1, runc makes a group in the folder of every controller, and a shim with v2 leaves those. This removes the empty
 /// groups of services that have ended. `unified` is the folder of this service in cgroup v2.
-fn sweep_version_1(own: &Path, unified: Option<&Path>) {
+fn sweep_version_1(own: &Path, unified: &Path) {
     let Some(above) = own.parent().and_then(|above| above.strip_prefix("/").ok()) else { return };
     for controller in fs::read_dir(ROOT).into_iter().flatten().flatten() {
         for group in fs::read_dir(controller.path().join(above)).into_iter().flatten().flatten() {
-            let runs = unified.is_some_and(|own| own.with_file_name(group.file_name()).exists());
+            let runs = unified.with_file_name(group.file_name()).exists();
             if is_ours(&group.path()) && !runs {
                 Cgroup::left_at(group.path()).remove();
             }

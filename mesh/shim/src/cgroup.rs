@@ -1,7 +1,8 @@
 //! A cgroup (version 2) for one instance, where one is writable.
 //!
 //! It freezes and kills all processes at once, and enforces limits if its controllers are delegated. It is
-//! only used if it is available. Only runc and CRIU use version 1.
+//! only used if it is available. Only runc and CRIU use version 1. Its freezer holds `SIGKILL` back, so whoever kills a service
+//! must [thaw](Cgroup::thaw_containers) its containers.
 //!
 //! The kernel enforces limits only below a group that contains no process itself, or below the root group. The
 //! agent's own group contains the agent. So under systemd, each shim runs in a [scope](super::scope) of its own.
@@ -19,7 +20,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
 use super::client::{after, ready_before};
-use super::instance::Limits;
+use super::instance::{Files, Limits};
 use super::scope::is_scope;
 
 /// The cgroup of one instance; removed by [`Cgroup::remove`], not by dropping.
@@ -62,6 +63,14 @@ impl Cgroup {
         Ok(cgroup)
     }
 
+    /// Moves a process into a new group of the freezer of cgroup v1, for a board without version 2. The group is never frozen.
+    /// It tells where the groups of the containers are.
+    pub(crate) fn in_freezer(name: &str, pid: Pid) -> io::Result<Self> {
+        let group = Self::left_at(Path::new(FREEZER).join(format!("{PREFIX}{name}")));
+        fs::create_dir(&group.path)?;
+        group.add(pid).inspect_err(|_| group.remove()).map(|()| group)
+    }
+
     /// The cgroup that an earlier shim left.
     pub fn left_at(path: PathBuf) -> Self {
         Self { path, memory_limited: false, pids_limited: false }
@@ -97,8 +106,12 @@ impl Cgroup {
 
     /// Lets killed containers die. CRIU freezes them with cgroup v1 if the board has it, and that freezer holds `SIGKILL` back.
     pub(crate) fn thaw_containers(&self) {
-        let Ok(own) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return };
-        let groups = fs::read_dir(Path::new("/sys/fs/cgroup/freezer").join(own));
+        if !Path::new(FREEZER).exists() {
+            return;
+        }
+        let top = if self.path.starts_with(FREEZER) { Some(FREEZER.into()) } else { mount() };
+        let Some(own) = top.and_then(|top| self.path.strip_prefix(top).ok()) else { return };
+        let groups = fs::read_dir(Path::new(FREEZER).join(own));
         for group in groups.into_iter().flatten().flatten() {
             // The entry may be a file, or the group may be gone.
             let _ = fs::write(group.path().join("freezer.state"), "THAWED");
@@ -117,12 +130,12 @@ impl Cgroup {
 
     /// Removes it, with the groups of containers below it. The kernel refuses that for a group with processes.
     pub fn remove(&self) {
-        for entry in fs::read_dir(&self.path).into_iter().flatten().flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                Self::left_at(entry.path()).remove();
-            }
+        remove_groups(&self.path);
+        if let Ok(name) = self.path.strip_prefix(FREEZER) {
+            // With version 1, runc makes a group of this name for every controller.
+            let all = fs::read_dir(Path::new(FREEZER).join("..")).into_iter().flatten().flatten();
+            all.for_each(|controller| remove_groups(&controller.path().join(name)));
         }
-        let _ = fs::remove_dir(&self.path);
     }
 
     /// Kills the remaining processes and waits until they are dead. False if that took too long.
@@ -161,10 +174,19 @@ impl Cgroup {
     }
 }
 
+fn remove_groups(top: &Path) {
+    for entry in fs::read_dir(top).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_groups(&entry.path());
+        }
+    }
+    let _ = fs::remove_dir(top);
+}
+
 /// Removes the groups of shims that were killed, if they are empty.
 pub(crate) fn sweep() {
-    let Some(own) = own() else { return };
-    for entry in fs::read_dir(own).into_iter().flatten().flatten() {
+    let above = own().unwrap_or_else(|| FREEZER.into());
+    for entry in fs::read_dir(above).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let shim = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.rsplit('-').next());
         let is_left = shim
@@ -175,6 +197,13 @@ pub(crate) fn sweep() {
             left.thaw_containers();
             left.remove();
         }
+    }
+}
+
+/// Lets the containers of a shim die that was killed itself.
+pub fn thaw_left(files: &Files) {
+    if let Ok(path) = fs::read_to_string(files.cgroup()) {
+        Cgroup::left_at(path.into()).thaw_containers();
     }
 }
 
@@ -203,17 +232,23 @@ fn event(events: &str, key: &str) -> Option<bool> {
 
 /// The version-2 cgroup this process is in.
 pub fn own() -> Option<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
-    let mount = mounts.lines().find_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        let (path, kind) = (fields.next()?, fields.next()?);
-        (kind == "cgroup2").then(|| path.to_owned())
-    })?;
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    Some(Path::new(&mount).join(group.trim_start_matches('/')))
+    Some(mount()?.join(group.trim_start_matches('/')))
 }
 
+/// Where version 2 is mounted.
+fn mount() -> Option<PathBuf> {
+    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
+    mounts.lines().find_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        let (path, kind) = (fields.next()?, fields.next()?);
+        (kind == "cgroup2").then(|| path.into())
+    })
+}
+
+/// The freezer of cgroup v1.
+const FREEZER: &str = "/sys/fs/cgroup/freezer";
 /// All groups of this program begin with it.
 pub const PREFIX: &str = "hedgerow-";
 /// More than the few processes around a shim ever need.

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::cgroup::Cgroup;
 use super::init::SELF;
 use super::instance::Limits;
-use super::view::View;
+use super::view::{Shared, View};
 use super::wire::Containment;
 
 /// Prepares this process, the shim, so that the next child it spawns begins a PID namespace.
@@ -65,7 +65,9 @@ impl Own {
     /// later can be seen. Afterwards the capability to mount is given up.
     pub(crate) fn take(view: Option<&View>) -> io::Result<Self> {
         let mut own = Self::none(view);
+        let mut shared = None;
         let alone = unshare(UnshareFlags::NEWNS).and_then(|()| {
+            shared = view.map(View::copy_shared);
             Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
         });
         // Without that, each mount would be one on the whole board.
@@ -77,6 +79,7 @@ impl Own {
                 let told = |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
                 view.apply().inspect_err(told).is_ok()
             });
+            shared.into_iter().flatten().for_each(Shared::put);
         }
         // Root has none. In a user namespace, a service could undo the view with it.
         clear_ambient_capability_set().or_else(|error| match getuid().is_root() {

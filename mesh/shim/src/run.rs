@@ -21,7 +21,7 @@ use super::init::{GATE_BYTES_MAX, Gate, Release, Report, SELF};
 use super::instance::{Files, Instance, InstanceError};
 use super::peers::would_wait;
 use super::tree;
-use super::view::View;
+use super::view::{View, runs_containers};
 use super::wire::{Containment, How};
 
 /// The processes of one run.
@@ -36,6 +36,8 @@ pub(crate) struct Run {
     service: Option<Pid>,
     containment: Containment,
     cgroup: Option<Cgroup>,
+    /// The group in the freezer of cgroup v1, for containers without `cgroup`.
+    freezer: Option<Cgroup>,
     init_reaped: bool,
     released: bool,
     ended: [bool; 4],
@@ -89,10 +91,11 @@ impl Run {
             format!("{}-{}-{}", instance.service, instance.ordinal, getpid().as_raw_nonzero());
         let cgroup = Cgroup::create(&name, instance.limits).ok();
         let left = cgroup.as_ref().map(|cgroup| Cgroup::left_at(cgroup.path().to_owned()));
-        let run = Self::spawn_in(instance, cgroup, view, other_user).inspect_err(|_| {
-            left.iter().for_each(Cgroup::remove);
-        })?;
-        if let Some(cgroup) = &run.cgroup {
+        let run =
+            Self::spawn_in(instance, (&name, cgroup), view, other_user).inspect_err(|_| {
+                left.iter().for_each(Cgroup::remove);
+            })?;
+        if let Some(cgroup) = run.group() {
             // The next agent needs this path if the shim is killed.
             let _ = fs::write(files.cgroup(), cgroup.path().as_os_str().as_encoded_bytes());
         }
@@ -101,7 +104,7 @@ impl Run {
 
     fn spawn_in(
         instance: &Instance,
-        cgroup: Option<Cgroup>,
+        (name, cgroup): (&str, Option<Cgroup>),
         view: Option<View>,
         other_user: bool,
     ) -> Result<Self, SpawnError> {
@@ -138,6 +141,8 @@ impl Run {
             containment.memory_limited = cgroup.memory_limited;
             containment.pids_limited = cgroup.pids_limited;
         }
+        let needs_freezer = cgroup.is_none() && runs_containers(&instance.command);
+        let freezer = needs_freezer.then(|| Cgroup::in_freezer(name, init).ok()).flatten();
         gate.write_all(&frame(&Gate::Prepare(view))).map_err(SpawnError::Prepare)?;
         let frames = Frames::new(GATE_BYTES_MAX);
         Ok(Self {
@@ -150,6 +155,7 @@ impl Run {
             service: None,
             containment,
             cgroup,
+            freezer,
             init_reaped: false,
             released: false,
             ended: [false; 4],
@@ -247,11 +253,11 @@ impl Run {
                 // The init is our own child and not reaped, so its id is still valid. The kernel kills the
                 // rest. The cgroup's kill would wait for a lock that the whole board shares.
                 let _ = kill_process(self.init, Signal::KILL);
-                self.cgroup.iter().for_each(Cgroup::thaw_containers);
+                self.group().into_iter().for_each(Cgroup::thaw_containers);
             }
             return;
         }
-        if let Some(cgroup) = &self.cgroup {
+        if let Some(cgroup) = self.group() {
             cgroup.kill();
         }
         let _ = tree::kill_below(getpid());
@@ -295,10 +301,15 @@ impl Run {
 
     /// Removes the cgroup. All processes must be gone.
     pub(crate) fn clean_up(&self, files: &Files) {
-        if let Some(cgroup) = &self.cgroup {
+        if let Some(cgroup) = self.group() {
             cgroup.remove();
             let _ = fs::remove_file(files.cgroup());
         }
+    }
+
+    /// The group with its processes, of either version.
+    fn group(&self) -> Option<&Cgroup> {
+        self.cgroup.as_ref().or(self.freezer.as_ref())
     }
 
     /// Reaps the init and, if we are a subreaper, all adopted processes.

@@ -6,6 +6,8 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod shared;
+
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,8 @@ use rustix::mount::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::shared::Shared;
+pub use self::shared::{SHARED, SHARED_LIST, attach, copy_mounts};
 use super::instance::{DataFolder, Files};
 
 /// The folder of the program that runs containers, in the folder of its service.
@@ -36,6 +40,14 @@ pub(crate) struct View {
     read_only: Vec<PathBuf>,
     /// Links and their targets. They cannot lead to what is hidden.
     links: Vec<(PathBuf, PathBuf)>,
+    /// Folders of the board whose mounts stay shared with it, and the place of each.
+    #[serde(default)]
+    shared: Vec<(PathBuf, PathBuf)>,
+}
+
+/// Whether this is the command of the program that runs containers.
+pub(crate) fn runs_containers(argv: &[String]) -> bool {
+    argv.get(1).is_some_and(|word| word == RUNS_CONTAINERS)
 }
 
 impl View {
@@ -67,10 +79,12 @@ impl View {
             shown: Vec::new(),
             read_only: read_only.map(|path| real(&path)).collect(),
             links: Vec::new(),
+            shared: Vec::new(),
         };
         view.show(folder);
         view.show(&files.control());
-        if argv.get(1).is_some_and(|word| word == RUNS_CONTAINERS) {
+        if runs_containers(argv) {
+            view.shared = shared::wanted(&folder.join(CONTAINERS), &view.hidden);
             view.show(&home.join(IMAGES));
         }
         for name in names {
@@ -120,6 +134,11 @@ impl View {
             // It may be the program of the board.
             if is_own(&way.real) { &mut self.read_only } else { &mut self.shown }.push(way.real);
         }
+    }
+
+    /// Copies the mounts that are to stay shared. Call it in a new mount namespace, before that is cut off from the board.
+    pub(crate) fn copy_shared(&self) -> Vec<Shared> {
+        self.shared.iter().flat_map(|(folder, place)| Shared::copy(folder, place)).collect()
     }
 
     /// Hides the folders from the caller and from all processes that it starts. The caller must have a mount
