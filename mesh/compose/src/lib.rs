@@ -141,6 +141,7 @@ pub fn read_again(
         }
         for bind in binds {
             let source = volumes.source(name, bind, &mut warnings)?;
+            container.change_options(|options| bind.add_to(options, source.volume().is_some()));
             let (target, read_only) = (bind.target.clone(), bind.read_only);
             container.mounts.push(Mount { target, source, read_only });
         }

@@ -2,6 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use hedgerow_core::service::containers::{Options, Propagation};
+
 use crate::error::{ComposeError, Place};
 use crate::keys::MOUNT;
 use crate::units::bytes;
@@ -16,6 +18,22 @@ pub(crate) struct Bind {
     pub(crate) target: String,
     pub(crate) from: Origin,
     pub(crate) read_only: bool,
+    no_copy: bool,
+    propagation: Option<Propagation>,
+}
+
+impl Bind {
+    /// Adds what this mount needs to the options of its container. `is_volume`: its content is state.
+    pub(crate) fn add_to(&self, options: &mut Options, is_volume: bool) {
+        // A folder is never filled from the image. If it exists, its volume begins with its files anyway.
+        let is_new_folder = matches!(&self.from, Origin::Path(path) if !path.exists());
+        if is_volume && (self.no_copy || is_new_folder) {
+            options.no_copy.insert(self.target.clone());
+        }
+        if let Some(propagation) = self.propagation {
+            options.propagation.insert(self.target.clone(), propagation);
+        }
+    }
 }
 
 /// Where its content is.
@@ -119,7 +137,7 @@ fn bind(at: &Node, target: &str, from: Origin, read_only: bool) -> Result<Bind, 
         )));
     }
     let target = plain(Path::new(target)).to_string_lossy().into_owned();
-    Ok(Bind { at: at.at.clone(), target, from, read_only })
+    Ok(Bind { at: at.at.clone(), target, from, read_only, no_copy: false, propagation: None })
 }
 
 /// `SOURCE:TARGET:OPTIONS`
@@ -137,16 +155,17 @@ fn short(item: &Node, paths: &Paths<'_>) -> Result<Bind, ComposeError> {
             return Err(item.error("this must have the form `SOURCE:TARGET` or `SOURCE:TARGET:ro`"));
         }
     };
-    let mut read_only = false;
+    let (mut read_only, mut no_copy, mut propagation) = (false, false, None);
     for option in options.split(',') {
         match option {
             "ro" => read_only = true,
-            // These are for SELinux, for macOS, and for mounts that come later.
-            "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" | "nocopy"
-            | "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" | "rbind"
-            | "bind" => {}
+            "nocopy" => no_copy = true,
+            // These are the default, or for SELinux or macOS.
+            "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" | "private"
+            | "rprivate" | "rbind" | "bind" => {}
             other => {
-                return Err(item.error(format!("`{other}` is unknown: write `ro` or `rw`")));
+                let unknown = || item.error(format!("`{other}` is unknown: write `ro` or `rw`"));
+                propagation = Some(Propagation::named(other).ok_or_else(unknown)?);
             }
         }
     }
@@ -158,7 +177,7 @@ fn short(item: &Node, paths: &Paths<'_>) -> Result<Bind, ComposeError> {
         }
         _ => Origin::Volume(source.to_owned(), None),
     };
-    bind(item, target, from, read_only)
+    Ok(Bind { no_copy, propagation, ..bind(item, target, from, read_only)? })
 }
 
 fn long(item: &Node, paths: &Paths<'_>, warnings: &mut Warnings) -> Result<Bind, ComposeError> {
@@ -193,7 +212,24 @@ fn long(item: &Node, paths: &Paths<'_>, warnings: &mut Warnings) -> Result<Bind,
         }
     };
     let read_only = item.get("read_only").map_or(Ok(false), Node::flag)?;
-    bind(item, &target, from, read_only)
+    let no_copy = item.get("volume").and_then(|volume| volume.get("nocopy"));
+    let no_copy = no_copy.map_or(Ok(false), Node::flag)?;
+    let propagation = item.get("bind").and_then(|bind| bind.get("propagation"));
+    let propagation = propagation.map_or(Ok(None), |node| propagation_of(node, warnings))?;
+    Ok(Bind { no_copy, propagation, ..bind(item, &target, from, read_only)? })
+}
+
+fn propagation_of(
+    node: &Node,
+    warnings: &mut Warnings,
+) -> Result<Option<Propagation>, ComposeError> {
+    let name = node.text()?;
+    let propagation = Propagation::named(name);
+    if propagation.is_none() && !matches!(name, "" | "private" | "rprivate") {
+        let advice = "write `rprivate`, `rslave` or `rshared`";
+        warnings.add(&node.at, format_args!("`{name}` is unknown and has no effect: {advice}"));
+    }
+    Ok(propagation)
 }
 
 /// A number of bytes, such as `512m`.

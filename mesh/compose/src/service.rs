@@ -60,7 +60,6 @@ pub(crate) fn read(
         groups: texts("group_add")?,
         read_only: flag("read_only")?,
         shm_bytes: size("shm_size")?,
-        no_new_privileges: no_new_privileges(service, warnings)?,
         dns: name_servers(service)?,
         sysctls: sysctls(service)?,
         ulimits: ulimits(service)?,
@@ -70,6 +69,7 @@ pub(crate) fn read(
         health: health(service, warnings)?,
         ..Container::default()
     };
+    security(service, &mut container, warnings)?;
     limits::read(service, &mut container, warnings).map(|()| container)
 }
 
@@ -254,20 +254,28 @@ fn devices(service: &Node) -> Result<Vec<Device>, ComposeError> {
     service.get("devices").map_or(&[][..], Node::items).iter().map(device).collect()
 }
 
-fn no_new_privileges(service: &Node, warnings: &mut Warnings) -> Result<bool, ComposeError> {
-    let mut is_set = false;
+fn security(
+    service: &Node,
+    container: &mut Container,
+    warnings: &mut Warnings,
+) -> Result<(), ComposeError> {
     for item in service.get("security_opt").map_or(&[][..], Node::items) {
         let text = item.text()?;
-        match text.split_once([':', '=']).unwrap_or((text, "true")) {
-            ("no-new-privileges", value) => is_set = value.trim() != "false",
-            ("seccomp" | "apparmor", "unconfined") => {}
-            _ => {
-                let why = "has no effect: containers run without seccomp, AppArmor and SELinux";
-                warnings.add(&item.at, format_args!("`{text}` {why}"));
+        let (key, value) = text.split_once([':', '=']).unwrap_or((text, "true"));
+        let mut no_effect =
+            |why: &str| warnings.add(&item.at, format_args!("`{text}` has no effect: {why}"));
+        match (key, value.trim()) {
+            ("no-new-privileges", value) => container.no_new_privileges = value != "false",
+            ("seccomp", "unconfined") => container.change_options(|it| it.no_seccomp = true),
+            ("systempaths", "unconfined") => container.change_options(|it| it.no_masks = true),
+            ("seccomp", "builtin") | ("apparmor", "unconfined") => {}
+            ("seccomp", _) => {
+                no_effect("the usual profile applies. For more calls, write `seccomp:unconfined`");
             }
+            _ => no_effect("containers run without AppArmor and SELinux"),
         }
     }
-    Ok(is_set)
+    Ok(())
 }
 
 fn name_servers(service: &Node) -> Result<Vec<IpAddr>, ComposeError> {

@@ -5,22 +5,23 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::service::containers::{Container, Device, Mount, Source};
+use hedgerow_core::service::containers::{Container, Device, Propagation, Source};
 use rustix::fs::{major, minor};
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
 use super::cgroup::Parent;
 use super::error::SetupError;
+use super::mounts::Placed;
 use super::plan::Planned;
+use super::seccomp;
 use super::user::User;
 
 /// What a container is given beside its own settings.
 pub(super) struct Surroundings<'a> {
     /// The mounted root.
     pub(super) root: &'a Path,
-    /// Each mount of the container, with its place on the board unless it is memory.
-    pub(super) mounts: &'a [(Mount, Option<PathBuf>)],
+    pub(super) mounts: &'a [Placed],
     /// The path of its network. None: that of the board.
     pub(super) network: Option<String>,
     /// The files for `/etc/hosts` and `/etc/resolv.conf`.
@@ -82,15 +83,18 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const CPU_PERIOD_US: u64 = 100_000;
 const SHM_BYTES: u64 = 64 << 20;
 /// Files that would show the container more of the board than it needs.
-const MASKED: [&str; 9] = [
+const MASKED: [&str; 12] = [
     "/proc/acpi",
     "/proc/asound",
+    "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
     "/proc/timer_list",
+    "/proc/timer_stats",
     "/proc/sched_debug",
     "/proc/scsi",
+    "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
 /// Each container has these for itself.
@@ -127,20 +131,12 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
     if container.privileged {
         allowed = vec![json!({"allow": true, "access": "rwm"})];
     }
-    let hidden = |paths: &[&str]| if container.privileged { json!([]) } else { json!(paths) };
+    let is_masked = !container.privileged && !container.options().no_masks;
+    let is_shared =
+        given.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
     let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
         json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
     });
-    let mut resources = json!({"devices": allowed});
-    for (controller, limit) in limits(container) {
-        match given.cgroup.has(controller) {
-            true => resources[controller] = limit,
-            false => eprintln!(
-                "hedgerow: the {controller} limit of container {} is not enforced: `hedgerow doctor` says why",
-                container.name
-            ),
-        }
-    }
     let working_dir = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
     let working_dir = working_dir.filter(|folder| !folder.is_empty());
     let annotations = given.criu.as_ref().map(|path| json!({"org.criu.config": path}));
@@ -163,13 +159,50 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
         "linux": {
             "namespaces": namespaces,
             "devices": devices,
-            "resources": resources,
+            "resources": resources(container, allowed, given.cgroup),
             "cgroupsPath": given.cgroup.group(&container.name),
             "sysctl": container.sysctls,
-            "maskedPaths": hidden(&MASKED),
-            "readonlyPaths": hidden(&READ_ONLY),
+            "maskedPaths": is_masked.then(masked),
+            "readonlyPaths": is_masked.then_some(READ_ONLY),
+            "seccomp": is_filtered(container).then(|| seccomp::profile(&capabilities(planned))),
+            // Without this, runc cuts the way back for all mounts.
+            "rootfsPropagation": is_shared.then_some("shared"),
         },
     }))
+}
+
+/// [`MASKED`], and the counters that tell how hot each core is.
+fn masked() -> Vec<PathBuf> {
+    let cores = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
+    let counters = cores.map(|core| core.path().join("thermal_throttle")).filter(|it| it.exists());
+    MASKED.iter().map(PathBuf::from).chain(counters).collect()
+}
+
+fn is_filtered(container: &Container) -> bool {
+    let is_wanted = !container.privileged && !container.options().no_seccomp;
+    if is_wanted && !seccomp::is_available() {
+        let name = &container.name;
+        eprintln!(
+            "hedgerow: container {name} may use all system calls: this kernel has no seccomp"
+        );
+        return false;
+    }
+    is_wanted
+}
+
+/// The rules for devices, and the limits that this board can enforce.
+fn resources(container: &Container, devices: Vec<Value>, cgroup: &Parent) -> Value {
+    let mut resources = json!({"devices": devices});
+    for (controller, limit) in limits(container) {
+        match cgroup.has(controller) {
+            true => resources[controller] = limit,
+            false => eprintln!(
+                "hedgerow: the {controller} limit of container {} is not enforced: `hedgerow doctor` says why",
+                container.name
+            ),
+        }
+    }
+    resources
 }
 
 /// The limits that the container has, each with the name of its controller.
@@ -254,18 +287,23 @@ fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
     for (target, path) in ["/etc/hosts", "/etc/resolv.conf"].iter().zip(&given.names) {
         all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate"]));
     }
-    for (wanted, place) in given.mounts {
+    for Placed { mount: wanted, place, propagation } in given.mounts {
         let mode = if wanted.read_only { "ro" } else { "rw" };
-        all.push(match (&wanted.source, place) {
-            (Source::Tmpfs(bytes), _) => {
+        all.push(match &wanted.source {
+            Source::Tmpfs(bytes) => {
                 let size = format!("size={bytes}");
                 let options = ["nosuid", "nodev", "mode=1777", mode, &size];
                 let count = if *bytes == 0 { options.len() - 1 } else { options.len() };
                 mount(&wanted.target, "tmpfs", "tmpfs", &options[..count])
             }
-            (_, place) => {
-                let place = place.as_deref().unwrap_or(Path::new("/")).to_string_lossy();
-                mount(&wanted.target, "bind", &place, &["rbind", "rprivate", mode])
+            Source::Volume(_) | Source::Board(_) => {
+                let propagation = propagation.map_or("rprivate", Propagation::name);
+                mount(
+                    &wanted.target,
+                    "bind",
+                    &place.to_string_lossy(),
+                    &["rbind", propagation, mode],
+                )
             }
         });
     }

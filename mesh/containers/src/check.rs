@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
 
+use super::bundle;
 use super::error::{InContainer, SetupError};
 use super::plan::Planned;
 use super::user::User;
-use super::{bundle, root};
 
 /// Why a container cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     let working = Path::new("/").join(working.map_or("", String::as_str));
 
     let image = Folder::open_root(&planned.root)?;
-    let mounted = root::mounts(planned).into_iter();
+    let mounted = planned.mounts().into_iter();
     let mounted: Vec<PathBuf> = mounted.filter_map(|it| real(&image, it.target.as_ref())).collect();
     let may_be_program = |folder: &str| {
         let place = working.join(folder).join(&program);

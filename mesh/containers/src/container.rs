@@ -55,7 +55,7 @@ pub(super) type States = BTreeMap<String, State>;
 
 /// All containers of a service.
 pub(super) struct Group {
-    service: PathBuf,
+    pub(super) service: PathBuf,
     pub(super) plan: Plan,
     pub(super) states: watch::Sender<States>,
     /// The containers that keep failing or have failed for good, with a sentence for users.
@@ -308,8 +308,8 @@ impl Container {
     }
 
     async fn start(&self) -> Result<Child, RuncError> {
-        let _no_checkpoint = self.group.starts.read().await;
-        self.runc.start(None, self.group.has_several()).await.inspect(|_| self.set(State::Runs))
+        let started = super::start::start(&self.group, &self.planned, &self.runc).await;
+        started.inspect(|_| self.set(State::Runs))
     }
 
     /// Returns when the container has ended.

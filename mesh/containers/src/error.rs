@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use hedgerow_sys::beneath::Refused;
+
 /// An error, and the container that it is about.
 #[derive(Debug, thiserror::Error)]
 #[error("container {name}: {source}")]
@@ -26,13 +28,18 @@ pub(crate) enum SetupError {
     Layer(#[source] io::Error),
     #[error("volume {name}: {source}")]
     Volume { name: String, source: io::Error },
-    #[error("volume {name}: it is a symbolic link, which could lead to files of the board")]
-    VolumeIsLink { name: String },
-    /// `cp` could not fill a new volume with the files of the image.
-    #[error("volume {name}: {stderr}")]
-    VolumeNotFilled { name: String, stderr: String },
-    #[error("this board has no {0}")]
-    NoPath(String),
+    #[error("{}: {why}. Put a plain file or a folder there, or restore an older state", path.display())]
+    Refused { path: PathBuf, why: Refused },
+    #[error("cannot mount {target}: {source}")]
+    Target { target: String, source: io::Error },
+    #[error("cannot mount {target}: a link in the container leads it to {}. Remove that link", real.display())]
+    TargetLeads { target: String, real: PathBuf },
+    #[error("its {0} is no plain file: replace it in the image or in the container's files")]
+    NotPlain(&'static str),
+    #[error("this board has no {path} ({source})")]
+    NoPath { path: String, source: io::Error },
+    #[error("cannot find {path} within {} ({source}). A container can write there, so no link may lead out of it", top.display())]
+    LeavesPath { path: String, top: PathBuf, source: io::Error },
     #[error("this board has no {path} ({source})")]
     NoDevice { path: String, source: io::Error },
     #[error("the image has no user `{0}`")]
@@ -43,6 +50,14 @@ pub(crate) enum SetupError {
     NoProgram,
     #[error("the image has no program `{0}`: correct `command` or `entrypoint`")]
     ProgramMissing(String),
+}
+
+/// Why the texts of an order are not in their volumes.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {source}", path.display())]
+pub(crate) struct TextError {
+    pub(crate) path: PathBuf,
+    pub(crate) source: io::Error,
 }
 
 /// Why containers get no network, or no way to other computers.
@@ -67,6 +82,8 @@ pub(crate) enum NetworkError {
 pub(crate) enum RuncError {
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Mounts(#[from] SetupError),
     #[error("`runc` does not start ({0}): install the package runc on this board")]
     Missing(#[source] io::Error),
     /// The last message in the log of runc.

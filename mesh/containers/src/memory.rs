@@ -6,10 +6,11 @@
 //!       ── hangs up ──▶ they go on
 //! ```
 //!
-//! The images are valid only together with the files of the same moment. So the file [`WHOLE`] is beside them only while the
+//! The images are valid only together with the files of the same moment. So the file [`saved::WHOLE`] is beside them only while the
 //! agent reads: a state has it, and the folder in which the service runs on does not.
 
 pub mod probe;
+mod saved;
 pub mod still;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hedgerow_core::base::id::Digest16;
-use hedgerow_core::service::containers::VOLUMES;
+use hedgerow_sys::beneath::Folder;
 use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -32,16 +33,13 @@ use tokio::process::Child;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+pub use self::saved::discard;
 use super::container::{Group, State, States};
 use super::error::{DumpError, InContainer, RuncError};
 use super::pages;
 use super::plan::{FOLDER, Plan};
 use super::runc::{self, Runc};
 
-/// The folder of the memory in the state.
-const MEMORY: &str = ".hedgerow-memory";
-/// Says that the images belong to the files around them. No container has a name with a dot in front.
-const WHOLE: &str = ".whole";
 const SOCKET: &str = "memory.sock";
 const STILL: &[u8] = b"still\n";
 /// This file appears beside the images when they are complete.
@@ -55,7 +53,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// restored processes into their new control group.
 const SETTINGS: &str = "tcp-close\nskip-in-flight\nnetwork-lock skip\nfile-locks\nghost-limit 64M\nmanage-cgroups=ignore\n";
 
-/// The content of [`WHOLE`].
+/// The content of [`saved::WHOLE`].
 #[derive(Serialize, Deserialize)]
 struct Whole {
     /// The digest of the settings with which the containers ran.
@@ -82,13 +80,13 @@ impl Memory {
     /// The states of the containers, if they can continue with the memory in the state folder. No later start gets this
     /// memory: from now on the files change, and the images do not.
     pub(super) fn take_saved(service: &Path, plan: &Plan) -> io::Result<Option<States>> {
-        let text = fs::read(folder(service).join(WHOLE)).unwrap_or_default();
+        let text = saved::mark(service).unwrap_or_default();
         discard(service)?;
         let whole = serde_json::from_slice::<Whole>(&text).ok();
         let Some(Whole { mut states, .. }) = whole.filter(|it| it.settings == settings_of(plan))
         else {
             // The images would be copied for nothing.
-            let _ = fs::remove_dir_all(folder(service));
+            let _ = saved::remove(service);
             return Ok(None);
         };
         // A container must pass its health check on this board, too.
@@ -130,7 +128,7 @@ impl Memory {
     }
 
     async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, RuncError> {
-        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
+        let (packed, images) = self.folders(runc).map_err(RuncError::Images)?;
         let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
         unpacked.map_err(RuncError::Images)?;
         runc.start(Some(&self.images(runc)), labelled).await
@@ -172,16 +170,15 @@ impl Memory {
             return Err(DumpError::Killed);
         }
         let whole = serde_json::json!(Whole { settings: self.settings, states }).to_string();
-        Ok(fs::write(folder(&self.service).join(WHOLE), whole)?)
+        Ok(saved::set_mark(&self.service, &whole)?)
     }
 
     async fn write_one(&self, (runc, child): &mut Dump) -> Result<(), DumpError> {
-        let (packed, images) = (folder(&self.service).join(&runc.name), self.images(runc));
-        let begun = fs::create_dir_all(&images).and_then(|()| runc.checkpoint(&images));
-        let child = child.insert(begun?);
+        let (images, (packed, dump)) = (self.images(runc), self.folders(runc)?);
+        let child = child.insert(runc.checkpoint(&images)?);
         let dumped = runc.wait_for(child, &images.join(DUMPED), DUMP_MAX).await;
         dumped.map_err(|why| explain(runc, &images.join("dump.log"), why))?;
-        let packed = off_thread(move || pages::pack(&images, &packed, &NOTES)).await;
+        let packed = off_thread(move || pages::pack(&dump, &packed, &NOTES)).await;
         packed.map_err(|source| DumpError::Pack { name: runc.name.clone(), source })
     }
 
@@ -198,6 +195,12 @@ impl Memory {
             }
             let _ = fs::remove_dir_all(self.images(&runc));
         }
+    }
+
+    /// The folders of a container's images: in the state, and in the format of CRIU.
+    fn folders(&self, runc: &Runc) -> io::Result<(Folder, Folder)> {
+        let images = Folder::open(&self.scratch)?.make_folders(&runc.name, 0o755)?;
+        Ok((saved::images(&self.service, &runc.name)?, images))
     }
 
     fn images(&self, runc: &Runc) -> PathBuf {
@@ -217,16 +220,6 @@ type Dump = (Runc, Option<Child>);
 fn all_hold(dumps: &mut [Dump]) -> bool {
     let mut commands = dumps.iter_mut().filter_map(|(_, child)| child.as_mut());
     commands.all(|runc| matches!(runc.try_wait(), Ok(None)))
-}
-
-/// Makes the next start of a service one without its memory.
-pub fn discard(service: &Path) -> io::Result<()> {
-    let whole = folder(service).join(WHOLE);
-    if whole.exists() { fs::remove_file(whole) } else { Ok(()) }
-}
-
-fn folder(service: &Path) -> PathBuf {
-    service.join(VOLUMES).join(MEMORY)
 }
 
 fn settings_of(plan: &Plan) -> Digest16 {
@@ -273,8 +266,8 @@ mod tests {
         let states = |web| States::from([("web".into(), web), ("setup".into(), State::Ended(0))]);
         let save = || {
             let whole = Whole { settings: settings_of(&first), states: states(State::Healthy) };
-            fs::create_dir_all(folder(&service)).unwrap();
-            fs::write(folder(&service).join(WHOLE), serde_json::json!(whole).to_string()).unwrap();
+            fs::create_dir_all(service.join("volumes").join(saved::MEMORY)).unwrap();
+            saved::set_mark(&service, &serde_json::json!(whole).to_string()).unwrap();
         };
         let take = |plan| Memory::take_saved(&service, plan).unwrap();
 

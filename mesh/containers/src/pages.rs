@@ -4,14 +4,16 @@
 //! the one before. Here each page has its place in a block of [`BLOCK`] bytes by its address, and each block keeps its
 //! [slot](slots) in the file. So only changed memory is written, and copies to the standby are small.
 
+#![warn(clippy::disallowed_methods)]
+
 mod slots;
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
+use hedgerow_sys::beneath::{Access, Folder};
 use rustix::param::page_size;
 
 use self::slots::Slots;
@@ -24,53 +26,72 @@ const BUFFER: usize = 256 * 1024;
 const PRESENT: u64 = 1 << 2;
 /// An entry of an index is a few numbers.
 const ENTRY_BYTES_MAX: u32 = 1024;
+/// A table has a number for each block. This is enough for a process with 128 GiB.
+const TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// Copies the images in `from` to `to`, and writes only blocks that have changed there. `skips` names files that are no images.
-pub(super) fn pack(from: &Path, to: &Path, skips: &[&str]) -> io::Result<()> {
-    fs::create_dir_all(to)?;
+pub(super) fn pack(from: &Folder, to: &Folder, skips: &[&str]) -> io::Result<()> {
     let mut names = BTreeSet::new();
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
+    for name in from.list()? {
+        let name = name?.to_string_lossy().into_owned();
         if !name.starts_with("pages-") && !skips.contains(&&*name) {
-            rewrite(&to.join(&name), &fs::read(from.join(&name))?)?;
+            rewrite(to, &name, &from.read(&name, u64::MAX)?)?;
             names.insert(name);
         }
     }
     for index in
         names.iter().filter(|name| name.starts_with("pagemap")).cloned().collect::<Vec<_>>()
     {
-        let (pages, runs) = read_index(&from.join(index))?;
+        let (pages, runs) = read_index(from.file(index)?)?;
         let [name, table] = names_of(pages);
-        let slots = Slots::assign(&read_table(&to.join(&table))?, addresses(&runs));
-        write_blocks(&from.join(&name), &to.join(&name), &runs, &slots)?;
-        rewrite(&to.join(&table), &slots.to_table())?;
+        let slots = Slots::assign(&read_table(to, &table)?, addresses(&runs));
+        write_blocks(from.file(&name)?, &open_to_write(to, &name)?, &runs, &slots)?;
+        rewrite(to, &table, &slots.to_table())?;
         names.extend([name, table]);
     }
-    for entry in fs::read_dir(to)? {
-        let entry = entry?;
-        if !names.contains(&*entry.file_name().to_string_lossy()) {
-            fs::remove_file(entry.path())?;
+    for name in to.list()? {
+        let name = name?;
+        if !names.contains(&*name.to_string_lossy()) {
+            to.remove_tree(name)?;
         }
     }
     Ok(())
 }
 
-/// The reverse of [`pack`].
-pub(super) fn unpack(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
+/// The reverse of [`pack`]. It accepts only plain files.
+pub(super) fn unpack(from: &Folder, to: &Folder) -> io::Result<()> {
+    for name in from.list()? {
+        let name = name?.to_string_lossy().into_owned();
         if !name.starts_with("pages-") {
-            fs::copy(from.join(&name), to.join(&name))?;
+            io::copy(&mut from.file(&name)?, &mut create(to, &name)?)?;
         }
         if name.starts_with("pagemap") {
-            let (pages, runs) = read_index(&from.join(&name))?;
+            let (pages, runs) = read_index(from.file(&name)?)?;
             let [name, table] = names_of(pages);
-            let slots = Slots::assign(&read_table(&from.join(table))?, addresses(&runs));
-            read_blocks(&from.join(&name), &to.join(&name), &runs, &slots)?;
+            let packed = from.file(&name)?;
+            // The index decides how much memory the slots need, so it must not promise more than the file has.
+            let promised = runs.iter().fold(0, |sum: u64, (_, count)| sum.saturating_add(*count));
+            if promised > packed.metadata()?.len() / page_size() as u64 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let slots = Slots::assign(&read_table(from, &table)?, addresses(&runs));
+            read_blocks(packed, create(to, &name)?, &runs, &slots)?;
         }
     }
     Ok(())
+}
+
+/// Opens the plain file of this name, or makes one.
+fn open_to_write(folder: &Folder, name: &str) -> io::Result<File> {
+    match folder.pin(name) {
+        Ok(found) if found.status().is_file() => found.open(Access::ReadWrite),
+        _ => create(folder, name),
+    }
+}
+
+fn create(folder: &Folder, name: &str) -> io::Result<File> {
+    folder.remove_tree(name)?;
+    folder.create(name, 0o644)
 }
 
 /// The file with the pages of a process, and the table of its slots.
@@ -79,14 +100,14 @@ fn names_of(pages: u64) -> [String; 2] {
 }
 
 /// Without a table, the blocks are in the order of their addresses.
-fn read_table(path: &Path) -> io::Result<Vec<u8>> {
-    if path.try_exists()? { fs::read(path) } else { Ok(Vec::new()) }
+fn read_table(folder: &Folder, name: &str) -> io::Result<Vec<u8>> {
+    let is_there = folder.status(name).is_ok_and(|it| it.is_file());
+    if is_there { folder.read(name, TABLE_BYTES_MAX) } else { Ok(Vec::new()) }
 }
 
 /// Leaves equal blocks alone.
-fn write_blocks(from: &Path, to: &Path, runs: &[Run], slots: &Slots) -> io::Result<()> {
-    let mut pages = BufReader::with_capacity(BUFFER, File::open(from)?);
-    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(to)?;
+fn write_blocks(from: File, file: &File, runs: &[Run], slots: &Slots) -> io::Result<()> {
+    let mut pages = BufReader::with_capacity(BUFFER, from);
     let (mut new, mut old) = (vec![0; BLOCK as usize], vec![0; BLOCK as usize]);
     let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
     while let Some(start) = places.peek().map(|place| place - place % BLOCK) {
@@ -101,8 +122,7 @@ fn write_blocks(from: &Path, to: &Path, runs: &[Run], slots: &Slots) -> io::Resu
     file.set_len(slots.bytes())
 }
 
-fn read_blocks(from: &Path, to: &Path, runs: &[Run], slots: &Slots) -> io::Result<()> {
-    let (mut packed, mut pages) = (File::open(from)?, File::create(to)?);
+fn read_blocks(mut packed: File, mut pages: File, runs: &[Run], slots: &Slots) -> io::Result<()> {
     let mut places = addresses(runs).map(|address| slots.place(address)).peekable();
     while let Some(start) = places.next() {
         let mut bytes = piece();
@@ -134,8 +154,8 @@ fn addresses(runs: &[Run]) -> impl Iterator<Item = u64> + '_ {
 }
 
 /// The number of the file with the pages, and what it holds.
-fn read_index(path: &Path) -> io::Result<(u64, Vec<Run>)> {
-    let mut file = BufReader::new(File::open(path)?);
+fn read_index(file: File) -> io::Result<(u64, Vec<Run>)> {
+    let mut file = BufReader::new(file);
     // Two words name the kind of the file.
     file.read_exact(&mut [0; 8])?;
     let head = entry(&mut file)?.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -191,15 +211,21 @@ fn number(rest: &mut &[u8]) -> io::Result<u64> {
 }
 
 /// Writes a file, unless it has this content.
-fn rewrite(path: &Path, text: &[u8]) -> io::Result<()> {
-    match fs::read(path) {
-        Ok(known) if known == text => Ok(()),
-        _ => fs::write(path, text),
+fn rewrite(folder: &Folder, name: &str, text: &[u8]) -> io::Result<()> {
+    if folder.read(name, text.len() as u64).is_ok_and(|known| known == text) {
+        return Ok(());
     }
+    let mut file = open_to_write(folder, name)?;
+    file.set_len(0)?;
+    file.write_all(text)
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the folders of the test")]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
 
     fn varint(mut value: u64) -> Vec<u8> {
@@ -241,10 +267,12 @@ mod tests {
         let [from, packed, back] = ["from", "packed", "back"].map(|name| home.join(name));
         let base = 0x7000_0000;
         let page = page_size() as u64;
+        let open =
+            |path: &Path| fs::create_dir_all(path).and_then(|()| Folder::open(path)).unwrap();
         let round = |runs: &[Run]| {
             image(&from, runs);
-            pack(&from, &packed, &[]).unwrap();
-            unpack(&packed, &back).unwrap();
+            pack(&open(&from), &open(&packed), &[]).unwrap();
+            unpack(&open(&packed), &open(&back)).unwrap();
             for name in ["pagemap-1.img", "pages-7.img", "core-1.img"] {
                 let [one, other] = [&from, &back].map(|it| fs::read(it.join(name)).unwrap());
                 assert!(one == other, "{name} of {runs:?}");

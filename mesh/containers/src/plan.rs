@@ -5,13 +5,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::service::containers::{Container, ContainerHealth};
+use hedgerow_core::service::containers::{Container, ContainerHealth, Mount, Propagation, Source};
 /// The folder of the supervisor in the folder of the service. It is empty at each start.
 pub use hedgerow_shim::view::CONTAINERS as FOLDER;
+use hedgerow_shim::view::SHARED_LIST;
 use serde::{Deserialize, Serialize};
 
+use super::mounts::{board, targets};
 use super::news::News;
 use super::runc::Runc;
+
 const FILE: &str = "plan.json";
 
 /// The containers, in the order in which they start.
@@ -85,7 +88,17 @@ impl Plan {
         }
         fs::create_dir(&folder)?;
         News::of(service).tell_starting(true);
+        let shared = board::shared(self);
+        if !shared.is_empty() {
+            fs::write(folder.join(SHARED_LIST), serde_json::to_vec(&shared)?)?;
+        }
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
+    }
+
+    /// Which later mounts pass through this mount. None do if the memory is kept: CRIU could not restore them.
+    pub(super) fn propagation(&self, planned: &Planned, mount: &Mount) -> Option<Propagation> {
+        let wanted = planned.container.options().propagation.get(&mount.target).copied();
+        wanted.filter(|_| !self.memory)
     }
 
     /// Removes the files with the environments of containers that have ended.
@@ -102,7 +115,7 @@ impl Plan {
 
     /// Whether nothing that the containers write is kept: neither their file nor their images ask for a writable volume.
     pub fn is_without_data(&self) -> bool {
-        let mut mounts = self.containers.iter().flat_map(super::root::mounts);
+        let mut mounts = self.containers.iter().flat_map(Planned::mounts);
         let keeps_nothing = mounts.all(|it| it.read_only || it.source.volume().is_none());
         !self.containers.is_empty() && !self.memory && !self.disk && keeps_nothing
     }
@@ -118,7 +131,7 @@ impl Plan {
 impl Planned {
     /// The volumes that the container mounts, also those that only its image asks for.
     pub fn volumes(&self) -> Vec<String> {
-        let mounts = super::root::mounts(self);
+        let mounts = self.mounts();
         mounts.iter().filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
     }
 
@@ -132,6 +145,24 @@ impl Planned {
             (None, None) => self.image.command.clone(),
         };
         [entrypoint.unwrap_or(&self.image.entrypoint).clone(), command].concat()
+    }
+
+    /// All its mounts, with a volume for each place where the image expects one. Deeper mounts come later.
+    pub(super) fn mounts(&self) -> Vec<Mount> {
+        let mut all = self.container.mounts.clone();
+        for target in &self.image.volumes {
+            let is_there = |mount: &Mount| Path::new(target).starts_with(&mount.target);
+            // runc trusts what it finds there, and a volume begins with files of the image.
+            let is_of_runc = targets::is_of_runc(Path::new(target)) && target != "/sys/fs/cgroup";
+            if !all.iter().any(is_there) && !is_of_runc {
+                let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+                let place: String = target.chars().map(plain).collect();
+                let source = Source::Volume(format!("{}{place}", self.container.name));
+                all.push(Mount { target: target.clone(), source, read_only: false });
+            }
+        }
+        all.sort_by_key(|mount| Path::new(&mount.target).components().count());
+        all
     }
 
     /// The check that tells whether the container works, if there is one.

@@ -127,6 +127,11 @@ impl Runc {
         self.tell(&["kill", &self.name, signal]).await;
     }
 
+    /// Freezes the container until [`Runc::resume`].
+    pub(super) async fn pause(&self) {
+        self.tell(&["pause", &self.name]).await;
+    }
+
     /// Thaws the container if it is paused.
     pub(super) async fn resume(&self) {
         self.tell(&["resume", &self.name]).await;

@@ -2,9 +2,7 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
-
-use hedgerow_core::service::containers::Source;
+use std::path::Path;
 
 use super::bundle::{self, Surroundings};
 use super::cgroup::Parent;
@@ -13,7 +11,8 @@ use super::memory::Memory;
 use super::network::Network;
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
-use super::{names, root};
+use super::volumes::Volumes;
+use super::{mounts, names, root};
 
 /// The parts that all containers of a service share.
 pub(super) struct Setup<'a> {
@@ -38,18 +37,17 @@ impl Setup<'_> {
     fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, SetupError> {
         let (service, plan, container) = (self.service, self.plan, &planned.container);
         let runc = Runc::new(service, &container.name);
-        let root = root::mount_root(service, &runc.bundle, planned, plan.memory || plan.disk)?;
-        let mut mounts = Vec::new();
-        for mount in root::mounts(planned) {
-            let place = match &mount.source {
-                Source::Volume(name) => Some(root::volume(service, planned, name, &mount.target)?),
-                Source::Board(path) if Path::new(path).exists() => Some(PathBuf::from(path)),
-                Source::Board(_) if mount.source.is_optional() => continue,
-                Source::Board(path) => return Err(SetupError::NoPath(path.clone())),
-                Source::Tmpfs(_) => None,
-            };
-            mounts.push((mount, place));
+        root::mount(service, &runc.bundle, planned, plan.memory || plan.disk)?;
+        Volumes::of(service)?.begin(plan, planned)?;
+        if plan.memory && !container.options().propagation.is_empty() {
+            eprintln!(
+                "hedgerow: container {} gets no later mounts, because its memory is kept",
+                container.name
+            );
         }
+        mounts::connect_volumes(service, plan, planned)?;
+        let root = root::path(&runc.bundle);
+        let mounts = mounts::prepare(service, plan, planned, &root)?.all;
         let network = match container.host_network {
             true => None,
             false => Some(Network::new(ip)?),

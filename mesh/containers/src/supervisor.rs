@@ -18,7 +18,7 @@ use super::news::{Failure, News};
 use super::plan::Plan;
 use super::ports::Ports;
 use super::setup::Setup;
-use super::{network, root, texts};
+use super::{mounts, network, texts};
 
 /// A start is over when no container has started or ended for this time.
 const QUIET: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ pub fn main(service: &Path) -> ExitCode {
     // The agent closes its files to other users, and images have programs of many users.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     // This comes before there are other threads, which would not see it.
-    let hidden = root::hide_mounts().map_err(|error| format!("cannot hide its mounts: {error}"));
+    let hidden = mounts::hide(service).map_err(|error| format!("cannot hide its mounts: {error}"));
     let runtime = hidden.and_then(|()| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| error.to_string())
@@ -59,7 +59,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let memory = memory.map_err(|error| cannot("keep memory", error))?;
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
     texts::write(service, &plan.files)
-        .map_err(|error| cannot("write the files of the volumes", error))?;
+        .map_err(|error| Failure::NotStarted(format!("cannot write {error}")))?;
     let way_out = spawn_blocking(network::open_the_way_out);
     let setup = Setup { service, plan: &plan, ips: &ips, cgroup, memory: memory.as_ref() };
     let _networks = setup.all().map_err(not_started)?;

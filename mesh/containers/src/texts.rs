@@ -1,68 +1,76 @@
 //! Writes the small texts of an order into their volumes. A program may change such a file, so only a text that the operator has
 //! changed replaces it.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
+use std::io::{self, ErrorKind, Write};
 use std::path::Path;
-use std::{fs, io};
 
 use hedgerow_core::service::containers::VOLUMES;
-use hedgerow_sys::files::write_durably;
+use hedgerow_sys::beneath::{Access, Folder};
+
+use super::error::TextError;
+use super::volumes::state_folder;
 
 /// The texts of the earlier orders.
 pub const NOTES: &str = ".hedgerow-files.json";
+/// The texts of many orders.
+const NOTES_BYTES_MAX: u64 = 4 << 20;
 
 type Texts = BTreeMap<String, String>;
 
-pub(super) fn write(service: &Path, texts: &Texts) -> io::Result<()> {
-    let volumes = service.join(VOLUMES);
-    let notes = volumes.join(NOTES);
-    let noted = fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let noted: Texts = noted.unwrap_or_default();
+/// No container may run.
+pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
+    let failed = |name: &str, source| TextError { path: service.join(VOLUMES).join(name), source };
+    let volumes = state_folder(service).map_err(|source| failed("", source))?;
+    let noted = volumes.read(NOTES, NOTES_BYTES_MAX).unwrap_or_default();
+    let noted: Texts = serde_json::from_slice(&noted).unwrap_or_default();
     if noted == *texts {
         return Ok(());
     }
-    // A program in a container may have put links there, which lead to files of the board.
-    let is_behind_link =
-        |path: &Path| path.ancestors().take_while(|step| *step != volumes).any(Path::is_symlink);
     for (name, text) in texts.iter().filter(|(name, text)| noted.get(*name) != Some(*text)) {
-        let path = volumes.join(name);
-        if is_behind_link(&path) {
-            return Err(io::Error::other(format!("{name} is, or is behind, a symbolic link")));
-        }
-        if !path.exists() {
-            create(&path, text)?;
-        } else if has_volume_of(&noted, name) {
-            fs::write(&path, text)?;
-        }
+        let written = write_one(&volumes, name, text, has_volume_of(&noted, name));
+        written.map_err(|source| failed(name, source))?;
     }
     let mut new_notes = texts.clone();
     for (name, text) in noted.into_iter().filter(|(name, _)| !texts.contains_key(name)) {
-        let path = volumes.join(&name);
         if !has_volume_of(texts, &name) {
             // Its folder has grown too large for an order.
             new_notes.insert(name, text);
-        } else if !is_behind_link(&path) && holds(&path, &text) {
-            fs::remove_file(path)?;
+        } else if volumes.read(&name, text.len() as u64).is_ok_and(|it| it == text.as_bytes()) {
+            volumes.remove_file(&name).map_err(|source| failed(&name, source))?;
         }
     }
-    write_durably(&notes, &serde_json::to_vec(&new_notes)?)
+    let new_notes = serde_json::json!(new_notes).to_string();
+    volumes.replace(NOTES, new_notes.as_bytes(), 0o600).map_err(|source| failed(NOTES, source))
 }
 
-fn create(path: &Path, text: &str) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::write(path, text)?;
+/// `replaces`: also if something has this name.
+fn write_one(volumes: &Folder, name: &str, text: &str, replaces: bool) -> io::Result<()> {
+    match volumes.status(name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => create(volumes, name, text),
+        Err(error) => Err(error),
+        Ok(_) if !replaces => Ok(()),
+        // The file keeps its owner and its mode.
+        Ok(found) if found.is_file() => {
+            let mut file = volumes.pin(name)?.open(Access::Write)?;
+            file.set_len(0)?;
+            file.write_all(text.as_bytes())
+        }
+        // A link, a pipe or a device holds no data. A folder stays.
+        Ok(_) => volumes.remove_file(name).and_then(|()| create(volumes, name, text)),
+    }
+}
+
+fn create(volumes: &Folder, name: &str, text: &str) -> io::Result<()> {
+    volumes.make_folders(name.rsplit_once('/').map_or("", |(above, _)| above), 0o755)?;
     let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+    volumes.create(name, mode)?.write_all(text.as_bytes())
 }
 
 fn has_volume_of(texts: &Texts, name: &str) -> bool {
     texts.keys().any(|other| other.split('/').next() == name.split('/').next())
-}
-
-fn holds(path: &Path, text: &str) -> bool {
-    path.metadata().is_ok_and(|it| it.is_file() && it.len() == text.len() as u64)
-        && fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes())
 }
 
 #[cfg(test)]
@@ -73,12 +81,13 @@ mod tests {
     fn only_a_changed_text_replaces_the_file_of_a_program() {
         let scratch = tempfile::tempdir().unwrap();
         let service = scratch.path().join("service");
-        let file = service.join(VOLUMES).join("config/a");
+        let all = Folder::open(scratch.path()).unwrap();
+        let volumes = all.make_folders(Path::new("service").join(VOLUMES), 0o755).unwrap();
         let after = |texts: &[(&str, &str)]| {
             write(&service, &texts.iter().map(|&(a, b)| (a.into(), b.into())).collect()).unwrap();
-            fs::read_to_string(&file).unwrap_or_default()
+            volumes.read_to_string("config/a", 100).unwrap_or_default()
         };
-        create(&file, "live").unwrap();
+        create(&volumes, "config/a", "live").unwrap();
         assert_eq!(after(&[("config/a", "stale")]), "live", "the folder came as an archive");
         assert_eq!(after(&[]), "live");
         assert_eq!(after(&[("config/a", "stale")]), "live");

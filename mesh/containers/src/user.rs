@@ -1,11 +1,10 @@
 //! The user that a program in a container runs as: images name users, and the kernel knows numbers.
 
-use std::fs::File;
-use std::io::Read;
-use std::os::fd::AsFd;
+#![warn(clippy::disallowed_methods)]
+
 use std::path::Path;
 
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat, openat2};
+use hedgerow_sys::beneath::Folder;
 
 use super::error::SetupError;
 
@@ -72,22 +71,10 @@ fn line<'a>(text: &'a str, wanted: &str) -> Option<Vec<&'a str>> {
     by(0).or_else(|| by(2))
 }
 
-/// A file of the image. Its links lead to other files of the image, never to the board. Empty if there is none.
+/// A file of the image. Its links lead to other files of the image, never to the board. Empty if there is no plain file.
 fn read(root: &Path, path: &str) -> String {
-    let mut text = String::new();
-    if let Ok(file) = open_in(root, path, OFlags::RDONLY) {
-        let _ = file.take(FILE_BYTES_MAX).read_to_string(&mut text);
-    }
-    text
-}
-
-/// Opens a path as the programs in the image would find it.
-pub(super) fn open_in(root: &Path, path: &str, flags: OFlags) -> std::io::Result<File> {
-    let root = openat(CWD, root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    let path = path.trim_start_matches('/');
-    let path = if path.is_empty() { "." } else { path };
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    Ok(openat2(root.as_fd(), path, flags | OFlags::CLOEXEC, Mode::empty(), how)?.into())
+    let bytes = Folder::open_root(root).and_then(|root| root.read(path, FILE_BYTES_MAX));
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
 }
 
 /// More than any image needs.

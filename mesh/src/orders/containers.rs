@@ -13,7 +13,7 @@ use hedgerow_core::service::spec::{
 };
 use hedgerow_core::trust::record::Name;
 
-use super::file::image::mount;
+use super::file::image::add_mount;
 use super::{Error, ImageService, Orders, Progress, Result, images, imports};
 
 /// Whether a file is a compose file, by its name.
@@ -70,7 +70,7 @@ pub(super) async fn from_image(
         ..Container::default()
     };
     for text in &args.volumes {
-        container.mounts.push(mount(text).map_err(|error| Error::Usage(error.to_string()))?);
+        add_mount(&mut container, text).map_err(|error| Error::Usage(error.to_string()))?;
     }
     for pair in &args.env {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -115,6 +115,16 @@ pub(super) async fn with_images(
     imports::add(orders, &mut containers, &[], given).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)
+}
+
+/// The same service, but all its new volumes begin with the files of the image. None if that is no difference.
+pub(super) fn without_no_copy(spec: &ServiceSpec) -> Option<ServiceSpec> {
+    let (mut plain, mut all) = (spec.clone(), spec.containers()?);
+    for container in &mut all.containers {
+        container.change_options(|options| options.no_copy.clear());
+    }
+    plain.later.containers = Text::capped(&all.to_json().ok()?);
+    (plain != *spec).then_some(plain)
 }
 
 /// Makes an order's specification.

@@ -129,7 +129,15 @@ impl Orders {
                 spec
             }
         };
-        let spec = choices.apply(spec)?;
+        let mut spec = choices.apply(spec)?;
+        if let Some(plain) = containers::without_no_copy(&spec) {
+            // The volumes of a service that runs so have begun already, and a restart would change nothing.
+            let digest = secrets.encrypt(self, plain.clone(), file).await?.digest();
+            let found = self.find(&plain.name).await?;
+            if found.is_some_and(|it| it.state == "running" && it.spec == Some(digest)) {
+                spec = plain;
+            }
+        }
         let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
         let checked = self.check_data(&spec, run).await?;
         checked.finish(self, self.order_and_wait(encrypted).await).await

@@ -1,6 +1,7 @@
 //! The runtime of services that are containers. Its program under the shim is the supervisor ([`hedgerow_containers`]).
 
 mod condition;
+mod disks;
 mod fallback;
 pub(super) mod images;
 pub(super) mod left;
@@ -17,6 +18,7 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Containers, Source, stop_grace};
 use hedgerow_core::trust::record::Name;
+use hedgerow_shim::cgroup;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
 
@@ -49,11 +51,16 @@ impl Backend for Oci {
         let mut fallback = None;
         // A drill works on a copy.
         let has_data = matches!(state, State::Chosen { .. });
-        if self.fitting(job)?.memory {
+        let all = self.fitting(job).map_err(|error| match error {
+            OciError::NotMounted { .. } => NotRun::Missing(error.to_string()),
+            error => error.into(),
+        })?;
+        if all.memory {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
         }
         state.prepare(job, None, thread.launch())?;
+        disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(&job.spec, &job.folder, &job.swarm, has_data);
         let what = self.shims.describe(job, run, plan()?)?;
@@ -83,6 +90,8 @@ impl Backend for Oci {
             thread.report(Report::WithoutData { epoch: thread.epoch });
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
+        // An earlier release may have started it, and has noted no disks.
+        let _ = disks::check(&what.folder, &containers().cloned().collect::<Vec<_>>());
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
         let inside = containers().take(1).flat_map(|container| &container.ports);
         let news = News::of(&what.folder);
@@ -93,8 +102,10 @@ impl Backend for Oci {
         };
         let watched =
             Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
+        let files = handle.files().clone();
         let watch = || thread.watch(handle, watched, &self.shims.tasks);
         let exit = condition::report_during(thread, &News::of(&what.folder), watch);
+        cgroup::thaw_left(&files);
         fallback::note_end(&what.folder, &exit);
         plan.remove_secrets(&what.folder);
         match (exit, News::of(&what.folder).failure()) {
@@ -116,6 +127,7 @@ impl Oci {
     /// The containers of a service, if this board has the devices, the paths and the CRIU that they need.
     fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
         let all = Containers::parse(&job.spec.later.containers)?;
+        disks::check(&job.folder, &all.containers)?;
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
             let paths = container.mounts.iter().filter_map(|mount| match &mount.source {

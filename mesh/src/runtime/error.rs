@@ -65,6 +65,11 @@ pub(super) enum OciError {
     NoProgram { program: &'static str, package: &'static str },
     #[error("container {container}: this board has no {path}")]
     NoPath { container: String, path: String },
+    #[error(
+        "container {container} waits for {path}: no disk is mounted at {}; to go on without it, remove {}",
+        point.display(), note.display()
+    )]
+    NotMounted { container: String, path: String, point: PathBuf, note: PathBuf },
     #[error("cannot import the volume {name}: {source}")]
     Seed { name: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: {source}", path.display())]

@@ -94,6 +94,11 @@ impl Folder {
         Pinned::new(resolve(self.fd.as_fd(), path.as_ref(), self.links, OFlags::PATH)?)
     }
 
+    /// Whether `path` is found without entering another mount on the way. False if the kernel cannot tell.
+    pub fn stays_on_mount(&self, path: impl AsRef<Path>) -> bool {
+        resolve::stays_on_mount(self.fd.as_fd(), path.as_ref())
+    }
+
     /// Opens a plain file to read it. It never waits, and never opens a pipe or a device.
     pub fn file(&self, path: impl AsRef<Path>) -> io::Result<File> {
         self.pin(path)?.open(Access::Read)

@@ -1,8 +1,12 @@
 //! Services made of containers: they run as their compose file says, and survive the death of their board.
 
+mod confined;
 mod failing;
+mod hostile;
 mod settings;
+mod shells;
 mod supervisor;
+mod volumes;
 
 use std::fs;
 

@@ -4,7 +4,7 @@
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerHealth, ContainerPort, Containers, ContainersError, Image, Mount,
-    Source, VOLUMES,
+    Propagation, Source, VOLUMES,
 };
 use hedgerow_core::service::health::Check;
 use hedgerow_core::service::spec::{ServiceSpec, Word};
@@ -44,15 +44,23 @@ pub(in crate::orders) enum ContainerError {
     Containers(#[from] ContainersError),
 }
 
-/// A mount, from a text such as `data:/data` or `/dev/dri:/dev/dri:ro`.
+/// Gives the container a mount, from a text such as `data:/data` or `/dev/dri:/dev/dri:ro`.
 ///
 /// # Errors
 /// The text is no mount, for users.
-pub(in crate::orders) fn mount(text: &str) -> Result<Mount, ContainerError> {
+pub(in crate::orders) fn add_mount(
+    container: &mut Container,
+    text: &str,
+) -> Result<(), ContainerError> {
     let wrong = || ContainerError::NoVolume(text.to_owned());
     let (source, rest) = text.split_once(':').ok_or_else(wrong)?;
     let (target, mode) = rest.split_once(':').unwrap_or((rest, "rw"));
-    if !target.starts_with('/') || source.is_empty() || !["rw", "ro"].contains(&mode) {
+    let has = |option| mode.split(',').any(|it| it == option);
+    let is_known = |it| {
+        ["rw", "ro", "nocopy", "private", "rprivate"].contains(&it)
+            || Propagation::named(it).is_some()
+    };
+    if !target.starts_with('/') || source.is_empty() || !mode.split(',').all(is_known) {
         return Err(wrong());
     }
     if source.starts_with(['.', '~']) {
@@ -65,7 +73,13 @@ pub(in crate::orders) fn mount(text: &str) -> Result<Mount, ContainerError> {
         true => Source::Board(source.to_owned()),
         false => Source::Volume(source.to_owned()),
     };
-    Ok(Mount { target: target.to_owned(), source, read_only: mode == "ro" })
+    container.change_options(|options| {
+        options.no_copy.extend(has("nocopy").then(|| target.to_owned()));
+        let propagation = mode.split(',').filter_map(Propagation::named);
+        options.propagation.extend(propagation.map(|it| (target.to_owned(), it)));
+    });
+    container.mounts.push(Mount { target: target.to_owned(), source, read_only: has("ro") });
+    Ok(())
 }
 
 /// Replaces each `${PORT_NAME}` by the number of that port in the container.
@@ -94,9 +108,9 @@ pub(super) fn contain(
         command: Some(words).filter(|words| !words.is_empty()),
         env: spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect(),
         user: Some(user.trim_end_matches(':').to_owned()).filter(|user| !user.is_empty()),
-        mounts: volumes.iter().map(|text| mount(text)).collect::<Result<_, _>>()?,
         ..Container::default()
     };
+    volumes.iter().try_for_each(|text| add_mount(&mut container, text))?;
     if let Check::Command(words) = spec.later.health.check.clone() {
         let health = std::mem::take(&mut spec.later.health);
         container.health = Some(ContainerHealth {

@@ -51,6 +51,11 @@ pub(super) fn resolve(
     }
 }
 
+pub(super) fn stays_on_mount(top: BorrowedFd<'_>, path: &Path) -> bool {
+    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+    openat2(top, or_here(path), OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how).is_ok()
+}
+
 /// The same as `openat2`, one name at a time. `..` goes back to a folder that is still held, so it cannot leave `top`.
 fn walk(top: BorrowedFd<'_>, path: &Path, links: Links, flags: OFlags) -> io::Result<OwnedFd> {
     let mut ahead = steps(path);

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes an image of programs that this computer has, and gives it to a registry: image.sh FOLDER NAME PROGRAM...
+# Makes an image of programs that this computer has, and gives it to a registry unless NAME is empty: image.sh FOLDER NAME PROGRAM...
 set -eu
 folder=$1 name=$2
 shift 2
@@ -24,4 +24,4 @@ for program in "$@"; do
 done
 umoci repack --image image:new bundle
 umoci config --image image:new --config.cmd sh
-skopeo copy --dest-tls-verify=false oci:image:new "docker://$name"
+[ -z "$name" ] || skopeo copy --dest-tls-verify=false oci:image:new "docker://$name"

@@ -3,16 +3,16 @@
 //! A note in the state tells which files a volume got. So a board that takes over needs neither the files nor the board that
 //! packed them.
 
+#![warn(clippy::disallowed_methods)]
+
 use std::error::Error;
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::Containers;
 use hedgerow_images::{Blobs, Packed, Store};
-use hedgerow_sys::files::write_durably;
+use hedgerow_sys::beneath::Folder;
 
 use crate::runtime::error::OciError;
 
@@ -20,6 +20,9 @@ use crate::runtime::error::OciError;
 pub(in crate::runtime::containers) const NOTES: &str = ".hedgerow-seeds";
 /// The note of a volume into which a container could write at some time. All other notes are the digest of the files.
 pub(in crate::runtime::containers) const WRITABLE: &str = "writable";
+const NOTE_BYTES_MAX: u64 = 1024;
+/// A volume has this name among the notes until it is complete.
+const NEW: &str = ".new";
 
 /// Fills the volumes that are new, and the read-only volumes whose files have changed. No container may run. Blocks.
 pub(super) fn fill<B: Blobs>(
@@ -35,12 +38,14 @@ pub(super) fn fill<B: Blobs>(
         fill_one(volumes, name, wanted, |into| Ok(store.unpack_files(&packed, &packer, into)?))
             .map_err(|source| OciError::Seed { name: name.clone(), source })?;
     }
-    let notes = fs::read_dir(volumes.join(NOTES)).into_iter().flatten().flatten();
     // A volume may have become writable in an order without its files.
-    for note in notes.filter(|note| containers.can_write(&note.file_name().to_string_lossy())) {
-        if fs::read_to_string(note.path()).is_ok_and(|noted| noted != WRITABLE) {
-            write_durably(&note.path(), WRITABLE.as_bytes())
-                .map_err(|source| OciError::Write { path: note.path(), source })?;
+    let Ok(notes) = Folder::open(volumes).and_then(|it| it.folder(NOTES)) else { return Ok(()) };
+    let names = notes.list().into_iter().flatten().flatten();
+    for name in names.filter(|name| containers.can_write(&name.to_string_lossy())) {
+        if notes.read_to_string(&name, NOTE_BYTES_MAX).is_ok_and(|noted| noted != WRITABLE) {
+            let path = volumes.join(NOTES).join(&name);
+            let written = notes.replace(&name, WRITABLE.as_bytes(), 0o600);
+            written.map_err(|source| OciError::Write { path, source })?;
         }
     }
     Ok(())
@@ -52,27 +57,29 @@ fn fill_one(
     wanted: &str,
     unpack: impl FnOnce(&Path) -> Result<(), Box<dyn Error + Send + Sync>>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (volume, notes) = (volumes.join(name), volumes.join(NOTES));
-    let is_due = match if_there(fs::read_to_string(notes.join(name)))? {
+    let state = Folder::open(volumes)?;
+    let notes = state.make_folders(NOTES, 0o700)?;
+    let is_due = match if_there(notes.read_to_string(name, NOTE_BYTES_MAX))? {
         Some(noted) if noted == wanted || noted == WRITABLE => return Ok(()),
         Some(_) => true,
-        None => if_there(fs::read_dir(&volume))?.is_none_or(|mut all| all.next().is_none()),
+        None => match if_there(state.folder(name))? {
+            Some(volume) => volume.list()?.next().is_none(),
+            None => true,
+        },
     };
-    fs::create_dir_all(&notes)?;
     if is_due {
         // The volume gets its name when it is complete and on the disk.
-        let new = notes.join(".new");
-        if_there(fs::remove_dir_all(&new))?;
-        fs::create_dir(&new)?;
-        fs::set_permissions(&new, fs::Permissions::from_mode(0o755))?;
-        unpack(&new).inspect_err(|_| drop(fs::remove_dir_all(&new)))?;
-        rustix::fs::syncfs(File::open(&new)?)?;
-        if_there(fs::remove_dir_all(&volume))?;
-        fs::rename(new, volume)?;
-        File::open(volumes)?.sync_all()?;
+        notes.remove_tree(NEW)?;
+        let new = notes.make_folders(NEW, 0o755)?;
+        // No container runs, so this path stays what it is.
+        unpack(&volumes.join(NOTES).join(NEW)).inspect_err(|_| drop(notes.remove_tree(NEW)))?;
+        rustix::fs::syncfs(new.open_itself()?)?;
+        state.remove_tree(name)?;
+        notes.rename(NEW, &state, name)?;
+        state.sync()?;
     }
     let note = if is_due { wanted } else { WRITABLE };
-    Ok(write_durably(&notes.join(name), note.as_bytes())?)
+    Ok(notes.replace(name, note.as_bytes(), 0o600)?)
 }
 
 fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -83,13 +90,16 @@ fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the folders of the test")]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
     fn imported_files_never_replace_what_a_container_has_written() {
         let scratch = tempfile::tempdir().unwrap();
-        let volumes = scratch.path().join("volumes");
+        let volumes = scratch.path().to_owned();
         let after = |name: &str, wanted: &str, text: &str| {
             fill_one(&volumes, name, wanted, |into| Ok(fs::write(into.join("file"), text)?))
                 .unwrap();

@@ -1,0 +1,190 @@
+//! Boards without a registry, and containers that run the lines which a test gives them.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::harness::board::{Board, Ended, Place, finish, until};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
+
+/// Runs the lines in `NAME.in`, and puts their output into `NAME.out`. A line `again` ends the container afterwards.
+const SHELL: &str = r#"
+trap exit TERM
+again() { ends=yes; }
+at=/talk/$(busybox hostname)
+while [ -z "$ends" ]; do
+  if [ -e $at.in ]; then mv $at.in $at.runs; . $at.runs > $at.new 2>&1; mv $at.new $at.out; fi
+  sleep 0.1
+done
+exit 1
+"#;
+
+pub(super) struct Shells {
+    pub(super) boards: Vec<Board>,
+    lan: Lan,
+    place: Place,
+}
+
+impl Shells {
+    /// Each board has a mount namespace of its own, in which it first runs the line `boot`. None, with a message, if that is
+    /// not possible.
+    pub(super) fn new(count: usize, boot: &str) -> Option<Self> {
+        let lan = Lan::new(count)?;
+        let missing = "for it in runc nft umoci busybox; do command -v $it || exit 1; done";
+        if !lan.output(0, &format!("PATH=$PATH:/usr/sbin; {missing}")).status.success() {
+            skip("runc, nft, umoci or busybox is not installed");
+            return None;
+        }
+        let mut all = Self { boards: Vec::new(), lan, place: Place::new() };
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh");
+        all.lan.shell(0, &format!("{script} {} ''", all.path("image").display()));
+        fs::set_permissions(all.folder("talk"), fs::Permissions::from_mode(0o777)).unwrap();
+        fs::write(all.path("talk/shell"), SHELL).unwrap();
+        let boot = format!("set -e; {boot}\nexec \"$@\"");
+        let through = ["unshare", "--mount", "sh", "-c", &boot, "sh"];
+        for place in 0..count {
+            let mut board = Board::new();
+            match all.boards.first() {
+                None => board.json(&["init", "home"]),
+                Some(founder) => board.joins(&founder.ticket()).json(),
+            };
+            let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
+            all.lan.up_through(&mut board, place, &format!("pi-{place}"), &through, &options);
+            all.boards.push(board);
+        }
+        Some(all)
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.place.0.join(name)
+    }
+
+    pub(super) fn folder(&self, name: &str) -> PathBuf {
+        fs::create_dir_all(self.path(name)).unwrap();
+        self.path(name)
+    }
+
+    /// Runs a file in the folder `service`. Each container has a name, its volumes and further keys. `HERE` is the folder of
+    /// the test, and all in it that is not in `service` belongs to the board.
+    pub(super) fn try_run(
+        &self,
+        service: &str,
+        containers: &[(&str, &str, &str)],
+        options: &[&str],
+    ) -> Ended {
+        let mut text = "volumes: {named: , plain: , short: , long: }\nservices:\n".to_owned();
+        for (name, volumes, keys) in containers {
+            text += &format!(
+                "  {name}: {{image: HERE/image/image, command: sh /talk/shell, restart: always, stop_grace_period: 1s, \
+                 volumes: ['HERE/talk:/talk', {volumes}], {keys}}}\n"
+            );
+        }
+        let file = self.folder(service).join("compose.yaml");
+        fs::write(&file, text.replace("HERE", self.place.0.to_str().unwrap())).unwrap();
+        finish(self.command_run(service, options), "")
+    }
+
+    /// Orders the last file again, and waits for a reason why it does not run.
+    pub(super) fn fails_to_run(&self, service: &str, options: &[&str], why: &str) {
+        let mut run = self.command_run(service, options);
+        let mut run = run.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        self.until(service, why, |it| {
+            it["state"] != "stopped" && it["why"].as_str().unwrap().contains(why)
+        });
+        run.kill().unwrap();
+        run.wait().unwrap();
+    }
+
+    pub(super) fn command_run(&self, service: &str, options: &[&str]) -> Command {
+        let mut run = self.boards[0].command(&["-o", "json", "run"]);
+        run.arg(self.path(service).join("compose.yaml")).args(options);
+        for local in ["talk", "board"] {
+            run.arg("--local").arg(self.path(local));
+        }
+        run
+    }
+
+    /// Kills the shim of a service. Its agent starts the service again.
+    pub(super) fn kill_shim(&self, service: &str) {
+        let supervisor = format!("shim-containers\0{}\0", self.folder_of(service).display());
+        let ids =
+            fs::read_dir("/proc").unwrap().flatten().flat_map(|it| it.file_name().into_string());
+        let mut ids = ids.filter(|id| {
+            fs::read_to_string(format!("/proc/{id}/cmdline"))
+                .is_ok_and(|it| it.ends_with(&supervisor))
+        });
+        let shim = parent(&parent(&ids.next().unwrap()));
+        kill_process(Pid::from_raw(shim.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    }
+
+    /// The output of a line in a container.
+    pub(super) fn inside(&self, container: &str, line: &str) -> String {
+        let file = |end: &str| self.path(&format!("talk/{container}.{end}"));
+        fs::write(file("next"), line).unwrap();
+        fs::rename(file("next"), file("in")).unwrap();
+        until(&format!("{container} has run `{line}`"), || file("out").exists());
+        let output = fs::read_to_string(file("out")).unwrap();
+        fs::remove_file(file("out")).unwrap();
+        output
+    }
+
+    /// Runs a line in the mount namespace of the first board, in the folder of the test.
+    pub(super) fn on_board(&self, line: &str) -> String {
+        let mut enter = Command::new("nsenter");
+        let agent = self.boards[0].daemon.as_ref().unwrap().id().to_string();
+        let line = format!("set -e; cd {}; {line}", self.place.0.display());
+        enter.args(["-t", &agent, "-m", "sh", "-c", &line]);
+        let ended = finish(enter, "");
+        assert_eq!(ended.code, Some(0), "{line}: {}", ended.err);
+        ended.out
+    }
+
+    pub(super) fn service(&self, name: &str) -> Value {
+        let all = self.boards[0].ps();
+        all.as_array().unwrap().iter().find(|it| it["instance"] == name).unwrap().clone()
+    }
+
+    pub(super) fn until(&self, name: &str, what: &str, is_so: impl Fn(&Value) -> bool) {
+        let mut last = Value::Null;
+        until(what, || {
+            let service = self.service(name);
+            if std::mem::replace(&mut last, service["why"].clone()) != last {
+                println!("{name}: {what}? {last}");
+            }
+            is_so(&service)
+        });
+    }
+
+    pub(super) fn until_why(&self, name: &str, words: &str) {
+        self.until(name, words, |it| it["why"].as_str().unwrap().contains(words));
+    }
+
+    pub(super) fn stop(&self, name: &str) {
+        self.boards[0].json(&["stop", name]);
+        self.until(name, "it has stopped", |it| it["state"] == "stopped");
+    }
+
+    /// Moves a service to its standby.
+    pub(super) fn moves(&self, name: &str) {
+        self.until(name, "it is protected", |it| it["ready"] == true);
+        let from = self.service(name)["active"].clone();
+        self.boards[0].json(&["failover", name]);
+        self.until(name, "it has moved", |it| it["active"] != from && it["state"] == "running");
+    }
+
+    /// The folder of a service on its active board.
+    pub(super) fn folder_of(&self, name: &str) -> PathBuf {
+        let active = self.service(name)["active"].as_str().unwrap().replace("pi-", "");
+        self.boards[active.parse::<usize>().unwrap()].home.join("services").join(name)
+    }
+}
+
+fn parent(process: &str) -> String {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap().to_owned()
+}

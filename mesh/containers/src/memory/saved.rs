@@ -1,0 +1,47 @@
+//! The folder of the memory in the state. The board that ran the service before may have put anything there.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use hedgerow_sys::beneath::Folder;
+
+use crate::volumes::state_folder;
+
+pub(super) const MEMORY: &str = ".hedgerow-memory";
+/// Says that the images belong to the files around them. No container has a name with a dot in front.
+pub(super) const WHOLE: &str = ".whole";
+/// The mark has a line for each container.
+const WHOLE_BYTES_MAX: u64 = 64 << 10;
+
+/// The folder with the images of a container.
+pub(super) fn images(service: &Path, container: &str) -> io::Result<Folder> {
+    state_folder(service)?.make_folders(Path::new(MEMORY).join(container), 0o755)
+}
+
+/// The content of [`WHOLE`].
+pub(super) fn mark(service: &Path) -> io::Result<Vec<u8>> {
+    state_folder(service)?.folder(MEMORY)?.read(WHOLE, WHOLE_BYTES_MAX)
+}
+
+pub(super) fn set_mark(service: &Path, text: &str) -> io::Result<()> {
+    let folder = state_folder(service)?.folder(MEMORY)?;
+    folder.remove_tree(WHOLE)?;
+    folder.create(WHOLE, 0o644)?.write_all(text.as_bytes())
+}
+
+/// Makes the next start of a service one without its memory.
+pub fn discard(service: &Path) -> io::Result<()> {
+    match state_folder(service).and_then(|state| state.status(MEMORY)) {
+        Ok(found) if found.is_folder() => state_folder(service)?.folder(MEMORY)?.remove_tree(WHOLE),
+        Ok(_) => remove(service),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Removes all images.
+pub(super) fn remove(service: &Path) -> io::Result<()> {
+    state_folder(service)?.remove_tree(MEMORY)
+}

@@ -1,0 +1,155 @@
+//! The sources of a container's mounts.
+//!
+//! runc takes paths and follows their links, and a container can change the paths in its volumes at any time. So before each
+//! start, the supervisor opens each source and binds that descriptor to a *place* which no container can reach. runc gets only
+//! the places.
+//!
+//! ```text
+//! .hedgerow-containers/mounts/     a tmpfs in the mount namespace of the supervisor
+//!     NAME/0, NAME/1, …            the places of container NAME
+//!     NAME/view                    see `targets`
+//!     .board/0, .board/1, …        see `board`
+//! ```
+
+#![warn(clippy::disallowed_methods)]
+
+pub(super) mod board;
+pub(super) mod targets;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::{Mount, Propagation, Source};
+use hedgerow_shim::contain::unshare;
+use hedgerow_sys::beneath::{Folder, Pinned};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
+    unmount,
+};
+use rustix::thread::UnshareFlags;
+
+use super::error::SetupError;
+use super::plan::{FOLDER, Plan, Planned};
+use super::volumes::Volumes;
+
+const PLACES: &str = "mounts";
+const PRIVATE: MountPropagationFlags =
+    MountPropagationFlags::PRIVATE.union(MountPropagationFlags::REC);
+const SLAVE: MountPropagationFlags =
+    MountPropagationFlags::DOWNSTREAM.union(MountPropagationFlags::REC);
+
+/// A mount, as runc is to make it.
+pub(super) struct Placed {
+    pub(super) mount: Mount,
+    /// Where its source is bound. Memory has no source.
+    pub(super) place: PathBuf,
+    pub(super) propagation: Option<Propagation>,
+}
+
+/// The mounts of a container that is about to start.
+pub(super) struct Ready {
+    pub(super) all: Vec<Placed>,
+    /// Whether the way to a target leads through another mount. Then another container may be able to change it.
+    pub(super) has_loose_target: bool,
+}
+
+/// Makes the mounts of this thread, and of all that it starts, invisible to the rest of the board. Only the paths with a
+/// propagation stay connected to the board.
+pub(super) fn hide(service: &Path) -> io::Result<()> {
+    unshare(UnshareFlags::NEWNS)?;
+    // The supervisor reports a plan that cannot be read.
+    let connected = board::Connected::take(service, &Plan::load(service).unwrap_or_default());
+    mount_change("/", PRIVATE)?;
+    Folder::open(service.join(FOLDER))?.make_folders(PLACES, 0o700)?;
+    mount("hedgerow", places(service), "tmpfs", MountFlags::NOSUID, c"mode=0700")?;
+    // A container that mounts `/` would get a copy of all places with each start.
+    mount_change(places(service), MountPropagationFlags::UNBINDABLE)?;
+    connected.put(service)
+}
+
+/// Lets mounts pass between the containers that have a propagation for the same volume. The agent never sees those mounts.
+pub(super) fn connect_volumes(
+    service: &Path,
+    plan: &Plan,
+    planned: &Planned,
+) -> Result<(), SetupError> {
+    let volumes = Volumes::of(service)?;
+    let mounts = planned.container.mounts.iter();
+    let connected = mounts.filter(|mount| plan.propagation(planned, mount).is_some());
+    for name in connected.filter_map(|mount| mount.source.volume()) {
+        let share =
+            |volume: Pinned| mount_change(volume.proc_path(), MountPropagationFlags::SHARED);
+        // Only a mount point can be shared.
+        if share(volumes.pin(name)?).is_err() {
+            let below = volumes.pin(name)?;
+            mount_bind_recursive(below.proc_path(), below.proc_path()).map_err(io::Error::from)?;
+            share(volumes.pin(name)?).map_err(io::Error::from)?;
+        }
+    }
+    Ok(())
+}
+
+/// Binds the sources of a container to their places, and prepares its targets below `root`. The container must not run.
+pub(super) fn prepare(
+    service: &Path,
+    plan: &Plan,
+    planned: &Planned,
+    root: &Path,
+) -> Result<Ready, SetupError> {
+    let name = &planned.container.name;
+    let folder = Folder::open(places(service))?.make_folders(name, 0o700)?;
+    let (path, volumes) = (places(service).join(name), Volumes::of(service)?);
+    let mut all = Vec::new();
+    for (number, mount) in planned.mounts().into_iter().enumerate() {
+        let propagation = plan.propagation(planned, &mount);
+        let source = match &mount.source {
+            Source::Volume(name) => Some(volumes.pin(name)?),
+            Source::Board(path) => match board::pin(service, plan, path, propagation.is_some()) {
+                Err(_) if mount.source.is_optional() => continue,
+                found => Some(found?),
+            },
+            Source::Tmpfs(_) => None,
+        };
+        let (name, place) = (number.to_string(), path.join(number.to_string()));
+        if let Some(source) = source {
+            let bound = bind(&source, (&folder, &name, &place), propagation);
+            bound.map_err(|source| SetupError::Target { target: mount.target.clone(), source })?;
+        }
+        all.push(Placed { mount, place, propagation });
+    }
+    folder.make_folders("view", 0o700)?;
+    let has_loose_target = targets::prepare(root, &path.join("view"), &all)?;
+    Ok(Ready { all, has_loose_target })
+}
+
+/// Binds `source` to `place`, which is `name` in `folder`, instead of what an earlier start has bound there.
+fn bind(
+    source: &Pinned,
+    (folder, name, place): (&Folder, &str, &Path),
+    propagation: Option<Propagation>,
+) -> io::Result<()> {
+    if folder.has(name) {
+        detach(place)?;
+        folder.remove_tree(name)?;
+    }
+    match source.status().is_folder() {
+        true => folder.create_folder(name, 0o700)?,
+        false => drop(folder.create(name, 0o600)?),
+    }
+    mount_bind_recursive(source.proc_path(), place)?;
+    match propagation {
+        Some(it) if it.is_shared() => Ok(()),
+        Some(_) => Ok(mount_change(place, SLAVE)?),
+        None => Ok(mount_change(place, PRIVATE)?),
+    }
+}
+
+/// Removes a mount with those below it. If they were shared, the board would lose its own mounts, too.
+fn detach(place: &Path) -> io::Result<()> {
+    mount_change(place, PRIVATE)?;
+    Ok(unmount(place, UnmountFlags::DETACH)?)
+}
+
+fn places(service: &Path) -> PathBuf {
+    service.join(FOLDER).join(PLACES)
+}

@@ -1,0 +1,56 @@
+//! One start of a container.
+
+use std::path::Path;
+
+use futures::future::join_all;
+use hedgerow_core::service::containers::{Container, Mount, Source};
+use tokio::process::Child;
+
+use super::container::Group;
+use super::error::RuncError;
+use super::plan::Planned;
+use super::runc::Runc;
+use super::{mounts, root};
+
+/// Starts a container with the files that its mounts have at this moment. No checkpoint is made meanwhile.
+pub(super) async fn start(
+    group: &Group,
+    planned: &Planned,
+    runc: &Runc,
+) -> Result<Child, RuncError> {
+    let root = root::path(&runc.bundle);
+    let prepare = || mounts::prepare(&group.service, &group.plan, planned, &root);
+    let writes_beside = |other: &&Planned| {
+        other.container.name != runc.name && can_change(&other.container, planned)
+    };
+    let others: Vec<_> = group.plan.containers.iter().filter(writes_beside).collect();
+    {
+        let _no_checkpoint = group.starts.read().await;
+        if !prepare()?.has_loose_target || others.is_empty() {
+            return runc.start(None, group.has_several()).await;
+        }
+    }
+    // runc looks for the targets again. Until it has found them, the containers that could swap one stand still.
+    let _alone = group.starts.write().await;
+    let mut running = group.running(&group.states.borrow());
+    running.retain(|it| others.iter().any(|other| other.container.name == it.name));
+    join_all(running.iter().map(Runc::pause)).await;
+    let started = match prepare() {
+        Ok(_) => runc.start(None, group.has_several()).await,
+        Err(error) => Err(error.into()),
+    };
+    join_all(running.iter().map(Runc::resume)).await;
+    started
+}
+
+/// Whether `writer` can change something that `planned` mounts.
+fn can_change(writer: &Container, planned: &Planned) -> bool {
+    let overlap = |one: &Mount, other: &Mount| match (&one.source, &other.source) {
+        (Source::Board(one), Source::Board(other)) => {
+            Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+        }
+        (one, other) => one.volume().is_some() && one.volume() == other.volume(),
+    };
+    let mut writable = writer.mounts.iter().filter(|mount| !mount.read_only);
+    writable.any(|one| planned.container.mounts.iter().any(|other| overlap(one, other)))
+}

@@ -1,0 +1,102 @@
+//! Whether the paths of the board that containers mount are still on their disks.
+//!
+//! After a reboot, a disk may come late or not at all. Its mount point is an empty folder then, and no container may get that
+//! folder. So a note in the service's folder says below which mount point each path was seen. The service waits for that mount
+//! as it waits for the disk of its state. These folders belong to the operator, so they get no mark, and any disk counts.
+
+#![warn(clippy::disallowed_methods)]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::{Container, Source};
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use crate::runtime::error::OciError;
+use crate::runtime::ownership;
+
+/// The name of the note in the service's folder, which no container can reach.
+const NOTE: &str = ".hedgerow-mounts";
+/// The paths of many orders.
+const NOTE_BYTES_MAX: u64 = 1 << 20;
+
+/// The mount point of each path that is not on the root file system.
+type Note = BTreeMap<String, PathBuf>;
+
+/// Notes the mount points of the paths, unless one is missing. A standby does this, too.
+pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
+    let noted = read(service);
+    let mut seen = noted.clone();
+    for (container, path) in paths(all) {
+        if let Some(point) = noted.get(path).filter(|point| !is_mount_point(point)) {
+            let (container, path, point) = (container.clone(), path.clone(), point.clone());
+            return Err(OciError::NotMounted { container, path, point, note: service.join(NOTE) });
+        }
+        seen.extend(mount_point_of(Path::new(path)).map(|point| (path.clone(), point)));
+    }
+    if seen != noted {
+        write(service, &seen);
+    }
+    Ok(())
+}
+
+/// Forgets the paths of other versions of the service. Call it for the version that starts.
+pub(super) fn forget_others(service: &Path, all: &[Container]) {
+    let noted = read(service);
+    let mut kept = noted.clone();
+    kept.retain(|noted, _| paths(all).any(|(_, path)| path == noted));
+    if kept != noted {
+        write(service, &kept);
+    }
+}
+
+/// Each path of the board, with the name of its container.
+fn paths(all: &[Container]) -> impl Iterator<Item = (&String, &String)> {
+    all.iter().flat_map(|container| {
+        container.mounts.iter().filter_map(|mount| match &mount.source {
+            Source::Board(path) if !mount.source.is_optional() => Some((&container.name, path)),
+            Source::Board(_) | Source::Volume(_) | Source::Tmpfs(_) => None,
+        })
+    })
+}
+
+/// Only folders count: systemd mounts single files such as `/etc/machine-id` for one boot.
+#[expect(clippy::disallowed_methods, reason = "it only looks at a path of the operator")]
+fn mount_point_of(path: &Path) -> Option<PathBuf> {
+    let real = fs::canonicalize(path).ok()?;
+    real.ancestors().find(|step| is_mount_point(step)).map(Path::to_owned)
+}
+
+fn is_mount_point(folder: &Path) -> bool {
+    let (own, above) = (mount_of(folder), folder.parent().and_then(mount_of));
+    own.is_some() && above.is_some() && own != above
+}
+
+/// The file system of a folder, and the number of its mount. Before Linux 5.8, that number is 0.
+#[expect(clippy::disallowed_methods, reason = "it only looks at a path of the operator")]
+fn mount_of(folder: &Path) -> Option<(u64, u64)> {
+    // The dot lets an automounter mount the disk.
+    let folder = folder.join(".");
+    let device = fs::metadata(&folder).ok()?.dev();
+    let found = statx(CWD, &folder, AtFlags::empty(), StatxFlags::MNT_ID);
+    Some((device, found.map_or(0, |it| it.stx_mnt_id)))
+}
+
+fn read(service: &Path) -> Note {
+    let text = Folder::open(service).and_then(|it| it.read(NOTE, NOTE_BYTES_MAX));
+    serde_json::from_slice(&text.unwrap_or_default()).unwrap_or_default()
+}
+
+/// A full disk must not stop the service.
+fn write(service: &Path, note: &Note) {
+    let path = service.join(NOTE);
+    // On a standby, the folder may not exist yet.
+    let _ = ownership::make(service, None);
+    let text = serde_json::to_vec(note).map_err(Into::into);
+    if let Err(error) = text.and_then(|text| Folder::open(service)?.replace(NOTE, &text, 0o600)) {
+        tracing::warn!(%error, "cannot write {}", path.display());
+    }
+}
