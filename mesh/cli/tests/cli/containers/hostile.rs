@@ -121,7 +121,8 @@ fn links_in_the_state_that_another_board_has_sent_are_not_followed() {
     let state = shells.folder_of("sent").join("volumes");
     let stops_with_link = |path: &Path| {
         shells.stop("sent");
-        let aside = state.join("aside");
+        // Without the dot, it would be a volume that no container mounts.
+        let aside = state.join(".aside");
         let _ = fs::rename(path, &aside);
         symlink(&outside.0, path).unwrap();
         aside
