@@ -197,15 +197,8 @@ impl Expect {
                 let used = evidence.service(service)?.record.epochs.len();
                 if used == *count { Ok(()) } else { Err(format!("{used} epochs were used")) }
             }
-            Self::NeverDownFor { service, ms } => {
-                let longest = evidence.longest_gap(service)? / MILLI;
-                let was = if longest <= *ms { Ok(()) } else { Err(()) };
-                was.map_err(|()| format!("it was down for {longest} ms"))
-            }
-            Self::CommitsEvery { service, ms } => match evidence.longest_pause(service)? / MILLI {
-                longest if longest <= *ms => Ok(()),
-                longest => Err(format!("no commit was acknowledged for {longest} ms")),
-            },
+            Self::NeverDownFor { service, ms } => never_down_for(evidence, service, *ms),
+            Self::CommitsEvery { service, ms } => commits_every(evidence, service, *ms),
             Self::Keeps { service, node } => {
                 let kept = &evidence.service(service)?.kept_by;
                 if kept.contains(node) { Ok(()) } else { Err(format!("only {kept:?} keep it")) }
@@ -295,4 +288,14 @@ impl Expect {
             _ => None,
         }
     }
+}
+
+fn never_down_for(evidence: &Evidence, service: &str, ms: u64) -> Result<(), String> {
+    let longest = evidence.longest_gap(service)? / MILLI;
+    if longest <= ms { Ok(()) } else { Err(format!("it was down for {longest} ms")) }
+}
+
+fn commits_every(evidence: &Evidence, service: &str, ms: u64) -> Result<(), String> {
+    let longest = evidence.longest_pause(service)? / MILLI;
+    if longest <= ms { Ok(()) } else { Err(format!("no commit was acknowledged for {longest} ms")) }
 }

@@ -75,11 +75,10 @@ impl Node {
         // that was away for too long can follow the mesh again (rule `signed-tables`).
         let ticket = |belonging: &Belonging| belonging.credential.ticket.digest();
         let joined_with = durable.belonging.as_ref().map(ticket);
-        let mut voters = durable.voters;
+        let (mut voters, mut members) = (durable.voters, Members::default());
         if let Some(new) = offered.as_ref().map(ticket).filter(|new| Some(*new) != joined_with) {
             voters.reset(new);
         }
-        let mut members = Members::default();
         for (target, signed) in durable.revocations {
             members.revoke(target, signed);
         }
