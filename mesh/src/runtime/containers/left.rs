@@ -1,7 +1,7 @@
 //! Finds the parts of a state that a new order leaves behind or overwrites, and sets them aside before the containers start.
 //!
-//! `run` asks the same questions before it gives the order. Files that are exactly as `run` has imported them are no data of
-//! the service: their operator has them.
+//! `run` asks the same questions before it gives the order. Files that are exactly as `run` has imported them are no reason
+//! to refuse an order. A volume with such files is still set aside when it is dropped: it may be their last copy.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -167,11 +167,15 @@ impl Volumes {
 
     /// Its notes go first, so that a later volume of this name is filled.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
-        let (folder, has_data) = (&self.state.folder, self.look(name).has_data);
+        let (folder, found) = (&self.state.folder, self.look(name));
+        // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.
+        let is_spare = found.seed.is_some() && self.has_only_texts(name);
+        let is_kept =
+            found.has_data || !is_spare && !folder.folder(name).is_ok_and(|it| is_empty(&it));
         for note in [name, &filled_note(name)] {
             folder.remove_tree(Path::new(NOTES).join(note))?;
         }
-        if has_data { self.state.take(Path::new(name), why) } else { folder.remove_tree(name) }
+        if is_kept { self.state.take(Path::new(name), why) } else { folder.remove_tree(name) }
     }
 
     /// The file is copied, because it must keep its owner and its mode.
