@@ -20,12 +20,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hedgerow_core::words::plain::date;
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Status, Way};
 use hedgerow_sys::clock::unix_now;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::board::home::SET_ASIDE;
+use super::folder::Mark;
+use crate::board::home::{SERVICES, SET_ASIDE};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -79,6 +80,9 @@ pub(crate) struct Note {
     name: String,
     /// The folder that holds the data, without links. None: the data is beside the note.
     outside: Option<PathBuf>,
+    /// The [disk](disk_of) of that folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    disk: Option<u64>,
 }
 
 /// An entry that is being made. It is not listed meanwhile, and it is removed unless it is [kept](Self::keep).
@@ -145,7 +149,8 @@ impl Aside {
         let mut names = from.list()?.collect::<io::Result<Vec<_>>>()?;
         names.retain(|name| name != LOST_AND_FOUND);
         let mut draft = self.draft(FILES, why)?;
-        let on_its_disk = from.make_folders(LOST_AND_FOUND, PRIVATE).and_then(|holder| {
+        // A new `lost+found` would keep programs away that want to begin in an empty folder.
+        let on_its_disk = from.folder(LOST_AND_FOUND).and_then(|holder| {
             let there = draft.point_to(&holder)?;
             holder.make_folders(there, PRIVATE)
         });
@@ -190,7 +195,7 @@ impl Aside {
                 .and_then(|()| folder.rename(Path::new(PART).join(&name), &folder, FILES));
             folder.remove_tree(PART)?;
             copied?;
-            (entry.note.name, entry.note.outside) = (FILES.to_owned(), None);
+            (entry.note.name, entry.note.outside, entry.note.disk) = (FILES.to_owned(), None, None);
             entry.save(&folder)?;
             holder.remove_tree(&name)?;
         }
@@ -220,8 +225,14 @@ impl Aside {
         let folder = all.folder(&id)?;
         let lock = folder.open_itself()?;
         flock(&lock, FlockOperation::LockExclusive)?;
-        let note =
-            Note { service: self.service.clone(), at, why, name: String::new(), outside: None };
+        let note = Note {
+            service: self.service.clone(),
+            at,
+            why,
+            name: String::new(),
+            outside: None,
+            disk: None,
+        };
         let entry = Entry { folder: self.home.join(SET_ASIDE).join(&id), id, note };
         let mut draft = Draft { entry, folder, is_kept: false, _lock: lock };
         draft.name(name, None)?;
@@ -231,15 +242,17 @@ impl Aside {
 
 impl Draft {
     /// Notes where the data is about to be.
-    fn name(&mut self, name: &str, outside: Option<PathBuf>) -> io::Result<()> {
-        (self.entry.note.name, self.entry.note.outside) = (name.to_owned(), outside);
+    fn name(&mut self, name: &str, outside: Option<&Folder>) -> io::Result<()> {
+        let note = &mut self.entry.note;
+        (note.name, note.outside) = (name.to_owned(), outside.map(path_of).transpose()?);
+        note.disk = outside.map(disk_of).transpose()?;
         self.entry.save(&self.folder)
     }
 
     /// Notes that the data is about to be in `holder`, and returns its name there.
     fn point_to(&mut self, holder: &Folder) -> io::Result<String> {
         let name = format!("{SET_ASIDE}.{}", self.entry.id);
-        self.name(&name, Some(path_of(holder)?)).map(|()| name)
+        self.name(&name, Some(holder)).map(|()| name)
     }
 
     fn keep(&mut self) -> &Folder {
@@ -270,9 +283,28 @@ impl Entry {
         self.holder().map_or(0, |holder| walk::bytes(&holder, Path::new(&self.note.name)))
     }
 
-    /// Deletes the data, and then its note. It fails while the disk with the data is missing.
+    /// Whether an operator has made it the state of a service again, with a link.
+    pub(crate) fn is_in_use(&self) -> bool {
+        let home = self.folder.ancestors().nth(2).unwrap_or(&self.folder);
+        touches_state(home, &self.path()) || touches_state(home, &self.folder)
+    }
+
+    /// Deletes the data, and then its note. It fails while the data is in use, or its disk is missing.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        self.holder()?.remove_tree(&self.note.name)?;
+        if self.is_in_use() {
+            return Err(io::Error::new(ErrorKind::ResourceBusy, "a service has its state there"));
+        }
+        let holder = self.holder()?;
+        if let Some(disk) = self.note.disk
+            && !holder.has(&self.note.name)
+            && disk_of(&holder)? != disk
+        {
+            let note = self.folder.display();
+            return Err(io::Error::other(format!(
+                "its disk is not mounted (if the data is gone for good, remove {note})"
+            )));
+        }
+        holder.remove_tree(&self.note.name)?;
         self.remove_note()
     }
 
@@ -320,6 +352,28 @@ pub(crate) fn entries(home: &Path) -> Vec<Entry> {
         all.list().into_iter().flatten().flatten().filter_map(read).collect();
     found.sort_by(|one, two| (one.note.at, &one.id).cmp(&(two.note.at, &two.id)));
     found
+}
+
+/// Whether `path` is the real state folder of a service, contains it, or lies in it. `lost+found` is no part of a state.
+fn touches_state(home: &Path, path: &Path) -> bool {
+    let real = |path: &Path| Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real);
+    let (services, path) = (home.join(SERVICES), real(path));
+    let names = Folder::open(&services).and_then(|all| all.list());
+    names.into_iter().flatten().flatten().any(|name| {
+        let service = services.join(name);
+        let Ok(Some(mark)) = Mark::read(&service) else { return false };
+        let state = real(&service.join(mark.state));
+        state.starts_with(&path)
+            || path.strip_prefix(&state).is_ok_and(|below| !below.starts_with(LOST_AND_FOUND))
+    })
+}
+
+/// A number for the file system of a folder. Its own id holds after a reboot, but some have only a device number.
+fn disk_of(folder: &Folder) -> io::Result<u64> {
+    match rustix::fs::fstatvfs(folder.open_itself()?)?.f_fsid {
+        0 => Ok(Status::of(folder)?.device),
+        id => Ok(id),
+    }
 }
 
 /// The present path of a folder, without links.

@@ -17,6 +17,7 @@ use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use rustix::process::geteuid;
 
 use super::error::StartError;
+use crate::copies::aside::LOST_AND_FOUND;
 use crate::copies::folder::{FolderError, links};
 
 /// Passes through the folder, and reads it: all users. Only the service sees it, since the data folder is closed.
@@ -103,6 +104,10 @@ fn give_all(top: &Folder, found: &Status, owner: &Owner) -> io::Result<()> {
         let folder = top.folder(&path)?;
         for name in folder.list()? {
             let name = PathBuf::from(name?);
+            // Data of a former service may be set aside there.
+            if path.as_os_str().is_empty() && name == Path::new(LOST_AND_FOUND) {
+                continue;
+            }
             let status = folder.status(&name)?;
             change(&folder, &name, &status, former, owner)?;
             if status.is_folder() {
@@ -221,8 +226,12 @@ mod tests {
         // Another number of the same user on another board, and root, as before the file named a user.
         for from in [(54_321, 54_322), (0, 0)] {
             let (_scratch, service) = service(from);
+            let aside = service.join("data/db").join(LOST_AND_FOUND);
+            fs::create_dir(&aside).unwrap();
+            lchown(&aside, Some(from.0), Some(from.1)).unwrap();
             make(&service, Some(&owner)).unwrap();
             hand_over(&service, "data/db", Some(&owner)).unwrap();
+            assert_eq!(of(&aside), from);
             for name in
                 ["", "data", "data/db", "data/db/deep/table", "data/db/tool", "data/db/link"]
             {

@@ -65,7 +65,12 @@ impl Client {
         let mut all = on_thread(move || {
             let entries = aside::entries(&home);
             let mounts = sweep.iter().flat_map(|sweep| mounts(sweep, &entries));
-            entries.iter().map(|it| Leftover::of(it, it.bytes())).chain(mounts).collect::<Vec<_>>()
+            entries
+                .iter()
+                .filter(|it| !it.is_in_use())
+                .map(|it| Leftover::of(it, it.bytes()))
+                .chain(mounts)
+                .collect::<Vec<_>>()
         })
         .await?;
         let bytes = self.unused_images(false).await?.unwrap_or(0);
@@ -124,11 +129,15 @@ fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
         let (path, bytes) = snapshots::place_and_bytes(&sweep.folder(&instance))?;
         let name = instance.to_string();
         let about = ("mount", "the btrfs image and the mount of a removed service");
-        let holds_data = |it: &Entry| it.note.service == name && snapshots::leads_here(&it.path());
-        (!entries.iter().any(holds_data))
+        (!image_has_data(entries, &name))
             .then(|| undated(format!("{MOUNT}{name}"), Some(name.clone()), about, &path, bytes))
     });
     left.collect()
+}
+
+/// Whether one of these entries is in the image of a service.
+fn image_has_data(entries: &[Entry], service: &str) -> bool {
+    entries.iter().any(|it| it.note.service == service && snapshots::leads_here(&it.path()))
 }
 
 /// The removed services whose folders have no state.
@@ -142,24 +151,29 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
     let mut failed = NotPruned::new();
     let mut chosen = aside::entries(home);
     chosen.retain(|entry| ids.contains(&entry.id));
-    let in_image = |entry: &&Entry| snapshots::leads_here(&entry.path());
     let on_store = |service: &str, job: fn(&mut StoreWorker) -> Option<String>| {
         let instance = Instance { service: Name::capped(service), ordinal: 0 };
         let done = sweep?.stores.of(&instance).and_then(|queue| queue.wait(job));
         done.unwrap_or_else(|error| Some(error.to_string()))
     };
     for entry in &chosen {
-        let fault =
-            in_image(&entry).then(|| on_store(&entry.note.service, StoreWorker::mount_image));
+        let fault = snapshots::leads_here(&entry.path())
+            .then(|| on_store(&entry.note.service, StoreWorker::mount_image));
         let fault = fault.flatten().or_else(|| {
             let (error, path) = (entry.remove().err()?, entry.path());
             Some(format!("{}: {error}; if it is on another disk, mount that", path.display()))
         });
         failed.extend(fault.map(|why| (entry.id.clone(), why)));
     }
+    // An image that cannot be mounted is deleted with all that is in it.
+    let left = aside::entries(home);
     for name in sweep.into_iter().flat_map(removed).map(|instance| instance.to_string()) {
         let id = format!("{MOUNT}{name}");
-        if ids.contains(&id) || chosen.iter().filter(in_image).any(|it| it.note.service == name) {
+        if image_has_data(&left, &name) {
+            if ids.contains(&id) {
+                failed.insert(id, "it holds data that is set aside: prune that first".to_owned());
+            }
+        } else if ids.contains(&id) || image_has_data(&chosen, &name) {
             failed.extend(on_store(&name, StoreWorker::remove_image).map(|why| (id, why)));
         }
     }

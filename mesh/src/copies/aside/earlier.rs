@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;
 
-use super::{Aside, Why, path_of};
+use super::{Aside, Why, path_of, touches_state};
 
 /// The most such names in one folder. A service can make them, too.
 const NAMES_MAX: usize = 64;
@@ -18,12 +18,15 @@ impl Aside {
         for (why, name) in found.filter_map(|name| Some((why(&name)?, name))).take(NAMES_MAX) {
             let (status, place) = (holder.status(&name)?, path_of(holder)?);
             let path = place.join(&name);
-            if status.is_link() || self.entries().iter().any(|it| Path::eq(&it.path(), &path)) {
+            if status.is_link()
+                || touches_state(&self.home, &path)
+                || self.entries().iter().any(|it| Path::eq(&it.path(), &path))
+            {
                 continue;
             }
             // The rename was its last change.
             let mut draft = self.draft_at(status.changed.0.try_into().unwrap_or(0), &name, why)?;
-            draft.name(&name, Some(place))?;
+            draft.name(&name, Some(holder))?;
             draft.keep();
         }
         Ok(())

@@ -202,9 +202,13 @@ fn device_of(folder: io::Result<Folder>) -> Option<u64> {
     folder.and_then(Status::of).ok().map(|status| status.device)
 }
 
-/// Whether a folder has no files, or is not there.
+/// Whether a folder has no files, or is not there. One that cannot be read is not empty.
 pub(super) fn is_empty(folder: &Path) -> bool {
+    has_files(folder).map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |has| !has)
+}
+
+pub(super) fn has_files(folder: &Path) -> io::Result<bool> {
     let own = OsStr::new(LOST_AND_FOUND);
-    let names = Folder::open(folder).and_then(|folder| folder.list());
-    names.map_or(true, |all| all.flatten().all(|name| name == own))
+    let mut names = Folder::open(folder)?.list()?;
+    Ok(names.find(|name| !name.as_ref().is_ok_and(|name| name == own)).transpose()?.is_some())
 }

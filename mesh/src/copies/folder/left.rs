@@ -20,7 +20,7 @@ use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use super::identity::{Fit, StateFolder, is_empty};
+use super::identity::{Fit, StateFolder, has_files, is_empty};
 use super::{FolderError, MARK, Mark, forget_disk, restore_to};
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 use crate::copies::capture::state_bytes;
@@ -98,7 +98,7 @@ impl OpenState {
     /// Sets a file or folder of the state aside.
     pub(crate) fn take(&self, path: &Path, why: Why) -> io::Result<()> {
         let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
-            true => self.folder.make_folders(LOST_AND_FOUND, 0o700),
+            true => self.folder.folder(LOST_AND_FOUND),
             false => above(self.found.path()),
         };
         self.aside.take((&self.folder, path), holder, why)
@@ -167,8 +167,8 @@ impl StoreWorker {
     /// The store of a removed service is about to be deleted. Keeps the states in it that no folder here has. They may be the
     /// only ones: a board that has just died still counts as up.
     pub(crate) fn retire_store(&mut self) -> Result<(), FolderError> {
-        let has_files = |mark: &Mark| !is_empty(&self.service.join(&mark.state));
-        let ran = Mark::read(&self.service)?.filter(has_files).map(|mark| mark.epoch);
+        let has_state = |mark: &Mark| has_files(&self.service.join(&mark.state)).unwrap_or(false);
+        let ran = Mark::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
         let (ran, all) = (ran.max(self.retired), self.complete()?);
         let newest = all.last().copied().filter(|id| Some(id.epoch) > ran);
         let full = self.full_state().filter(|id| all.contains(id));

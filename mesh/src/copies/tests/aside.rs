@@ -2,12 +2,13 @@
 
 use std::os::unix::fs::symlink;
 
+use hedgerow_sys::beneath::Folder;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::folders::{Disk, moved_on};
 use super::snapshots::{standby, with_mounts};
 use super::*;
-use crate::copies::aside::entries;
+use crate::copies::aside::{Aside, LOST_AND_FOUND, Why, entries};
 
 /// What a board does when the service was removed.
 async fn removed(queue: &Queue) {
@@ -61,6 +62,7 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     let Some(mounted) = with_mounts() else { return };
     fs::create_dir_all(mounted.state()).unwrap();
     mount("none", mounted.state(), "tmpfs", MountFlags::empty(), None).unwrap();
+    fs::create_dir(mounted.state().join(LOST_AND_FOUND)).unwrap();
     for (home, disk) in [(&linked, disk.0.clone()), (&mounted, mounted.state())] {
         let (_shelves, queue) = moved_on(home).await;
         on(&queue, |worker| worker.go_back(Epoch(4), id(3, 1))).await.unwrap();
@@ -105,4 +107,35 @@ fn folders_of_earlier_releases_are_listed_once_and_no_link_is() {
     }
     prune(&home);
     assert!(home.service().join("state~mine/orders").exists());
+}
+
+#[test]
+fn a_mounted_disk_gets_no_new_folder_and_its_notes_outlast_an_unmount() {
+    let Some(home) = with_mounts() else { return };
+    fs::create_dir_all(home.state()).unwrap();
+    mount("none", home.state(), "tmpfs", MountFlags::empty(), None).unwrap();
+    let (aside, disk) = (Aside::of(&home.service()), Folder::open(home.state()).unwrap());
+    fs::write(home.state().join("orders"), "copied").unwrap();
+    aside.take_content(&disk, Why::new("removed", "")).unwrap();
+    assert_eq!(disk.list().unwrap().count(), 0);
+    prune(&home);
+
+    fs::write(home.state().join("orders"), "on the disk").unwrap();
+    aside.take((&disk, "orders".as_ref()), || disk.try_clone(), Why::new("removed", "")).unwrap();
+    unmount(home.state(), UnmountFlags::DETACH).unwrap();
+    assert!(entries(&home.0)[0].remove().is_err());
+    assert_eq!(entries(&home.0).len(), 1);
+}
+
+#[tokio::test]
+async fn data_that_is_linked_as_a_state_again_is_not_pruned() {
+    let home = Home::new();
+    let (_shelves, _queue) = moved_on(&home).await;
+    let former = home.service().join("state~former");
+    fs::create_dir(&former).unwrap();
+    folder::left::adopt_earlier(&home.service());
+    fs::remove_dir_all(home.state()).unwrap();
+    symlink(&former, home.state()).unwrap();
+    assert!(entries(&home.0)[0].remove().is_err());
+    assert!(former.exists());
 }
