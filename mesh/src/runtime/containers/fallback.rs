@@ -3,8 +3,11 @@
 //! A run that was cut off on this board continues from its last copy, as it would on the standby. If memory cannot be restored,
 //! the next try takes the state before, and then the newest state without its memory.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+#![warn(clippy::disallowed_methods)]
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use hedgerow_containers::memory;
 use hedgerow_containers::news::News;
@@ -13,6 +16,7 @@ use hedgerow_core::interface::io::{Begin, Exit};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::beneath::Folder;
 
 use super::super::state::State;
 use super::super::worker::Thread;
@@ -20,6 +24,11 @@ use crate::copies::folder::{Mark, again};
 use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::{OciError, StartError};
+
+/// The note that names the run which has started last.
+const NOTE: &str = "run";
+/// No valid note is longer.
+const NOTE_BYTES_MAX: u64 = 1024;
 
 pub(super) struct Fallback<'a> {
     job: &'a Job,
@@ -64,10 +73,11 @@ impl<'a> Fallback<'a> {
     }
 
     fn last_copy_of_cut_off(&mut self, run: &Run) -> Option<(CheckpointId, Queue)> {
-        let (queue, note) = (self.own_store.take()?, note_in(&self.job.folder));
-        let was_cut_off = fs::read_to_string(&note).ok()? == name_of(run)
+        let (queue, notes) = (self.own_store.take()?, notes_in(&self.job.folder).ok()?);
+        let was_cut_off = notes.read_to_string(NOTE, NOTE_BYTES_MAX).ok()? == name_of(run)
             && News::of(&self.job.folder).failure().is_none();
-        let began = note.metadata().ok().filter(|_| was_cut_off)?.modified().ok()?;
+        let (seconds, nanos) = notes.status(NOTE).ok().filter(|_| was_cut_off)?.modified;
+        let began = UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos))?;
         let id = queue.wait(move |worker| again::recent(worker, began)).ok()??;
         (id.epoch == run.epoch).then_some((id, queue))
     }
@@ -111,18 +121,18 @@ impl<'a> Fallback<'a> {
 
 /// Without this note, the next start on this board has no memory.
 pub(super) fn note_start(service: &Path, run: &Run) {
-    let _ = fs::write(note_in(service), name_of(run));
+    let _ = notes_in(service).and_then(|notes| notes.replace(NOTE, name_of(run).as_bytes(), 0o600));
 }
 
 /// A program that has crashed or hangs must not get its memory back.
 pub(super) fn note_end(service: &Path, exit: &Exit) {
     if *exit != Exit::Fenced {
-        let _ = fs::remove_file(note_in(service));
+        let _ = notes_in(service).and_then(|notes| notes.remove_file(NOTE));
     }
 }
 
-fn note_in(service: &Path) -> PathBuf {
-    service.join(FOLDER).join("run")
+fn notes_in(service: &Path) -> io::Result<Folder> {
+    Folder::open(service)?.folder(FOLDER)
 }
 
 fn name_of(run: &Run) -> String {
