@@ -1,12 +1,15 @@
 //! Keeps `run` from leaving data behind by accident.
 //!
 //! The board of the service sets such data aside in any case, when the new version starts. This module only asks before. If
-//! that board cannot be asked, any board that has the present order tells which volumes a container could write to.
+//! that board cannot be asked, any board that has the present order tells which volumes a container could write to. If none
+//! answers, the last order that this board gave does.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use futures::stream::{FuturesOrdered, StreamExt as _};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::service::containers::{Container, Containers};
@@ -15,12 +18,17 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 
 use super::{Error, Orders, Progress, Result, Run, Source, Started, containers, imports};
+use crate::board::home::ORIGINS;
 use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
 /// How long a board may take to tell about a service …
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// … and to look at its files.
 const FILES_WAIT: Duration = Duration::from_secs(60);
+/// The note with the digest and the outline of the last order that this board gave for a service.
+const OUTLINE: &str = "outline";
+/// The note with the new name of a service that is stopped until the one with that name runs.
+const RENAMED: &str = "renamed";
 
 /// What is left to do when the order was given.
 pub(super) struct Checked {
@@ -47,6 +55,8 @@ impl Orders {
     /// It would leave data behind, and [`Run::set_aside`] is not set.
     pub(super) async fn check_data(&self, spec: &ServiceSpec, run: &Run) -> Result<Checked> {
         let mut checked = Checked { name: spec.name.to_string(), began: None, former: None };
+        // Whoever runs a former name again wants to keep that service.
+        let _ = fs::remove_file(self.note_of(&spec.name, RENAMED));
         if spec.state.is_none() {
             return Ok(checked);
         }
@@ -55,6 +65,9 @@ impl Orders {
             return Ok(checked);
         };
         checked.began = Some(Instant::now());
+        if !run.is_release {
+            checked.former = self.stopped_for(&spec.name).await?;
+        }
         if run.set_aside {
             return Ok(checked);
         }
@@ -71,25 +84,69 @@ impl Orders {
         }
     }
 
-    /// The present order of a service, from the first board that has it.
+    /// The present order of a service, from the first board that has it, or else from the note of this board.
     pub(super) async fn present(&self, view: InstanceView) -> Result<Option<Present>> {
         let status = self.board.status().await?;
         let voters = status.master.iter().flat_map(|master| &master.voters);
         let names = [&view.active, &status.name].into_iter().chain(&view.standby).chain(voters);
-        let mut asked = BTreeSet::new();
+        // All are asked at once, so that boards which do not answer cost one wait together.
+        let (mut asked, mut answers) = (BTreeSet::new(), FuturesOrdered::new());
         for name in names {
             for board in status.nodes.iter().filter(|it| it.name == *name && it.state == "up") {
-                if asked.insert(board.node)
-                    && let Some(data) = self.look(board, &view.instance, &[]).await
-                    && let Some(order) = data.order
-                {
-                    let containers = Containers::parse(&order.containers).unwrap_or_default();
-                    let files = data.files.map(|files| (board.clone(), files));
-                    return Ok(Some(Present { view: view.clone(), order, containers, files }));
+                if asked.insert(board.node) {
+                    let service = view.instance.clone();
+                    answers
+                        .push_back(async move { (board, self.look(board, &service, &[]).await) });
                 }
             }
         }
-        Ok(None)
+        while let Some((board, data)) = answers.next().await {
+            if let Some(ServiceData { order: Some(order), files, .. }) = data {
+                let files = files.map(|files| (board.clone(), files));
+                return Ok(Some(Present::new(view.clone(), order, files)));
+            }
+        }
+        Ok(self.last_outline(&view).map(|order| Present::new(view.clone(), order, None)))
+    }
+
+    /// Notes an order for containers that the mesh has accepted. Without the note, a later `run` may have to warn.
+    pub(super) fn note_outline(&self, spec: &ServiceSpec) {
+        if !spec.later.containers.is_empty()
+            && let Ok(json) = serde_json::to_vec(&(spec.digest().to_string(), Ordered::of(spec)))
+        {
+            self.write_note(&spec.name, OUTLINE, &json);
+        }
+    }
+
+    /// The last order that this board gave, unless the service is known to have another one.
+    fn last_outline(&self, view: &InstanceView) -> Option<Ordered> {
+        let json = fs::read(self.note_of(&view.instance, OUTLINE)).ok()?;
+        let (digest, order): (String, Ordered) = serde_json::from_slice(&json).ok()?;
+        view.spec.is_none_or(|it| it.to_string() == digest).then_some(order)
+    }
+
+    /// The service that an earlier try has stopped, because its project got this name.
+    async fn stopped_for(&self, name: &str) -> Result<Option<Name>> {
+        let former = self.board.instances().await?.into_iter().find(|it| {
+            matches!(it.state, "stopped" | "stopping")
+                && fs::read_to_string(self.note_of(&it.instance, RENAMED))
+                    .is_ok_and(|new| new == name)
+        });
+        Ok(former.map(|it| Name::capped(&it.instance)))
+    }
+
+    fn write_note(&self, service: &str, kind: &str, bytes: &[u8]) {
+        let note = self.note_of(service, kind);
+        let written =
+            fs::create_dir_all(self.home.join(ORIGINS)).and_then(|()| fs::write(&note, bytes));
+        if let Err(error) = written {
+            self.report(Progress::Warning(&format!("cannot write {}: {error}", note.display())));
+        }
+    }
+
+    /// No name of a service begins with a dot.
+    fn note_of(&self, service: &str, kind: &str) -> PathBuf {
+        self.home.join(ORIGINS).join(format!(".{kind}.{service}"))
     }
 
     /// One sentence for each part of the data that `spec` would leave behind or overwrite.
@@ -154,6 +211,7 @@ impl Orders {
                 return Err(Error::Renamed { name, former, volumes });
             }
             let former = Name::capped(&former);
+            self.write_note(&former, RENAMED, spec.name.as_bytes());
             return self.stop(&former).await.map(|_| Some(former));
         }
         Ok(None)
@@ -167,7 +225,7 @@ impl Orders {
         file: &Path,
     ) -> Result<Option<Present>> {
         let origin = imports::origin(self, &view.instance);
-        let is_same_file = origin.is_some() && origin == std::fs::canonicalize(file).ok();
+        let is_same_file = origin.is_some() && origin == fs::canonicalize(file).ok();
         let has_moved = origin.as_ref().is_some_and(|origin| !origin.exists());
         // Another board has run the file. Two services with the same ports are not meant to run side by side.
         let ports: BTreeSet<u16> = spec.later.publish.iter().map(|it| it.port).collect();
@@ -183,7 +241,7 @@ impl Orders {
         Ok(self.present(view).await?.filter(|it| {
             let is_alike = names(&it.containers) == names(&new)
                 && volumes_of(&it.containers) == volumes_of(&new);
-            is_same_file || is_alike && (has_moved || it.order.published == ports)
+            is_same_file || is_alike && it.order.published == ports
         }))
     }
 
@@ -210,11 +268,17 @@ impl Checked {
         let (name, program) = (&self.name, &orders.program);
         if let Some(former) = &self.former {
             if started.is_err() {
-                let note = format!("{former} is stopped, and still has its data.");
+                // Only its own file can start it: no board gives out the whole order.
+                let note = format!(
+                    "{former} is stopped, and still has its data. The next `run` of {name} that succeeds removes it. \
+                     To go back instead, give `{program} rm {name}` if `ps` lists it, write `name: {former}` in the former \
+                     file, and give that file to `{program} run`."
+                );
                 orders.report(Progress::Note(&note));
                 return started;
             }
             orders.remove(former, false).await?;
+            let _ = fs::remove_file(orders.note_of(former, RENAMED));
             orders.report(Progress::Note(&format!(
                 "{former} is removed, and its data is set aside: `{program} prune --dry-run {former}` lists it."
             )));
@@ -239,6 +303,11 @@ impl Checked {
 }
 
 impl Present {
+    fn new(view: InstanceView, order: Ordered, files: Option<(NodeView, Files)>) -> Self {
+        let containers = Containers::parse(&order.containers).unwrap_or_default();
+        Self { view, order, containers, files }
+    }
+
     /// The volumes that are in use, and that `new` does not use.
     fn dropped(&self, new: &Containers) -> BTreeSet<String> {
         let (mut used, kept) = (volumes_of(&self.containers), volumes_of(new));

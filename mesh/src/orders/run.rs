@@ -139,6 +139,7 @@ impl Orders {
             }
         }
         let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
+        self.board_can_read(&encrypted).await?;
         let checked = self.check_data(&spec, run).await?;
         checked.finish(self, self.order_and_wait(encrypted).await).await
     }
@@ -152,10 +153,10 @@ impl Orders {
             false => IMAGES_WAIT,
         };
         let (name, digest) = (spec.name.to_string(), spec.digest());
-        self.board_can_read(&spec).await?;
         everywhere::refuse_conflicts(self, &spec, false).await?;
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
-        trial::order(self, spec).await?;
+        trial::order(self, spec.clone()).await?;
+        self.note_outline(&spec);
         drop(preparing);
         let (begun, mut looks, mut fails_since) = (Instant::now(), 0, None);
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));

@@ -122,6 +122,17 @@ impl Leftover {
     }
 }
 
+impl Ordered {
+    pub(crate) fn of(spec: &ServiceSpec) -> Self {
+        let containers = spec.containers().and_then(|all| all.outline().to_json().ok());
+        Self {
+            state: spec.state.as_ref().map(ToString::to_string),
+            containers: containers.unwrap_or_default(),
+            published: spec.later.publish.iter().map(|it| it.port).collect(),
+        }
+    }
+}
+
 impl ServiceData {
     /// Looks at a service that has this order and this epoch, and closely at `paths`: volumes, and texts in volumes. Blocks.
     pub(crate) fn look(
@@ -132,15 +143,9 @@ impl ServiceData {
         let entries = Aside::of(service).entries();
         let set_aside = entries.iter().map(|entry| Leftover::of(entry, 0)).collect();
         let Some((spec, epoch)) = known else { return Self { set_aside, ..Self::default() } };
-        let containers = spec.containers().and_then(|all| all.outline().to_json().ok());
-        let order = Ordered {
-            state: spec.state.as_ref().map(ToString::to_string),
-            containers: containers.unwrap_or_default(),
-            published: spec.later.publish.iter().map(|it| it.port).collect(),
-        };
         let mark = Mark::read(service).ok().flatten().filter(|mark| mark.epoch == epoch);
         let files = mark.and_then(|mark| Files::look(service, &mark, paths).ok());
-        Self { order: Some(order), files, set_aside }
+        Self { order: Some(Ordered::of(&spec)), files, set_aside }
     }
 }
 
