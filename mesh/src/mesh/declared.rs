@@ -34,6 +34,8 @@ const LISTED_MAX: Duration = Duration::from_secs(5);
 const SIGNED_FOR: Duration = Duration::from_secs(30);
 /// An operator's board may have started at the same moment. A board without a key gives it this time to declare.
 const OPERATOR_FIRST: Duration = Duration::from_secs(2);
+/// How long a program on a board without a key waits to learn whether the mesh has its settings.
+const UNKNOWN_MAX: Duration = Duration::from_secs(5);
 /// The longest time between two looks for the order of a service. It arrives soon after its table, and that is no event.
 const ORDER_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
@@ -155,7 +157,12 @@ impl Declared {
                 Progress::Waits | Progress::Done => Ok(()),
             }
         };
-        unless_refused(&self.client, decided).await
+        let decided = unless_refused(&self.client, decided);
+        if self.may_declare {
+            return decided.await;
+        }
+        // The log and the status tell what this board learns later.
+        timeout(UNKNOWN_MAX, decided).await.unwrap_or(Ok(()))
     }
 
     /// Waits for the part that depends on this board: its own order, or else only its admission.

@@ -214,9 +214,9 @@ impl Service {
         &self.name
     }
 
-    /// Waits until the mesh has the service, with the settings of this program. There is no time limit: a mesh decides
-    /// only when a majority of its voters is up. A board without an operator's key waits until another board has declared
-    /// the service.
+    /// Waits until the mesh has the service, with the settings of this program. With an operator's key there is no time
+    /// limit: a mesh decides only when a majority of its voters is up. A board without a key waits five seconds at most,
+    /// and returns `Ok` if it knows nothing by then. [`Service::view`] tells whether the mesh has the service.
     ///
     /// It is no error if the mesh keeps other settings on purpose: those of a later release, or those that it had before
     /// this operator's board first hosted the service. [`Mesh::why`] says so, and [`Service::start`] replaces them.

@@ -178,8 +178,8 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
     meshes.heal();
 
     let errors = [
-        soon("declared", service.declared()).await.unwrap_err(),
         soon("until", late.until(|members| members.up() > 1)).await.unwrap_err(),
+        soon("declared", service.declared()).await.unwrap_err(),
         late.client("mute").connect().await.unwrap_err(),
         host(&late).await.unwrap_err(),
         soon("stopped", late.stopped()).await,

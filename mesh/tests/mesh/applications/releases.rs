@@ -86,6 +86,7 @@ async fn settings_change_without_the_founder_or_the_program_is_told_why_not() {
     let early = record.host(&meshes[2], "old", 0).await;
     let warnings = async || meshes[2].status().await.unwrap().warnings.join(" ");
     until("it is not declared", async || warnings().await.contains("no board has declared")).await;
+    soon("it does not wait without limit", early.declared()).await.unwrap();
     for board in [0, 1] {
         record.host(&meshes[board], "old", 0).await;
     }
@@ -94,6 +95,7 @@ async fn settings_change_without_the_founder_or_the_program_is_told_why_not() {
     meshes.crash(0);
 
     let keyless = record.host(&meshes[2], "new", 0).await;
+    until("it knows the settings", async || keyless.declared().await.is_err()).await;
     let refused = soon("it is told", keyless.declared()).await.unwrap_err();
     assert_eq!(refused.refusal_code(), Some(RefusalCode::OtherSettings), "{refused}");
     assert!(why(&meshes[2]).await.contains("`Mesh::invite_operator`"));
