@@ -18,6 +18,7 @@ mod health;
 pub(crate) mod hosts;
 mod in_process;
 mod inspect;
+mod listeners;
 mod locked_out;
 #[cfg(not(feature = "containers"))]
 mod no_containers;
@@ -258,7 +259,12 @@ impl Workloads {
         }
         self.checks.spawn((instance.clone(), order), move || {
             let has_ports = |job: &Job| match &replaced {
-                Some(old) => Ok(shims::refuse_taken_ports(&job.spec, Some(old))?),
+                Some(old) => Ok(shims::refuse_taken_ports(&job.spec, |port| {
+                    let shim = workers.launched(&instance).and_then(|it| it.shared.shim());
+                    old.ports.iter().any(|it| it.port == port)
+                        || old.later.publish.iter().any(|it| it.port == port)
+                        || shim.is_some_and(|shim| listeners::is_below(shim, port))
+                })?),
                 None => Ok(()),
             };
             let result = match &job {

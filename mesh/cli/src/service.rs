@@ -108,16 +108,13 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
 /// # Errors
 /// As for [`stop`]; or no standby is ready to take over.
 pub(crate) async fn failover(context: &Context, name: &ShortName, fast: bool) -> Outcome {
-    let (pace, with) = match fast {
-        true => (Pace::Fast, "the files that it had written"),
-        false => (Pace::Graceful, "all its data"),
-    };
+    let pace = if fast { Pace::Fast } else { Pace::Graceful };
     let to = context.orders().move_at(pace, &name.to_name()).await?;
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
     context.show(&moved, |moved| {
         let to = moved.to.as_deref().unwrap_or("its standby");
         let sentence = format!(
-            "{} has moved to {to} with {with}; `{}` shows its new standby.",
+            "{} has moved to {to} with all that it had written to its files; `{}` shows its new standby.",
             moved.object,
             context.command("ps")
         );

@@ -8,8 +8,8 @@ use sd_notify::NotifyState;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-/// How long systemd may take to answer. A restart of the agent must fit into a lease.
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
+/// How long systemd may take to answer. It is busy during a shutdown.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The further time that a stop gets again and again, microseconds, and how often.
 const EXTENSION_US: u32 = 30_000_000;
 const EXTEND_AGAIN: Duration = Duration::from_secs(5);
@@ -42,7 +42,13 @@ pub(crate) async fn is_shutting_down() -> bool {
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
     let answer = timeout(ANSWER_WAIT, ask.kill_on_drop(true).output()).await;
-    matches!(answer, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
+    let Ok(Ok(answer)) = answer else {
+        tracing::warn!(
+            "`systemctl` does not say whether the computer shuts down: no service moves"
+        );
+        return false;
+    };
+    answer.stdout.trim_ascii() == b"stopping"
 }
 
 /// Keeps systemd from killing this process until `work` is done.

@@ -117,7 +117,7 @@ impl Plan {
     pub fn is_without_data(&self) -> bool {
         let mut mounts = self.containers.iter().flat_map(Planned::mounts);
         let keeps_nothing = mounts.all(|it| it.read_only || it.source.volume().is_none());
-        !self.containers.is_empty() && !self.memory && !self.disk && keeps_nothing
+        !self.memory && !self.disk && keeps_nothing
     }
 
     /// Reads the plan in the folder of a service.

@@ -64,11 +64,15 @@ impl Orders {
         let signed = self.operator().await?.sign_at(pace, random_nonce(), action);
         let signed =
             signed.map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
-        let begun = Instant::now();
+        // An order may have been open for long when its master changes.
+        let mut first_failure = None;
         loop {
             // The nonce stays the same, so the order is carried out once even if it is sent several times.
             match self.board.submit(signed.clone()).await {
-                Err(error) if is_between_masters(&error) && begun.elapsed() < MASTER_WAIT => {}
+                Err(error)
+                    if is_between_masters(&error)
+                        && first_failure.get_or_insert_with(Instant::now).elapsed()
+                            < MASTER_WAIT => {}
                 done => return done,
             }
             sleep(TRY_AGAIN).await;

@@ -86,8 +86,9 @@ impl Backend for Oci {
         if plan.memory {
             WithMemory::set(thread, &what.folder);
         }
-        if plan.is_without_data() {
-            thread.report(Report::WithoutData { epoch: thread.epoch });
+        // A plan that cannot be read tells nothing.
+        if !plan.containers.is_empty() {
+            thread.report(Report::Keeps { epoch: thread.epoch, has_data: !plan.is_without_data() });
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
         // An earlier release may have started it, and has noted no disks.

@@ -39,7 +39,7 @@ impl Shims {
         run: &Run,
         command: Vec<String>,
     ) -> Result<instance::Instance, RuntimeError> {
-        refuse_taken_ports(&job.spec, None)?;
+        refuse_taken_ports(&job.spec, |_| false)?;
         let free = job.spec.ports.iter().filter(|port| port.port == 0).count();
         let free = process::free_ports(free)
             .map_err(|source: io::Error| RuntimeError::Io { path: job.folder.clone(), source })?;
@@ -98,17 +98,11 @@ impl Shims {
     }
 }
 
-/// Fails if another program has a fixed port of the service. The ports of `running`, its old version, become free.
+/// Fails if another program has a fixed port of the service. `is_own` tells the ports that its old version will give up.
 pub(super) fn refuse_taken_ports(
     spec: &ServiceSpec,
-    running: Option<&ServiceSpec>,
+    is_own: impl Fn(u16) -> bool,
 ) -> Result<(), RuntimeError> {
-    let is_own = |number| {
-        running.is_some_and(|old| {
-            old.ports.iter().any(|it| it.port == number)
-                || old.later.publish.iter().any(|it| it.port == number)
-        })
-    };
     let mut fixed = spec.ports.iter().filter(|port| port.port != 0 && !is_own(port.port));
     match fixed.find(|port| process::is_taken(port.port)) {
         Some(port) => Err(RuntimeError::PortTaken { name: port.name.to_string(), port: port.port }),

@@ -35,8 +35,6 @@ pub(crate) struct Workers {
     run_ids: Arc<AtomicU32>,
     /// Services that stay frozen after their last capture, until they are told to go on.
     last: Arc<Mutex<BTreeMap<Instance, Arc<AtomicBool>>>>,
-    /// Whether the computer shuts down.
-    is_closed: Arc<AtomicBool>,
 }
 
 /// The handle of one thread.
@@ -97,25 +95,7 @@ pub(super) enum Order {
 
 impl Workers {
     pub(super) fn new(reports: mpsc::Sender<Reported>) -> Self {
-        let (all, run_ids, last, is_closed) = Default::default();
-        Self { all, reports, run_ids, last, is_closed }
-    }
-
-    /// Lets every further start fail, because the computer shuts down.
-    pub(crate) fn close(&self) {
-        self.is_closed.store(true, Ordering::Release);
-    }
-
-    /// Gives every instance its stop signal. The node does not know of that, so it goes on renewing their leases.
-    pub(crate) fn stop_all(&self) {
-        for worker in self.all().values() {
-            worker.tell(Order::Stop);
-        }
-    }
-
-    /// Whether no instance runs.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.all().is_empty()
+        Self { all: Arc::default(), reports, run_ids: Arc::default(), last: Arc::default() }
     }
 
     /// Runs `work` on a new thread for that instance and epoch, and reports the exit that it returns.
@@ -130,10 +110,6 @@ impl Workers {
             let exit = Exit::Failed { why: what.to_string() };
             self.report(&instance, Report::Ended { epoch, exit })
         };
-        if self.is_closed.load(Ordering::Acquire) {
-            failed(&"its board shuts down");
-            return;
-        }
         let wake = match eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC) {
             Ok(wake) => Arc::new(wake),
             Err(error) => {

@@ -41,8 +41,7 @@ fn each_planned_move_lets_the_service_save_first() {
 
     founder.json(&["failover", "saver"]);
     assert_ne!(runs_with("+s+"), first);
-    let said = founder.text(&["failover", "saver", "--fast"]).prose();
-    assert!(!said.contains("all its data"), "{said}");
+    founder.json(&["failover", "saver", "--fast"]);
     assert_eq!(runs_with("+s++"), first);
     founder.json(&["drain", &first]);
     assert_ne!(runs_with("+s++s+"), first);

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread;
 
 use serde_json::json;
 
 use crate::harness::board::until;
-use crate::health::service;
+use crate::health::{file, service};
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 
 /// Notes each start. Its stop takes longer than an order waits for a silent board.
@@ -93,4 +93,21 @@ fn a_running_container_is_stopped_only_for_a_version_that_can_start() {
 
     founder.json(&["failover", "app"]);
     until("the standby has what it saved", || log(0) == "started\nsaved\nstarted\n");
+}
+
+#[test]
+fn a_new_fixed_port_is_refused_only_if_another_program_has_it() {
+    let Some(_network) = own_network() else { return };
+    let founder = &mesh_of(1)[0];
+    let run = |keys: &str| {
+        let command = r#"["busybox", "httpd", "-f", "-p", "8080"]"#;
+        founder.ask(&["run", &file(founder, &format!("name = 'web'\ncommand = {command}\n{keys}"))])
+    };
+    run("").json();
+    until("it listens", || TcpStream::connect("127.0.0.1:8080").is_ok());
+    let _other = TcpListener::bind("127.0.0.1:8081").unwrap();
+    assert!(
+        run("port = [{ name = 'web', port = 8081 }]").failure(1, "not-prepared").contains("8081")
+    );
+    assert_eq!(run("port = [{ name = 'web', port = 8080 }]").json()["starts"], 2);
 }

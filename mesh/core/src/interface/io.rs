@@ -675,6 +675,8 @@ pub enum Command {
         /// or standby.
         move_within: Option<Duration>,
     },
+    /// As `Withdraw`, because the whole computer shuts down. The services that cannot move are stopped here.
+    Vacate,
 }
 
 /// The answer to a [`Command`].

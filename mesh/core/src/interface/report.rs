@@ -70,10 +70,12 @@ pub enum Report {
     },
     /// The last drill of an instance that this board stands by for.
     Drilled(Drill),
-    /// The containers of the instance that has started have no volume to write to.
-    WithoutData {
+    /// Whether the containers that have started keep anything that they write.
+    Keeps {
         /// The epoch that it runs under.
         epoch: Epoch,
+        /// False if neither their file nor their images ask for that.
+        has_data: bool,
     },
     /// How the containers of the instance do. The report may come before `Started`, and may be repeated.
     Containers {

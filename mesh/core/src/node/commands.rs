@@ -40,6 +40,9 @@ impl Node {
             Command::Withdraw { move_within } if self.phase == Phase::Running => {
                 return self.begin_to_withdraw(now, op, move_within, out);
             }
+            Command::Vacate if self.phase == Phase::Running => {
+                return self.begin_to_vacate(now, op, out);
+            }
             Command::States(service) if self.phase == Phase::Running => {
                 return self.list_states(now, op, service, out);
             }
@@ -53,6 +56,7 @@ impl Node {
             }
             Command::Leave { .. }
             | Command::HandOver
+            | Command::Vacate
             | Command::Withdraw { .. }
             | Command::States(_)
             | Command::Publish { .. }

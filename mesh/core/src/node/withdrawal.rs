@@ -1,8 +1,8 @@
 //! Withdrawal: a board gives its roles to other boards before it stops. It stays a member.
 //!
 //! ```text
-//! master ──▶ active ──▶ standby ──▶ voter ──▶ the command is answered
-//!    └──── only the agent stops ──────▲
+//! master ──▶ active ──▶ (shutdown: stop the rest) ──▶ standby ──▶ voter ──▶ the command is answered
+//!    └──── only the agent stops ────────────────────────────────────▲
 //! ```
 //!
 //! The role of the master comes first: a service that moves must not wait for a new master. The vote comes last,
@@ -19,6 +19,7 @@ use crate::base::promises::promised;
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Reply};
 use crate::interface::reason::CommandError;
+use crate::parts::copies::Source;
 use crate::parts::failover::active::Run;
 use crate::policy::placement::choose_standby;
 use crate::service::order::Instance;
@@ -32,6 +33,12 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 const FOUND_MAX: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
 const REPLACED_MAX: Duration = Duration::from_secs(6);
+/// How long a computer that shuts down waits for standbys that are not ready.
+const READY_MAX: Duration = Duration::from_secs(6);
+/// How long the master may take to give a released service to its standby.
+const RELEASED_MAX: Duration = Duration::from_secs(8);
+/// How long the last copy of a service that could not move may take.
+const LAST_COPY_MAX: Duration = Duration::from_secs(60);
 
 /// A withdrawal under way.
 #[derive(Debug)]
@@ -39,7 +46,11 @@ pub(super) struct Withdrawal {
     command: OpId,
     /// How long the services may take to move. None: they stay.
     move_within: Option<Duration>,
+    /// Whether the services that cannot move are stopped.
+    is_shutdown: bool,
     began: Time,
+    /// When a service was last seen to stop or to be handed over.
+    busy_at: Time,
     step: Step,
     step_began: Time,
     look_at: Time,
@@ -52,6 +63,8 @@ pub(super) struct Withdrawal {
 enum Step {
     Master,
     Active,
+    /// The services that have not moved get their stop signal, and their standbys the last copy.
+    Rest,
     Standby,
     Voter,
 }
@@ -71,7 +84,9 @@ impl Node {
         self.withdrawal = Some(Withdrawal {
             command,
             move_within,
+            is_shutdown: false,
             began: now,
+            busy_at: now,
             step: Step::Master,
             step_began: now,
             look_at: now,
@@ -84,6 +99,13 @@ impl Node {
         self.withdrawal.is_some()
     }
 
+    /// Begins the withdrawal of a computer that shuts down.
+    pub(super) fn begin_to_vacate(&mut self, now: Time, command: OpId, out: &mut Effects) {
+        self.failover.close();
+        self.begin_to_withdraw(now, command, Some(READY_MAX), out);
+        self.withdrawal.iter_mut().for_each(|way| way.is_shutdown = true);
+    }
+
     pub(super) fn withdrawal_timeout(&self) -> Option<Timeout> {
         self.withdrawal.as_ref().map(|way| Timeout { at: way.look_at, reason: "withdrawal" })
     }
@@ -93,11 +115,15 @@ impl Node {
         self.ask_to_withdraw(now, out);
         let Some(mut way) = self.withdrawal.take() else { return };
         way.look_at = now + LOOK_AGAIN;
+        if way.move_within.is_some() && self.is_busy(now) {
+            way.busy_at = now;
+        }
         while !self.waits(now, &way, out) {
             way.step_began = now;
             way.step = match way.step {
                 Step::Master if way.move_within.is_some() => Step::Active,
-                Step::Active => Step::Standby,
+                Step::Active if way.is_shutdown => Step::Rest,
+                Step::Active | Step::Rest => Step::Standby,
                 Step::Master | Step::Standby => Step::Voter,
                 Step::Voter => return self.answer_withdrawal(now, &way, out),
             };
@@ -126,7 +152,8 @@ impl Node {
         let preset = self.me.config().preset;
         let lasted = now.since(way.step_began);
         // By then a voter that restarted just before has ended its silence, and has answered.
-        let hopes_for_voters = now.since(way.began) < promised(preset.lease) + preset.heartbeat * 2;
+        let hopes_for_voters =
+            now.since(way.busy_at) < promised(preset.lease) + preset.heartbeat * 2;
         match way.step {
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
@@ -134,8 +161,17 @@ impl Node {
             }
             Step::Active => {
                 let in_time = way.move_within.is_some_and(|within| lasted < within);
-                // A service that has its stop signal may need minutes, and its last copy must not be cut off.
-                if in_time { self.move_services(now, out) } else { self.failover.is_handing_over() }
+                let is_released = self.failover.assignments().any(|(_, here)| here.is_released());
+                // A service that has its stop signal may need minutes, and its move must not be cut off.
+                in_time && self.move_services(now, out)
+                    || self.failover.is_handing_over()
+                    || is_released && now.since(way.busy_at) < RELEASED_MAX
+            }
+            Step::Rest => {
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.stop_all(&mut ctx);
+                self.is_busy(now)
+                    || self.sends_last_copy() && now.since(way.busy_at) < LAST_COPY_MAX
             }
             Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, lasted, out),
             Step::Voter => {
@@ -143,6 +179,19 @@ impl Node {
                 hopes_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
+    }
+
+    /// Whether a service of this board stops, or is being handed over.
+    fn is_busy(&self, now: Time) -> bool {
+        self.failover.is_handing_over() || self.failover.is_saving(now)
+    }
+
+    /// Whether a standby that is up still gets what a service has saved.
+    fn sends_last_copy(&self) -> bool {
+        self.failover.assignments().any(|(instance, here)| {
+            here.row.standby.is_some_and(|standby| self.members.is_up(&standby))
+                && self.copies.source(instance).is_some_and(Source::is_sending_last)
+        })
     }
 
     /// Hands services over. Returns whether one is left that may still move.

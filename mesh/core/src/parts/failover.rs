@@ -109,6 +109,8 @@ pub struct Failover {
     fills: BTreeMap<Instance, FillingBoard>,
     /// The new versions that this board gets ready for.
     preparations: BTreeMap<Instance, preparation::Preparation>,
+    /// Whether the computer shuts down, so that nothing starts.
+    is_closed: bool,
     watched: without_data::Watched,
     keys: keys::Keys,
     order_queue: OrderQueue,
@@ -244,6 +246,7 @@ impl Failover {
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
+            is_closed: false,
             watched: without_data::Watched::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),

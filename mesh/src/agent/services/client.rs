@@ -14,13 +14,6 @@ use crate::agent::error::Gone;
 use crate::copies::efforts::Efforts;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
-/// How often a change is looked for that nothing announces.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How long a computer that shuts down waits for standbys that are not ready.
-const STANDBY_WAIT: Duration = Duration::from_secs(6);
-/// More than the longest grace period of a service.
-const STOP_MAX: Duration = Duration::from_secs(660);
-
 /// The way from a [`Client`] to the services.
 #[derive(Clone, Debug)]
 pub(in crate::agent) struct Handle {
@@ -50,14 +43,8 @@ impl Client {
     /// Prepares the shutdown of this computer. Services move to their standbys, and the others get their stop signal and their
     /// grace period here. This node starts no service from now on.
     pub async fn vacate(&self) {
-        let workers = &self.services.workers;
-        workers.close();
-        self.hand_over(STANDBY_WAIT).await;
-        workers.stop_all();
-        let began = tokio::time::Instant::now();
-        while !workers.is_empty() && began.elapsed() < STOP_MAX {
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
+        // An error means that the node has no role.
+        let _ = self.ask(Command::Vacate).await;
     }
 
     /// Takes in the container image in an archive or a folder of this board, so that all boards can get it from here. Returns

@@ -14,6 +14,7 @@ use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
 use crate::base::id::Epoch;
+use crate::base::machine::Time;
 pub use crate::interface::io::Found;
 use crate::interface::io::{Begin, Effect, Event, Exit, Report};
 use crate::interface::journal::{KnownAssignment, Record};
@@ -261,7 +262,8 @@ impl Failover {
         let silent = ctx.now < self.silent_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let kept = assignment.kept == Some(assignment.row.epoch);
-        let idle = kept && assignment.run == Run::Idle && assignment.handover.is_none();
+        let idle =
+            kept && !self.is_closed && assignment.run == Run::Idle && assignment.handover.is_none();
         // Twice the kill bound: once to kill the service, and once as a useful time to run.
         let lease_until = assignment.lease.until();
         if !idle || !assignment.should_run() || lease_until < ctx.now + self.preset.kill_bound * 2 {
@@ -368,7 +370,7 @@ impl Failover {
             | Report::Lost { epoch }
             | Report::Missing { epoch, .. }
             | Report::Address { epoch, .. }
-            | Report::WithoutData { epoch }
+            | Report::Keeps { epoch, .. }
             | Report::Containers { epoch, .. }
                 if self.is_of_another_epoch(instance, epoch) => {}
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
@@ -393,7 +395,7 @@ impl Failover {
                 self.on_new_version_checked(ctx, instance, order, &result);
                 self.on_checked(ctx, instance, order, result);
             }
-            Report::WithoutData { .. } => self.on_without_data(ctx, instance),
+            Report::Keeps { has_data, .. } => self.on_data(ctx, instance, has_data),
             Report::Containers { condition, .. } => self.on_containers(ctx, instance, condition),
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
             // The `copies` part answers commits.
@@ -478,6 +480,7 @@ impl Failover {
         assignment.has_settled |= served && ctx.now.since(assignment.runs_since) >= SETTLED_AFTER;
         let why = exit.to_string();
         assignment.address_fault.clear();
+        assignment.captures_fail = false;
         assignment.containers = Default::default();
         assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
@@ -507,10 +510,30 @@ impl Failover {
         self.start_if_allowed(ctx, instance);
     }
 
+    /// The computer shuts down: no instance starts from now on.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    /// Gives each instance that runs here its stop signal.
+    pub(crate) fn stop_all(&mut self, ctx: &mut CallContext<'_>) {
+        for (instance, it) in &mut self.assignments {
+            if matches!(it.run, Run::Starting | Run::Running) {
+                (it.run, it.learnt) = (Run::Stopping, ctx.now);
+                ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+            }
+        }
+    }
+
+    /// Whether an instance has its stop signal, and may still save its data.
+    pub(crate) fn is_saving(&self, now: Time) -> bool {
+        self.assignments.values().any(|it| it.is_saving(now))
+    }
+
     /// Gives the standby what a stopped instance has written when it ended. Its board may be gone before the next start.
     fn copy_what_was_saved(&mut self, instance: &Instance) {
         let Some(it) = self.assignments.get(instance) else { return };
-        let is_stopped = it.row.retiring && !it.row.removing && !it.has_shim();
+        let is_stopped = (it.row.retiring || self.is_closed) && !it.row.removing && !it.has_shim();
         let is_kept = !it.is_unused() && !it.trial.is_pending() && !it.is_released();
         if is_stopped && is_kept && it.handover.is_none() && it.row.standby.is_some() {
             self.notices.push(Notice::Close(instance.clone(), true));

@@ -66,6 +66,10 @@ pub struct Assignment {
     /// Since when the disk with the state is missing.
     pub(super) missing_since: Option<Time>,
     pub(super) handover: Option<Handover>,
+    /// How many handovers have stopped the instance, and have failed then.
+    pub(super) stops_in_vain: u32,
+    /// Whether the captures of the running instance fail again and again.
+    pub(super) captures_fail: bool,
     /// The order for which the last handover began.
     pub(super) moved_for: Option<Noted>,
     pub(super) trial: Trial,
@@ -148,6 +152,8 @@ impl Assignment {
             lost: false,
             missing_since: None,
             handover: None,
+            stops_in_vain: 0,
+            captures_fail: false,
             moved_for: None,
             trial: Trial::None,
             restoring: None,

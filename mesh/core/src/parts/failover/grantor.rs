@@ -84,6 +84,9 @@ impl Failover {
         if lease < self.preset.heartbeat || silent || full {
             return;
         }
+        // No master counts while the active is too old for rule `master-confirms-dataless`. Its next agent may be newer.
+        let confirmed = if ctx.speaks(&from, WIRE_GRACEFUL) { renew.confirmed } else { renew.sent };
+        let renew = Renew { confirmed, ..renew };
         if !self.accept(ctx.now, row.given_up_by(), from, &renew, lease) {
             return;
         }

@@ -23,8 +23,10 @@ use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::{Instance, Pace};
 use crate::state::table::{CheckpointId, Row};
 
-/// The pause after a handover that failed.
+/// The pause after a handover that failed. It doubles after each one that has stopped the service …
 const REST: Duration = Duration::from_secs(30);
+/// … until it has doubled so often.
+const DOUBLED_MAX: u32 = 7;
 /// How long the last copy of a service that has stopped may take. The service may have written all its data when it
 /// stopped, and would do so again at the next attempt.
 const LAST_COPY_MAX: Duration = Duration::from_secs(300);
@@ -147,6 +149,9 @@ impl Failover {
             // Nothing stops for a standby that would not take the last copy (rule `stop-before-last-copy`).
             Pace::Graceful if !assignment.is_taking_copies(ctx, to, self.preset.heartbeat * 4) => {
                 return Err("its standby does not answer, or cannot store its state");
+            }
+            Pace::Graceful if assignment.captures_fail => {
+                return Err("its state cannot be captured");
             }
             Pace::Graceful => (Stage::Stopping, assignment.stop_time_max()),
         };
@@ -287,8 +292,10 @@ impl Failover {
 
     fn give_up_handover(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        if assignment.handover.take_if(|handover| handover.can_be_undone()).is_some() {
-            assignment.hand_over_after = ctx.now + REST;
+        if let Some(handover) = assignment.handover.take_if(|handover| handover.can_be_undone()) {
+            let doubled = assignment.stops_in_vain.min(DOUBLED_MAX);
+            assignment.hand_over_after = ctx.now + REST * (1 << doubled);
+            assignment.stops_in_vain = doubled + u32::from(handover.pace == Pace::Graceful);
             self.notices.push(Notice::Close(instance.clone(), false));
             ctx.out.push(Effect::Thaw { instance: instance.clone() });
             self.tell_copies(instance);

@@ -100,6 +100,16 @@ impl Stage {
         if is_passed { PASSED_PATIENCE } else { ORDER_PATIENCE }
     }
 
+    /// The order, if it waits until another board is ready for a new version, or has stopped the old one.
+    fn new_version(&self) -> Option<&Action> {
+        let order = match self {
+            Self::Preparing(_, order, _) => order,
+            Self::WithBoard(way) => &way.order,
+            _ => return None,
+        };
+        Some(&order.action).filter(|action| matches!(action, Action::Run(_)))
+    }
+
     /// The other board that has the order.
     fn with(&self) -> Option<NodeId> {
         match self {
@@ -127,6 +137,8 @@ pub(super) struct Passed {
 pub(super) enum Done {
     /// The active released its epoch.
     Moved,
+    /// The active released its epoch, and its standby has this order.
+    Tried(SpecHash),
     /// The new epoch starts from this state.
     Restored(CheckpointId),
     /// The named board is active. It may claim the epoch although the row does not name it.
@@ -138,6 +150,7 @@ impl Passed {
         let by_hand = row.previous == Epoch::default();
         match self.done {
             Done::Moved => row.released,
+            Done::Tried(order) => row.released && row.spec == order,
             Done::Restored(base) => by_hand && row.base == base,
             Done::Recovered => by_hand && row.active == self.by,
         }
@@ -270,16 +283,21 @@ impl OrderQueue {
         }
     }
 
-    /// Ends the preparations for earlier orders about a service. They would undo the order `id` when they are done.
-    fn replace_preparations(&mut self, ctx: &mut CallContext<'_>, id: u64, action: &Action) {
-        let is_replaced = |(earlier, open): (&u64, &Open)| match &open.stage {
-            Stage::Preparing(_, order, _) if service_of(&order.action) == service_of(action) => {
-                Some(*earlier)
-            }
-            _ => None,
+    /// Ends the earlier orders for new versions of the same service. They would undo the order `id` when they are done.
+    fn replace_new_versions(&mut self, ctx: &mut CallContext<'_>, id: u64, action: &Action) {
+        let is_replaced = |(earlier, open): (&u64, &Open)| {
+            (service_of(open.stage.new_version()?) == service_of(action)).then_some(*earlier)
         };
         for earlier in self.open.range(..id).filter_map(is_replaced).collect::<Vec<_>>() {
             self.close(ctx, earlier, Err(CommandError::Conflict(Conflict::Moved)));
+        }
+    }
+
+    /// Another board is master. The askers give it the orders for new versions again, since only a master can complete them.
+    fn return_new_versions(&mut self, ctx: &mut CallContext<'_>) {
+        let open = self.open.iter().filter(|(_, open)| open.stage.new_version().is_some());
+        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(ctx, id, Err(CommandError::NotMaster));
         }
     }
 
@@ -513,6 +531,9 @@ impl Failover {
 
     /// Sends waiting orders to the master, if there is a link to it.
     pub(super) fn pass_on(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+        if snapshot.reign.is_none() && snapshot.master.is_some_and(|it| it != ctx.me.id()) {
+            self.order_queue.return_new_versions(ctx);
+        }
         if ctx.now >= self.order_queue.retry_at {
             self.order_queue.retry_at = ctx.now + ORDER_RETRY;
             self.pass_again(ctx, snapshot);
@@ -583,6 +604,9 @@ impl Failover {
             Ok(passed) => passed,
             Err(refusal) => return tell(ctx, asker, Err(refusal)),
         };
+        let is_trial = matches!(order.action, Action::Run(_));
+        let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
+        let passed = Passed { done, ..passed };
         let (by, epoch) = (passed.by, passed.epoch);
         let mut seq = u64::default();
         if matches!(order.action, Action::Checkpoint(_)) {
@@ -676,7 +700,7 @@ impl Failover {
         order: &Order,
         hash: SpecHash,
     ) {
-        self.order_queue.replace_preparations(ctx, id, &order.action);
+        self.order_queue.replace_new_versions(ctx, id, &order.action);
         let decided = match &order.action {
             Action::Run(spec) => {
                 // Failures with the old specification say nothing about the new one.

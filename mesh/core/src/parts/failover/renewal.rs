@@ -78,6 +78,11 @@ impl Lease {
         is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
     }
 
+    /// Notes that the service of this order has data, although its file names none.
+    pub(super) fn note_data(&mut self, order: SpecHash) {
+        self.lacks_data = Some((order, false));
+    }
+
     /// Whether no master has granted a request within that time.
     fn is_unconfirmed(&self, now: Time, within: Duration) -> bool {
         self.confirmed.is_none_or(|confirmed| now.since(confirmed) >= within)
@@ -217,7 +222,9 @@ impl Failover {
         }
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
-        let confirmed = if grant.as_master { sent } else { Time(grant.confirmed) };
+        // No master counts while the standby is too old for the rule, so the rule begins with the last grant of that time.
+        let confirms = grant.as_master || !ctx.speaks(&from, WIRE_GRACEFUL);
+        let confirmed = if confirms { sent } else { Time(grant.confirmed) };
         if confirmed.0 != 0 && confirmed <= sent {
             assignment.lease.confirmed = assignment.lease.confirmed.max(Some(confirmed));
         }

@@ -23,6 +23,9 @@ const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
 impl Failover {
     /// Tells all members why the state of an instance that runs here is not copied. Empty: it is again.
     pub(crate) fn on_trouble(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.captures_fail = !why.is_empty();
+        }
         self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(why));
     }
 

@@ -22,8 +22,8 @@ pub(super) const CONFIRMED_FOR: Duration = Duration::from_secs(20);
 /// The active asks the master again after this time.
 pub(super) const CONFIRM_AGAIN: Duration = Duration::from_secs(3);
 
-/// As master: since when each row has asked for its present epoch to run, in this reign. Every grant of an earlier master is
-/// older.
+/// As master: since when each row has followed this rule under its present epoch, in this reign. Every grant of an earlier
+/// master is older, and so is every grant between two boards of which one did not know the rule.
 #[derive(Debug, Default)]
 pub(super) struct Watched(BTreeMap<Instance, ((Term, Epoch), Time)>);
 
@@ -39,15 +39,15 @@ impl Failover {
         };
         let before = core::mem::take(&mut self.watched).0;
         // The active of a stopped service asks for no grants.
-        for row in newest.table.rows.iter().filter(|row| !row.retiring || row.removing) {
+        let asks = |row: &&Row| (!row.retiring || row.removing) && depends_on_master(ctx, row);
+        for row in newest.table.rows.iter().filter(asks) {
             let (instance, under) = (row.instance(), (term, row.epoch));
             let known = before.get(&instance).filter(|(known, _)| *known == under);
             let since = known.map_or(ctx.now, |(_, since)| *since);
             self.watched.0.insert(instance.clone(), (under, since));
             let granted = self.granted.get(&instance).map_or(since, |it| it.promise.until());
             let is_over = ctx.now >= since.max(granted) + promised(CONFIRMED_FOR);
-            if !is_over || snapshot.changing.contains_key(&instance) || !depends_on_master(ctx, row)
-            {
+            if !is_over || snapshot.changing.contains_key(&instance) {
                 continue;
             }
             if row.removing {
@@ -58,11 +58,14 @@ impl Failover {
         }
     }
 
-    /// The runtime says that the containers of an instance have no volume to write to. Only the images can tell that.
-    pub(super) fn on_without_data(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+    /// The runtime says whether the containers of an instance have data. Only their images can tell that.
+    pub(super) fn on_data(&mut self, ctx: &CallContext<'_>, instance: &Instance, has_data: bool) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        if ctx.specs.get(&assignment.started_by).is_some_and(|spec| spec.may_lack_data()) {
-            assignment.without_data = Some(assignment.started_by);
+        let order = assignment.started_by;
+        if has_data {
+            assignment.lease.note_data(order);
+        } else if ctx.specs.get(&order).is_some_and(|spec| spec.may_lack_data()) {
+            assignment.without_data = Some(order);
             self.amend_serving(ctx, instance, |serving| serving.later.without_data = true);
         }
     }

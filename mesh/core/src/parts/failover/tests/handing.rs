@@ -300,3 +300,13 @@ fn the_standby_gets_what_a_stopped_service_has_saved() {
     bench.follows(500, vec![Row { revision: 11, ..row }]);
     assert_eq!(closes(&mut bench), [false], "copies go on after the next start");
 }
+
+#[test]
+fn at_a_shutdown_a_service_that_cannot_move_is_stopped_and_copied_and_stays_down() {
+    let mut bench = running(true, |row| row.able = None);
+    bench.failover.close();
+    assert_eq!(bench.act(300, |f, ctx, _| f.stop_all(ctx)), [stop_signal()]);
+    assert!(bench.failover.is_saving(at(400)));
+    assert_eq!(starts(&bench.report(400, ended(Exit::Stopped))), 0);
+    assert_eq!(closes(&mut bench), [true]);
+}
