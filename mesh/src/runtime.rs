@@ -258,20 +258,20 @@ impl Workloads {
             store.put(|worker| worker.check_newest());
         }
         self.checks.spawn((instance.clone(), order), move || {
-            let has_ports = |job: &Job| match &replaced {
-                Some(old) => Ok(shims::refuse_taken_ports(&job.spec, |port| {
+            let prepare = |backend: &dyn Backend, job: &Job| {
+                let Some(old) = &replaced else { return Ok(()) };
+                shims::refuse_taken_ports(&job.spec, |port| {
                     let shim = workers.launched(&instance).and_then(|it| it.shared.shim());
                     old.ports.iter().any(|it| it.port == port)
                         || old.later.publish.iter().any(|it| it.port == port)
                         || shim.is_some_and(|shim| listeners::is_below(shim, port))
-                })?),
-                None => Ok(()),
+                })?;
+                backend.prepare(job, old)
             };
             let result = match &job {
                 Ok((backend, job)) => backend.check(job).map(|checked| {
-                    let checked =
-                        checked.and_then(|()| reads_state()).and_then(|()| has_ports(job));
-                    checked.map_err(|why| why.to_string())
+                    let checked = checked.and_then(|()| reads_state());
+                    checked.and_then(|()| prepare(&**backend, job)).map_err(|why| why.to_string())
                 }),
                 Err(why) => Some(Err(why.to_string())),
             };

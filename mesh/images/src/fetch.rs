@@ -94,13 +94,7 @@ impl<'a> Fetch<'a> {
 
     /// Unpacks a part that [`crate::files`] has made. No registry has such a part.
     pub(crate) fn files(&self, part: &Part, into: &Path) -> Result<(), ImageError> {
-        self.claim(&part.digest);
-        if !self.folder.blobs.has(&part.digest) {
-            Room::of(&self.folder.path, part.size)?;
-            if !self.copy_from_others(part)? {
-                return Err(ImageError::FilesGone);
-            }
-        }
+        self.packed_files(part)?;
         let what = "the archive of the files";
         let mut packed = Hashed::new(self.folder.blobs.open(&part.digest)?);
         let plain = compression::plain(&mut packed).map_err(ImageError::damaged(what))?;
@@ -111,6 +105,18 @@ impl<'a> Fetch<'a> {
                 what: what.into(),
                 cause: "its content has another digest".into(),
             });
+        }
+        Ok(())
+    }
+
+    /// Gets packed files from other boards, unless they are here.
+    pub(crate) fn packed_files(&self, part: &Part) -> Result<(), ImageError> {
+        self.claim(&part.digest);
+        if !self.folder.blobs.has(&part.digest) {
+            Room::of(&self.folder.path, part.size)?;
+            if !self.copy_from_others(part)? {
+                return Err(ImageError::FilesGone);
+            }
         }
         Ok(())
     }

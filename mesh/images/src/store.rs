@@ -131,6 +131,17 @@ impl Store {
         Fetch::new(&self.folder, &self.logins, "", others, &|_| {}).files(&part, into)
     }
 
+    /// Gets the archive that [`Store::unpack_files`] will need, and checks that the disk has at least its size free after that.
+    ///
+    /// # Errors
+    /// See [`ImageError`].
+    pub fn fetch_files(&self, packed: &Packed, others: &dyn Blobs) -> Result<(), ImageError> {
+        let part =
+            Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
+        Fetch::new(&self.folder, &self.logins, "", others, &|_| {}).packed_files(&part)?;
+        crate::room::Room::of(&self.folder.path, packed.bytes).map(drop)
+    }
+
     /// Opens a part of an image that is here, for another board.
     #[must_use]
     pub fn blob(&self, digest: &str) -> Option<File> {

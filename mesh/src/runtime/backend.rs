@@ -36,6 +36,11 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// Finds out whether this board could start the service, and fetches what a start needs. None: that is not known yet.
     fn check(&self, job: &Job) -> Option<Result<(), StartError>>;
 
+    /// Fetches what only a new version needs, beyond [`Backend::check`]. The old version still runs.
+    fn prepare(&self, _: &Job, _old: &ServiceSpec) -> Result<(), StartError> {
+        Ok(())
+    }
+
     /// Runs the service from its start to its end. It must be dead when its lease ends.
     ///
     /// The runtime prepares the state folder with [`State::prepare`], reports `Started`, and obeys the orders of `thread`.

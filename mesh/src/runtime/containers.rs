@@ -17,6 +17,7 @@ use hedgerow_containers::plan::Plan;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Containers, Source, stop_grace};
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::cgroup;
 use hedgerow_shim::handle::Handle;
@@ -45,6 +46,11 @@ impl Backend for Oci {
                 .and_then(|all| self.images.check(&all, &job.swarm))
                 .map_err(Into::into),
         )
+    }
+
+    fn prepare(&self, job: &Job, old: &ServiceSpec) -> Result<(), StartError> {
+        let new = Containers::parse(&job.spec.later.containers).map_err(OciError::from)?;
+        Ok(self.images.fetch_imports(&new, old.containers().as_ref(), &job.swarm)?)
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {

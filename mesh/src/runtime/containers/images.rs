@@ -16,7 +16,9 @@ use hedgerow_core::service::containers::{
     self, ContainerHealth, Containers, Logins, Seed, VOLUMES,
 };
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_images::{Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Progress, Store};
+use hedgerow_images::{
+    Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Packed, Progress, Store,
+};
 use hedgerow_network::swarm::{BulkStream, Swarm};
 use hedgerow_shim::init::SELF;
 use hedgerow_shim::view::RUNS_CONTAINERS;
@@ -253,6 +255,24 @@ impl Images {
         Ok(planned(containers, &images)
             .iter()
             .try_for_each(|it| check::startable(it, has_layers))?)
+    }
+
+    /// Gets the imported files that the containers will need in place of `old`. A writable volume keeps its data. Blocks.
+    pub(super) fn fetch_imports(
+        &self,
+        containers: &Containers,
+        old: Option<&Containers>,
+        swarm: &Swarm,
+    ) -> Result<(), OciError> {
+        let is_due = |name: &str| old.is_none_or(|old| !old.can_write(name));
+        for (name, seed) in containers.seeds.iter().filter(|(name, _)| is_due(name)) {
+            let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
+            let fetched =
+                self.store()?.fetch_files(&packed, &Others(&self.seeker, swarm, seed.packer));
+            fetched
+                .map_err(|source| OciError::Seed { name: name.clone(), source: source.into() })?;
+        }
+        Ok(())
     }
 
     /// Gets the images of these containers. Blocks.
