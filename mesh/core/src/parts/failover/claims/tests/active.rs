@@ -120,8 +120,14 @@ fn a_filled_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier()
         (assignment(&mut bench).switching, assignment(&mut bench).former_until) =
             (Some(9), at(2_000));
         let (master, sent) = (bench.two, at(sent_ms).0);
-        let grant =
-            Grant { instance: kv(), epoch: row.epoch, sent, lease_ms: 1500, as_master: true };
+        let grant = Grant {
+            instance: kv(),
+            epoch: row.epoch,
+            sent,
+            lease_ms: 1500,
+            as_master: true,
+            confirmed: 0,
+        };
         bench.act(600, |f, ctx, snapshot| f.on_grant(ctx, snapshot, master, &grant));
         claims(&mut bench, 600) == Some(Claimed::Filled)
     };
