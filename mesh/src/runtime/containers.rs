@@ -98,7 +98,7 @@ impl Backend for Oci {
         }
         let containers = || plan.containers.iter().map(|planned| &planned.container);
         // An earlier release may have started it, and has noted no disks.
-        let _ = disks::check(&what.folder, &containers().cloned().collect::<Vec<_>>());
+        disks::note_in_background(&what.folder, &plan);
         // The supervisor accepts each connection to a port of the service. So a health check asks the container itself.
         let inside = containers().take(1).flat_map(|container| &container.ports);
         let news = News::of(&what.folder);

@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::thread;
 
+use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source};
-use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::beneath::{Folder, Way};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::runtime::error::OciError;
@@ -28,6 +30,29 @@ type Note = BTreeMap<String, PathBuf>;
 
 /// Notes the mount points of the paths, unless one is missing. A standby does this, too.
 pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
+    // The plan exists while the service runs.
+    check_beside(service, all, &containers_of(&Plan::load(service).unwrap_or_default()))
+}
+
+/// Notes the mount points for a service that runs. It returns at once: the caller passes on the lease, and a disk can hang.
+pub(super) fn note_in_background(service: &Path, plan: &Plan) {
+    let (service, running) = (service.to_owned(), containers_of(plan));
+    let note = move || {
+        let _ = check_beside(&service, &running, &running);
+    };
+    if let Err(error) = thread::Builder::new().name("hedgerow-disks".to_owned()).spawn(note) {
+        tracing::warn!(%error, "cannot note the disks of a service");
+    }
+}
+
+fn containers_of(plan: &Plan) -> Vec<Container> {
+    plan.containers.iter().map(|planned| planned.container.clone()).collect()
+}
+
+/// A mount that one of the `running` containers may have made is no disk: the service would wait for itself.
+fn check_beside(service: &Path, all: &[Container], running: &[Container]) -> Result<(), OciError> {
+    let shared = shared_sources(running);
+    let is_disk = |point: &PathBuf| !shared.iter().any(|source| point.starts_with(source));
     let noted = read(service);
     let mut seen = noted.clone();
     for (container, path) in paths(all) {
@@ -35,7 +60,8 @@ pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
             let (container, path, point) = (container.clone(), path.clone(), point.clone());
             return Err(OciError::NotMounted { container, path, point, note: service.join(NOTE) });
         }
-        seen.extend(mount_point_of(Path::new(path)).map(|point| (path.clone(), point)));
+        let point = mount_point_of(Path::new(path)).filter(is_disk);
+        seen.extend(point.map(|point| (path.clone(), point)));
     }
     if seen != noted {
         write(service, &seen);
@@ -61,6 +87,23 @@ fn paths(all: &[Container]) -> impl Iterator<Item = (&String, &String)> {
             Source::Board(_) | Source::Volume(_) | Source::Tmpfs(_) => None,
         })
     })
+}
+
+/// The real paths of the board at which the mounts of these containers appear.
+fn shared_sources(all: &[Container]) -> Vec<PathBuf> {
+    let mut sources = Vec::new();
+    for container in all {
+        let propagation = container.options().propagation;
+        for mount in &container.mounts {
+            if let Source::Board(path) = &mount.source
+                && propagation.get(&mount.target).is_some_and(|it| it.is_shared())
+            {
+                let path = Path::new(path);
+                sources.push(Way::of(path).map_or_else(|_| path.to_owned(), |way| way.real));
+            }
+        }
+    }
+    sources
 }
 
 /// Only folders count: systemd mounts single files such as `/etc/machine-id` for one boot.
