@@ -94,11 +94,9 @@ impl Registry {
         let log_in = |scheme| Registry::log_in(image.clone(), credentials.clone(), scheme);
         let host = image.resolve_registry();
         let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
-        let is_here =
-            host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback());
         match log_in("https") {
             // As docker does: what stays on this board needs no encryption.
-            Err(ImageError::Unreachable { .. }) if is_here => log_in("http"),
+            Err(ImageError::Unreachable { .. }) if is_here(host) => log_in("http"),
             connected => connected,
         }
     }
@@ -258,6 +256,11 @@ fn explain(image: &Reference, is_anonymous: bool, error: HttpError) -> ImageErro
             limit: format!("{bytes} bytes"),
         },
     }
+}
+
+/// Whether this host, without a port, is the board itself.
+fn is_here(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback())
 }
 
 fn said(status: StatusCode, words: &str) -> String {

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use http_auth::ChallengeParser;
 use oci_spec::distribution::Reference;
-use reqwest::header::{ACCEPT, RANGE, WWW_AUTHENTICATE};
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode};
+use reqwest::header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, WWW_AUTHENTICATE};
+use reqwest::redirect::Policy;
+use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
-use super::SILENCE_MAX;
+use super::{SILENCE_MAX, is_here};
 use crate::recipe::MANIFEST_BYTES_MAX;
 
 /// The largest answer with a token, bytes. A token can carry a chain of certificates.
@@ -20,6 +21,8 @@ const TOKEN_BYTES_MAX: u64 = 256 * 1024;
 const ERROR_BYTES_MAX: u64 = 16 * 1024;
 /// So much of an error is shown, characters.
 const ERROR_CHARS_MAX: usize = 300;
+/// So many redirects of one request are followed.
+const REDIRECTS_MAX: usize = 10;
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// What all registries and clients understand.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
@@ -77,12 +80,13 @@ impl Repository {
         // Another part of the program can have chosen the cryptography before. That one is fine, too.
         _ = rustls::crypto::ring::default_provider().install_default();
         let client = Client::builder()
+            .redirect(Policy::none())
             .read_timeout(SILENCE_MAX)
             .connect_timeout(CONNECT_MAX)
             .user_agent(concat!("hedgerow/", env!("CARGO_PKG_VERSION")))
             .build()?;
         let root = format!("{scheme}://{}/v2/", image.resolve_registry());
-        let challenge = Challenge::of(&client.get(&root).send().await?);
+        let challenge = Challenge::of(&follow(client.get(&root)).await?);
         let name = image.repository().to_owned();
         let url = root + &name;
         let repository =
@@ -117,17 +121,17 @@ impl Repository {
     }
 
     async fn send(&self, request: impl Fn() -> RequestBuilder) -> Result<Response, HttpError> {
-        let answer = self.authorized(request()).send().await?;
+        let answer = follow(self.authorized(request())).await?;
         // A token lasts for minutes, and a download can take longer.
         let has_token = matches!(self.challenge, Challenge::Token { .. });
         if answer.status() != StatusCode::UNAUTHORIZED || !has_token {
             return Ok(answer);
         }
         self.renew_token().await?;
-        Ok(self.authorized(request()).send().await?)
+        follow(self.authorized(request())).await
     }
 
-    /// `reqwest` drops this header when a redirect leads to another host.
+    /// [`follow`] drops this header when a redirect leads to another host.
     fn authorized(&self, request: RequestBuilder) -> RequestBuilder {
         match (&self.challenge, &*self.token.lock().unwrap_or_else(PoisonError::into_inner)) {
             (Challenge::Password, _) => self.with_password(request),
@@ -153,7 +157,7 @@ impl Repository {
         let scope = format!("repository:{}:pull", self.name);
         let mut query = vec![("scope", &scope)];
         query.extend(service.iter().map(|service| ("service", service)));
-        let answer = self.with_password(self.client.get(realm).query(&query)).send().await?;
+        let answer = follow(self.with_password(self.client.get(realm).query(&query))).await?;
         let (status, answer) = (answer.status(), successful(answer).await?);
         let granted = serde_json::from_slice(&body(answer, TOKEN_BYTES_MAX).await?);
         let Granted { token, access_token } = granted.unwrap_or_default();
@@ -180,6 +184,43 @@ impl Challenge {
             None => Self::None,
         }
     }
+}
+
+/// Sends a request without a body, and follows its redirects. Only its own scheme, host and port get the credentials.
+///
+/// `reqwest` compares each hop with the one before, so it sends them again when another host redirects to itself.
+async fn follow(request: RequestBuilder) -> Result<Response, HttpError> {
+    let (client, first) = request.build_split();
+    let first = first?;
+    let (mut url, mut redirects) = (first.url().clone(), 0);
+    loop {
+        let mut request = Request::new(first.method().clone(), url.clone());
+        *request.headers_mut() = first.headers().clone();
+        if url.origin() != first.url().origin() {
+            request.headers_mut().remove(AUTHORIZATION);
+        }
+        let answer = client.execute(request).await?;
+        let Some(next) = redirect_of(&answer, &url) else { return Ok(answer) };
+        if redirects == REDIRECTS_MAX {
+            return Err(HttpError::Status(answer.status(), "it redirects too often".into()));
+        }
+        if loses_encryption(&url, &next) {
+            let words = "it redirects to an address without https";
+            return Err(HttpError::Status(answer.status(), words.into()));
+        }
+        (url, redirects) = (next, redirects + 1);
+    }
+}
+
+/// Where the answer to a request for `url` leads, if it is a redirect.
+fn redirect_of(answer: &Response, url: &Url) -> Option<Url> {
+    let is_redirect = matches!(answer.status().as_u16(), 301..=303 | 307 | 308);
+    let location = answer.headers().get(LOCATION).filter(|_| is_redirect)?;
+    url.join(std::str::from_utf8(location.as_bytes()).ok()?).ok()
+}
+
+fn loses_encryption(from: &Url, to: &Url) -> bool {
+    from.scheme() == "https" && to.scheme() != "https" && !to.host_str().is_some_and(is_here)
 }
 
 /// The answer, or the error that it tells.
@@ -226,4 +267,51 @@ async fn body(mut answer: Response, bytes_max: u64) -> Result<Vec<u8>, HttpError
         body.extend_from_slice(&bytes);
     }
     Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::thread::{self, JoinHandle};
+
+    use super::*;
+
+    /// A server that answers one request with each head. Its thread tells which requests had credentials.
+    fn serve(heads: Vec<String>) -> (String, JoinHandle<Vec<bool>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let answer = move |head: String| {
+            let (mut stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let lines: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                .unwrap();
+            lines.iter().any(|line| line.to_lowercase().starts_with("authorization:"))
+        };
+        (url, thread::spawn(move || heads.into_iter().map(answer).collect::<Vec<bool>>()))
+    }
+
+    #[test]
+    fn only_the_first_host_gets_the_credentials() {
+        let to = |place: &str| format!("307 Temporary Redirect\r\nlocation: {place}");
+        let (cdn, at_cdn) = serve(vec![to("/b"), "200 OK".to_owned()]);
+        let (registry, at_registry) = serve(vec![to("/moved"), to(&format!("{cdn}/a"))]);
+        _ = rustls::crypto::ring::default_provider().install_default();
+        let client = Client::builder().redirect(Policy::none()).no_proxy().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let answer = runtime.block_on(follow(client.get(registry).bearer_auth("secret"))).unwrap();
+        assert_eq!(answer.status(), StatusCode::OK);
+        assert_eq!(at_registry.join().unwrap(), [true, true]);
+        assert_eq!(at_cdn.join().unwrap(), [false, false]);
+    }
+
+    #[test]
+    fn a_redirect_leaves_https_only_for_this_board() {
+        let from = Url::parse("https://registry.example/v2/").unwrap();
+        let loses = |to: &str| loses_encryption(&from, &Url::parse(to).unwrap());
+        assert!(loses("http://cdn.example/a"));
+        assert!(!loses("https://cdn.example/a"));
+        assert!(!loses("http://127.0.0.1:5000/a"));
+    }
 }
