@@ -3,7 +3,7 @@
 //! A container fails alone: it is started again after longer and longer pauses, and the others run on. It ends the service only
 //! if that cannot do without it. Then the board starts all containers again, or another board does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -60,6 +60,8 @@ pub(super) struct Group {
     pub(super) states: watch::Sender<States>,
     /// The containers that keep failing or have failed for good, with a sentence for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
+    /// Those of them that fail so quickly that they do not count as working.
+    broken: watch::Sender<BTreeSet<String>>,
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
     pub(super) starts: RwLock<()>,
     stopping: watch::Sender<bool>,
@@ -72,8 +74,8 @@ impl Group {
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        let (failing, starts) = Default::default();
-        Self { service: service.to_owned(), plan, states, failing, starts, stopping }
+        let (failing, broken, starts) = Default::default();
+        Self { service: service.to_owned(), plan, states, failing, broken, starts, stopping }
     }
 
     /// The containers that run.
@@ -107,8 +109,8 @@ impl Group {
 
     /// Whether a container runs that does not keep failing.
     fn one_works(&self) -> bool {
-        let failing = self.failing.borrow();
-        self.states.borrow().iter().any(|(name, state)| state.runs() && !failing.contains_key(name))
+        let broken = self.broken.borrow();
+        self.states.borrow().iter().any(|(name, state)| state.runs() && !broken.contains(name))
     }
 
     /// Asks all containers to end, in the reverse order of their start.
@@ -136,7 +138,12 @@ pub(super) struct Container {
 /// How one run of a container ended.
 enum End {
     Code(u8),
-    Unhealthy { why: HealthError, has_passed: bool },
+    /// `healthy` is the time until the last check that it has passed.
+    Unhealthy {
+        why: HealthError,
+        has_passed: bool,
+        healthy: Duration,
+    },
     NotStarted(RuncError),
     Stopped,
 }
@@ -175,7 +182,7 @@ impl Container {
         }
         let (mut failures, mut was_unhealthy) = (Failures::default(), false);
         loop {
-            let (end, worked) = self.run(restored.take(), failures.recovered_after()).await;
+            let (end, worked) = self.run(restored.take(), &failures).await;
             self.set(State::Waits);
             let code = match &end {
                 End::Stopped => return Ok(()),
@@ -183,7 +190,11 @@ impl Container {
                 End::NotStarted(_) => NOT_STARTED,
                 End::Unhealthy { .. } => 1,
             };
-            failures.count(worked, code != 0);
+            let healthy = match &end {
+                End::Unhealthy { healthy, .. } => *healthy,
+                _ => worked,
+            };
+            failures.count(worked, healthy, code != 0);
             let is_unhealthy = matches!(end, End::Unhealthy { .. });
             let starts_again = is_unhealthy || self.starts_again(code);
             if starts_again || matches!(end, End::NotStarted(_)) {
@@ -198,7 +209,11 @@ impl Container {
             eprintln!("hedgerow: container {name} has ended ({how}), and is started again");
             // One such run takes minutes.
             let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
-            if failures.keeps_failing() || never_passed {
+            let is_broken = failures.keeps_failing() || never_passed;
+            if is_broken {
+                self.group.broken.send_if_modified(|broken| broken.insert(name.clone()));
+            }
+            if is_broken || failures.is_shown() {
                 self.tell_failing(Some(format!("container {name} keeps failing ({how})")));
             }
             tokio::select! {
@@ -226,7 +241,7 @@ impl Container {
             End::NotStarted(why) if is_needed || gives_up => {
                 Err(Failure::NotStarted(format!("container {name}: {why}")))
             }
-            End::Unhealthy { why, has_passed }
+            End::Unhealthy { why, has_passed, .. }
                 if none_works && (failures.is_hopeless() || (was_unhealthy && !has_passed)) =>
             {
                 Err(Failure::Unhealthy(format!("container {name}: {why}")))
@@ -241,7 +256,7 @@ impl Container {
     }
 
     /// One run of the container: how it has ended, and for how long it has worked.
-    async fn run(&self, restored: Option<Child>, recovered_after: Duration) -> (End, Duration) {
+    async fn run(&self, restored: Option<Child>, failures: &Failures) -> (End, Duration) {
         let runc = match restored {
             Some(runc) => runc,
             None => match self.start().await {
@@ -251,8 +266,10 @@ impl Container {
         };
         let began = Instant::now();
         let recovers = async {
-            sleep(recovered_after).await;
+            sleep(failures.recovered_after()).await;
             self.group.wait_for(&self.runc.name, |state| state == State::Healthy).await;
+            self.group.broken.send_if_modified(|broken| broken.remove(&self.runc.name));
+            sleep(failures.shown_for().saturating_sub(began.elapsed())).await;
             self.tell_failing(None);
             pending().await
         };
@@ -319,9 +336,9 @@ impl Container {
                 true => End::Stopped,
                 false => End::Code(ended.map_or(1, code_of)),
             },
-            why = self.check() => {
+            (why, healthy) = self.check() => {
                 eprintln!("hedgerow: container {} fails its health check: {why}", self.runc.name);
-                End::Unhealthy { why, has_passed: self.state() == State::Healthy }
+                End::Unhealthy { why, has_passed: self.state() == State::Healthy, healthy }
             }
             () = self.turn_to_stop() => End::Stopped,
         };
@@ -343,8 +360,8 @@ impl Container {
         }
     }
 
-    /// Checks the container again and again. Returns the last error when it does not work.
-    async fn check(&self) -> HealthError {
+    /// Checks the container again and again. When it does not work, returns the last error and the time until its last pass.
+    async fn check(&self) -> (HealthError, Duration) {
         let Some(health) = self.planned.health() else {
             let all = self.group.plan.containers.iter().map(|planned| &planned.container);
             if is_awaited(all, &self.planned.container) {
@@ -361,13 +378,14 @@ impl Container {
         // Failures count from this time on. The quicker checks at the start must not use up the retries.
         let mut counts = Duration::from_millis(health.start_ms).max(every);
         let (began, mut failures, mut is_late) = (Instant::now(), 0, false);
+        let mut healthy = Duration::ZERO;
         loop {
             let starts = self.state() == State::Runs;
             sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
             let _no_checkpoint = self.group.starts.read().await;
             match self.runc.check(&health.command, longest).await {
                 Ok(()) => {
-                    failures = 0;
+                    (failures, healthy) = (0, began.elapsed());
                     self.set(State::Healthy);
                 }
                 Err(why) if starts && began.elapsed() < counts => {
@@ -376,7 +394,7 @@ impl Container {
                         self.tell_late(&why);
                     }
                 }
-                Err(why) if failures + 1 >= health.retries => return why,
+                Err(why) if failures + 1 >= health.retries => return (why, healthy),
                 Err(_) => (failures, counts) = (failures + 1, began.elapsed() + every),
             }
         }

@@ -10,8 +10,10 @@ const LONG_RUN: Duration = Duration::from_secs(10);
 const SHORT_RUNS_MAX: usize = 7;
 /// After so many failures in a row, the operator is told.
 const TOLD_FROM: usize = 3;
-/// A run of this length ends a row of failures.
+/// After a run of this length, the container counts as working when the fate of its service is decided.
 const GOOD_RUN: Duration = Duration::from_secs(60);
+/// A container that was healthy for so long ends the row of failures that the operator is told of.
+const STEADY_RUN: Duration = Duration::from_secs(600);
 /// A container has recovered when it outlives its last run twice, and by this time.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 
@@ -19,20 +21,23 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Failures {
     in_a_row: usize,
+    shown_in_a_row: usize,
     short_runs: usize,
     last_run: Duration,
 }
 
 impl Failures {
-    /// Counts an end after which the container is started again. It has `worked` for this time. `is_error` is false for the
-    /// exit code 0: a job that ends well after a long run, and is repeated, does not fail.
-    pub(super) fn count(&mut self, worked: Duration, is_error: bool) {
+    /// Counts an end after which the container is started again. It has `worked` for this time, and was `healthy` for that
+    /// part of it. `is_error` is false for the exit code 0: a job that ends well after a long run, and is repeated, does not fail.
+    pub(super) fn count(&mut self, worked: Duration, healthy: Duration, is_error: bool) {
         let is_long = worked >= LONG_RUN;
         self.short_runs = if is_long { 1 } else { self.short_runs.saturating_add(1) };
-        self.in_a_row = match worked >= GOOD_RUN || (is_long && !is_error) {
+        let next = |row: usize, was_good: bool| match was_good || (is_long && !is_error) {
             true => usize::from(is_error),
-            false => self.in_a_row.saturating_add(1),
+            false => row.saturating_add(1),
         };
+        self.in_a_row = next(self.in_a_row, worked >= GOOD_RUN);
+        self.shown_in_a_row = next(self.shown_in_a_row, healthy >= STEADY_RUN);
         self.last_run = worked;
     }
 
@@ -43,6 +48,11 @@ impl Failures {
 
     pub(super) fn keeps_failing(&self) -> bool {
         self.in_a_row >= TOLD_FROM
+    }
+
+    /// Whether the operator is told. That includes a container that works for minutes between its failures.
+    pub(super) fn is_shown(&self) -> bool {
+        self.shown_in_a_row >= TOLD_FROM
     }
 
     pub(super) fn is_hopeless(&self) -> bool {
@@ -56,6 +66,31 @@ impl Failures {
 
     /// How long the next run must last until the container does not count as failing.
     pub(super) fn recovered_after(&self) -> Duration {
-        (self.last_run.saturating_mul(2).saturating_add(RECOVERED_AFTER)).min(GOOD_RUN)
+        self.shown_for().min(GOOD_RUN)
+    }
+
+    /// How long the next run must last until the container is not shown as failing.
+    pub(super) fn shown_for(&self) -> Duration {
+        (self.last_run.saturating_mul(2).saturating_add(RECOVERED_AFTER)).min(STEADY_RUN)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_failures_are_shown_and_do_not_end_the_service() {
+        for (worked, healthy) in [(61, 61), (90, 1), (900, 1)] {
+            let mut failures = Failures::default();
+            for _ in 0..SHORT_RUNS_MAX {
+                failures.count(Duration::from_secs(worked), Duration::from_secs(healthy), true);
+            }
+            assert!(failures.is_shown() && failures.shown_for() > GOOD_RUN);
+            assert!(!failures.keeps_failing() && !failures.is_hopeless());
+            assert_eq!(failures.recovered_after(), GOOD_RUN);
+            failures.count(STEADY_RUN, STEADY_RUN, true);
+            assert!(!failures.is_shown());
+        }
     }
 }
