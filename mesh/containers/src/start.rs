@@ -8,6 +8,7 @@ use tokio::process::Child;
 
 use super::container::Group;
 use super::error::RuncError;
+use super::mounts::board::real_path;
 use super::plan::Planned;
 use super::runc::Runc;
 use super::{mounts, root};
@@ -45,9 +46,11 @@ pub(super) async fn start(
 
 /// Whether `writer` can change something that `planned` mounts.
 fn can_change(writer: &Container, planned: &Planned) -> bool {
+    let is_nested = |one: &Path, other: &Path| one.starts_with(other) || other.starts_with(one);
     let overlap = |one: &Mount, other: &Mount| match (&one.source, &other.source) {
         (Source::Board(one), Source::Board(other)) => {
-            Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+            is_nested(Path::new(one), Path::new(other))
+                || is_nested(&real_path(one), &real_path(other))
         }
         (one, other) => one.volume().is_some() && one.volume() == other.volume(),
     };

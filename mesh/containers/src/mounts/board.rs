@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Propagation, Source};
 use hedgerow_shim::view::{SHARED, attach, copy_mounts};
-use hedgerow_sys::beneath::{Folder, Pinned};
+use hedgerow_sys::beneath::{Folder, Pinned, Refused, Way};
 
 use super::places;
 use crate::error::SetupError;
@@ -27,11 +27,14 @@ impl Connected {
     /// Call it in a new mount namespace, before that is made private.
     pub(super) fn take(service: &Path, plan: &Plan) -> Self {
         let shared = shared(plan);
+        let writable = writable(plan);
         let copy = |path: &PathBuf| {
+            // `pin` reports a path that leads out.
+            let real = resolve(&writable, path).ok()?;
             let number = shared.iter().position(|it| it == path);
             let kept = number.map(|it| service.join(FOLDER).join(SHARED).join(it.to_string()));
             let from = kept.and_then(|kept| Folder::open(kept).ok());
-            let from = from.or_else(|| Folder::open(path).ok())?;
+            let from = from.or_else(|| Folder::open_real(real).ok())?;
             if let Some(how) = missing_connection(&from, number.is_some()) {
                 eprintln!(
                     "hedgerow: later mounts at {} do not pass {how}: the path must be on a shared mount (`mount --make-rshared \
@@ -67,8 +70,15 @@ pub(super) fn pin(
     let copy = number.map(|number| places(service).join(COPIES).join(number.to_string()));
     let pinned = match copy.and_then(|copy| Folder::open_root(copy).ok()) {
         Some(copy) => copy.pin(rest),
-        None if top == Path::new(path) => Folder::open_root("/").and_then(|all| all.pin(path)),
-        None => Folder::open_root(top).and_then(|top| top.pin(rest)),
+        None => {
+            // Neither way follows a link that has got into the real path since.
+            let real = resolve(&writable(plan), top)?;
+            match top == Path::new(path) {
+                true => Folder::open("/")
+                    .and_then(|all| all.pin(real.strip_prefix("/").unwrap_or(&real))),
+                false => Folder::open_real(&real).and_then(|top| top.into_root().pin(rest)),
+            }
+        }
     };
     pinned.map_err(|source| match top == Path::new(path) {
         true => SetupError::NoPath { path: path.to_owned(), source },
@@ -96,6 +106,36 @@ fn connected(plan: &Plan, is_wanted: fn(Propagation) -> bool) -> Vec<PathBuf> {
     all.into_iter().collect()
 }
 
+/// Where a path of the board leads at this moment.
+pub(crate) fn real_path(path: &str) -> PathBuf {
+    Way::of(Path::new(path)).map_or_else(|_| PathBuf::from(path), |way| way.real)
+}
+
+/// The real paths of the board that the service can write to.
+fn writable(plan: &Plan) -> Vec<PathBuf> {
+    let mounts = plan.containers.iter().flat_map(|planned| &planned.container.mounts);
+    let paths = mounts.filter_map(|mount| match &mount.source {
+        Source::Board(path) if !mount.read_only => Some(real_path(path)),
+        Source::Board(_) | Source::Volume(_) | Source::Tmpfs(_) => None,
+    });
+    paths.collect()
+}
+
+/// The real path of a part that [`split`] trusts. It can lie in a `writable` folder under another name, and a link in such a
+/// folder must not lead out of it. Each folder counts, because a container can redirect one that lies in another.
+fn resolve(writable: &[PathBuf], top: &Path) -> Result<PathBuf, SetupError> {
+    let path = || top.to_string_lossy().into_owned();
+    let way = Way::of(top).map_err(|source| SetupError::NoPath { path: path(), source })?;
+    for folder in writable {
+        let has_link = way.links.iter().any(|link| link.path.starts_with(folder));
+        if has_link && !way.real.starts_with(folder) {
+            let source = io::Error::from(Refused::Outside);
+            return Err(SetupError::LeavesPath { path: path(), top: folder.clone(), source });
+        }
+    }
+    Ok(way.real)
+}
+
 /// Splits a path into a trusted part, and a rest that a container of the service can change through another mount.
 fn split<'a>(plan: &Plan, path: &'a Path) -> (&'a Path, &'a Path) {
     let is_writable = |folder: &&Path| {
@@ -121,5 +161,29 @@ fn missing_connection(folder: &Folder, is_shared: bool) -> Option<&'static str> 
         (false, false) => Some("between the board and the containers"),
         (false, true) if is_shared => Some("from the containers to the board"),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the folders of the test")]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_link_cannot_leave_a_writable_folder_that_has_another_name() {
+        let temporary = tempfile::tempdir().unwrap();
+        let board = fs::canonicalize(temporary.path()).unwrap();
+        fs::create_dir_all(board.join("usb/own")).unwrap();
+        symlink("usb", board.join("media")).unwrap();
+        symlink("own", board.join("usb/inside")).unwrap();
+        symlink("..", board.join("usb/conf")).unwrap();
+        let writable = ["media", "usb/conf"].map(|it| real_path(board.join(it).to_str().unwrap()));
+        let leads_to = |path: &str| resolve(&writable, &board.join(path));
+        assert_eq!(leads_to("media").unwrap(), board.join("usb"));
+        assert_eq!(leads_to("usb/inside").unwrap(), board.join("usb/own"));
+        assert!(matches!(leads_to("usb/conf"), Err(SetupError::LeavesPath { .. })));
     }
 }
