@@ -83,7 +83,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const CPU_PERIOD_US: u64 = 100_000;
 const SHM_BYTES: u64 = 64 << 20;
 /// Files that would show the container more of the board than it needs.
-const MASKED: [&str; 12] = [
+const MASKED: [&str; 11] = [
     "/proc/acpi",
     "/proc/asound",
     "/proc/interrupts",
@@ -94,9 +94,10 @@ const MASKED: [&str; 12] = [
     "/proc/timer_stats",
     "/proc/sched_debug",
     "/proc/scsi",
-    "/sys/devices/virtual/powercap",
     "/sys/firmware",
 ];
+/// The counters of energy. Only some boards have them.
+const POWERCAP: &str = "/sys/devices/virtual/powercap";
 /// Each container has these for itself.
 const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
 const READ_ONLY: [&str; 5] =
@@ -162,7 +163,7 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "resources": resources(container, allowed, given.cgroup),
             "cgroupsPath": given.cgroup.group(&container.name),
             "sysctl": container.sysctls,
-            "maskedPaths": is_masked.then(masked),
+            "maskedPaths": is_masked.then(|| masked(given.criu.is_some())),
             "readonlyPaths": is_masked.then_some(READ_ONLY),
             "seccomp": is_filtered(container).then(|| seccomp::profile(&capabilities(planned))),
             // Without this, runc cuts the way back for all mounts.
@@ -171,11 +172,16 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
     }))
 }
 
-/// [`MASKED`], and the counters that tell how hot each core is.
-fn masked() -> Vec<PathBuf> {
+/// [`MASKED`], and the counters of energy and of the heat of each core. These differ between boards, and a checkpoint with a
+/// mask cannot be restored on a board that lacks its path.
+fn masked(keeps_memory: bool) -> Vec<PathBuf> {
+    let always = MASKED.iter().map(PathBuf::from);
+    if keeps_memory {
+        return always.collect();
+    }
     let cores = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let counters = cores.map(|core| core.path().join("thermal_throttle")).filter(|it| it.exists());
-    MASKED.iter().map(PathBuf::from).chain(counters).collect()
+    always.chain([PathBuf::from(POWERCAP)]).chain(counters).collect()
 }
 
 fn is_filtered(container: &Container) -> bool {
@@ -384,6 +390,12 @@ mod tests {
         let own = planned(|it| drop(it.env.insert("A".to_owned(), "file".to_owned())));
         let all = environment(&own, &User::default());
         assert!(all.contains(&"A=file".to_owned()) && all.contains(&"B=image".to_owned()));
+    }
+
+    #[test]
+    fn a_container_that_keeps_its_memory_has_no_masks_for_counters() {
+        assert_eq!(masked(true), MASKED.map(PathBuf::from));
+        assert!(masked(false).contains(&PathBuf::from(POWERCAP)));
     }
 
     #[test]
