@@ -176,7 +176,10 @@ impl Node {
             Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, lasted, out),
             Step::Voter => {
                 let cleared = way.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
-                hopes_for_voters && !cleared && self.has_master_to_ask(now)
+                // A board that has just restarted may have been suspected still in the step before.
+                let stands_by = way.move_within.is_some() && lasted < REPLACED_MAX;
+                let is_being_replaced = stands_by && self.be_replaced(now, FOUND_MAX, out);
+                is_being_replaced || hopes_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
     }
