@@ -270,6 +270,12 @@ pub(super) fn set_aside(
     if is_empty(folder) {
         return Ok(false);
     }
+    if let Some(disk) = place::mount_below(folder) {
+        // The mount would move along with the folder.
+        let source =
+            io::Error::other("a disk is mounted there, inside the state folder: unmount it");
+        return Err(FolderError::SetAside { path: disk, source });
+    }
     worker.previous = None;
     let done = if is_own_link(&link) {
         forget_disk(service)
