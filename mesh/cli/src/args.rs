@@ -154,9 +154,10 @@ pub(crate) enum Command {
     },
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
     Prune(crate::prune::PruneArgs),
-    /// Move a service to its standby, without losing data.
+    /// Move a service to its standby, with all its files.
     ///
-    /// The service gets its stop signal and its grace period, and the last copy follows.
+    /// The service gets its stop signal and its grace period, and the last copy follows. A service that needs longer is killed;
+    /// the logs on its former board say so.
     Failover {
         /// The service.
         name: ShortName,

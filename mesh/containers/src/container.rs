@@ -346,6 +346,12 @@ impl Container {
         let signal = container.stop_signal.as_ref().or(image.stop_signal.as_ref());
         self.runc.signal(signal.filter(|it| !it.is_empty()).map_or("TERM", |it| it)).await;
         if timeout(container.stop_grace(), runc.wait()).await.is_err() {
+            eprintln!(
+                "hedgerow: container {} is killed, because it has not ended {:?} after its stop signal. If it needs \
+                 longer to save its data, raise `stop_grace_period`",
+                self.runc.name,
+                container.stop_grace()
+            );
             self.runc.signal("KILL").await;
             let _ = runc.wait().await;
         }

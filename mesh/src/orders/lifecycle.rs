@@ -12,9 +12,9 @@ use super::{Error, LOOK_AGAIN, Orders, Progress, Result, everywhere};
 const MOVE_WAIT: Duration = Duration::from_secs(3);
 /// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
-/// The same while the board of the service is up. Each container that ignores `SIGTERM` takes 10 s.
-const REMOVE_WAIT_UP: Duration = Duration::from_secs(60);
-/// How long `stop` waits until the service has stopped.
+/// How long `stop` and `rm` wait while the board of the service is up: more than the longest grace period.
+const GRACE_WAIT: Duration = Duration::from_secs(630);
+/// How long `stop` waits until this board knows of the order.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
 /// The result of an accepted order to stop or remove a service.
@@ -39,7 +39,10 @@ impl Orders {
             return Ok(Stopped::Everywhere);
         }
         self.order(Action::Stop(name.clone())).await?;
-        let (_, stopped) = self.wait(name, STOP_WAIT, |it| it.state == "stopped").await?;
+        let _step = self.step(Progress::Began(&format!("{name} ends")));
+        self.wait(name, STOP_WAIT, |it| matches!(it.state, "stopping" | "stopped")).await?;
+        let (last, _) = self.wait(name, GRACE_WAIT, |it| it.state != "stopping").await?;
+        let stopped = last.is_some_and(|it| it.state == "stopped");
         Ok(if stopped { Stopped::Done } else { Stopped::Pending })
     }
 
@@ -59,7 +62,7 @@ impl Orders {
                     let nodes = self.board.status().await?.nodes;
                     let is_up =
                         nodes.iter().any(|node| node.name == it.active && node.state == "up");
-                    if !is_up || begun.elapsed() > REMOVE_WAIT_UP {
+                    if !is_up || begun.elapsed() > GRACE_WAIT {
                         return Err(Error::Removing { name: name.to_string(), why: it.why });
                     }
                 }

@@ -28,6 +28,7 @@ use crate::copies::capture::FreezeError;
 
 /// How long a service may take to end by itself after `SIGTERM`.
 const STOP_GRACE: Duration = Duration::from_secs(5);
+const SIGKILL: i32 = 9;
 /// The low bits of a ticket are the shim's own number of a commit.
 const TICKET_BITS: u32 = 32;
 
@@ -155,6 +156,12 @@ impl Thread {
             }
             match handle.connection().receive() {
                 Ok(Some(Message::Notice(Notice::Exited(exit)))) => {
+                    if exit.cause == Cause::Stopped && matches!(exit.how, How::Signal(SIGKILL)) {
+                        tracing::warn!(
+                            "service {} was killed, because it had not ended {stop_grace:?} after its stop signal",
+                            self.instance
+                        );
+                    }
                     return match asked.unhealthy {
                         Some(why) if exit.cause == Cause::Killed => Exit::Unhealthy { why },
                         _ => exit_of(&exit.how, exit.cause),

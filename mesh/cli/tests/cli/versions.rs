@@ -13,7 +13,7 @@ use crate::health::{file, service};
 use crate::images::{mesh_of, own_network, save_image_with, sha256};
 
 /// Notes each start. Its stop takes longer than an order waits for a silent board.
-const SCRIPT: &str = "trap 'busybox sleep 9; echo saved >> /data/log; exit' TERM; \
+const SCRIPT: &str = "trap 'busybox sleep 7; echo saved >> /data/log; exit' TERM; \
                       echo started >> /data/log; busybox sleep 1000 & wait";
 
 /// A registry that has a manifest for each name, and answers 429 to all downloads. Returns its port.
@@ -93,6 +93,8 @@ fn a_running_container_is_stopped_only_for_a_version_that_can_start() {
 
     founder.json(&["failover", "app"]);
     until("the standby has what it saved", || log(0) == "started\nsaved\nstarted\n");
+    assert_eq!(founder.json(&["stop", "app"])["done"], "stopped");
+    assert!(log(0).ends_with("saved\n"), "`stop` waits for the end");
 }
 
 #[test]
