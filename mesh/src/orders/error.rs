@@ -43,7 +43,7 @@ pub enum Error {
     NameTaken { name: String, other: PathBuf },
     /// The order would leave data behind, or overwrite it.
     #[error(
-        "this order would take data from {name}, so nothing was changed. {parts}. Or add `--set-aside`: the service then goes \
+        "this order would take data from {name}, so nothing was changed. {parts}. With `--set-aside`, the service goes \
          on without that data, and its board keeps it until you prune it"
     )]
     LeavesData { name: String, parts: String },
@@ -52,7 +52,8 @@ pub enum Error {
         "this project runs as the service {former}, which has data in {volumes}. As {name} it would begin empty, so nothing was \
          changed. To keep the data, write `name: {former}` in the file. To run both, set the variable \
          COMPOSE_PROJECT_NAME={name} for this command. Or add `--set-aside`: {former} is then removed, and its board keeps the \
-         data until you prune it"
+         data until you prune it. To rename it with its data, stop {former}, and run the file on its board with `--set-aside` \
+         and, for each volume, `--import VOLUME=DATA_FOLDER/services/{former}/volumes/VOLUME`"
     )]
     Renamed { name: String, former: String, volumes: String },
     /// An operation on a file failed.

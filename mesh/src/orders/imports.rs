@@ -42,7 +42,7 @@ pub(super) async fn add(
             Some(texts) => containers.files.extend(texts),
             None if !containers.can_write(volume) => {}
             None => orders.report(Progress::Note(&format!(
-                "The volume {volume} begins with a copy of {}. If the volume has data already, it keeps that data.",
+                "If the volume {volume} is new, it will begin with a copy of {}. If it has data already, nothing is imported.",
                 path.display()
             ))),
         }

@@ -68,6 +68,7 @@ impl Orders {
         if !run.is_release {
             checked.former = self.stopped_for(&spec.name).await?;
         }
+        self.warn_of_idle_imports(&view, run).await?;
         if run.set_aside {
             return Ok(checked);
         }
@@ -82,6 +83,27 @@ impl Orders {
             parts if parts.is_empty() => Ok(checked),
             parts => Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") }),
         }
+    }
+
+    /// Warns of each `--import` into a volume that keeps its data. It is no error, because people repeat their commands.
+    async fn warn_of_idle_imports(&self, view: &InstanceView, run: &Run) -> Result<()> {
+        let given = run.imports.iter().filter_map(|text| text.split_once('='));
+        let volumes: Vec<String> = given.map(|(volume, _)| volume.to_owned()).collect();
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let Some(present) = self.present(view.clone()).await? else { return Ok(()) };
+        let paths: Vec<&String> = volumes.iter().collect();
+        let Some(files) = self.files(&present, &paths).await else { return Ok(()) };
+        let (name, board, program) = (&view.instance, &view.active, &self.program);
+        for (volume, _) in files.volumes.iter().filter(|(_, data)| data.ignores_imports) {
+            self.report(Progress::Warning(&format!(
+                "nothing is imported into the volume `{volume}`: it is in use already, and keeps its data. To bring the \
+                 files in, stop {name} and copy them into services/{name}/volumes/{volume} on {board}. Or import them \
+                 under a new volume name, or after `{program} rm {name}`"
+            )));
+        }
+        Ok(())
     }
 
     /// The present order of a service, from the first board that has it, or else from the note of this board.
@@ -170,9 +192,16 @@ impl Orders {
             if present.has_data(files.as_ref(), name) {
                 let place = mounted_at(old, name).unwrap_or_default();
                 parts.push(format!(
-                    "The new version does not mount the volume `{name}`{place}: to keep it, mount it as before"
+                    "The new version does not mount the volume `{name}`{place}: to keep it, keep that mount, also beside a new mount of a folder above it"
                 ));
             }
+        }
+        if !parts.is_empty() && !volumes_of(&new).is_subset(&volumes_of(old)) {
+            parts.push(format!(
+                "To rename a volume with its data, stop the service, and run the file on {} with `--set-aside --import \
+                 NEW=DATA_FOLDER/services/{}/volumes/OLD`",
+                present.view.active, spec.name
+            ));
         }
         let Some(files) = files else {
             if !new.files.is_empty() {
@@ -356,7 +385,7 @@ fn overwritten(files: &Files, new: &Containers, view: &InstanceView) -> Vec<Stri
         named.insert(volume);
     }
     parts.extend(replaced.difference(&named).map(|name| {
-        format!("The read-only volume `{name}` was edited in {place}, and the new version replaces it: to keep it, copy it")
+        format!("The read-only volume `{name}` was edited in {place}, and the new version replaces it: copy what you want to keep, and then add `--set-aside`")
     }));
     parts
 }

@@ -82,6 +82,9 @@ pub(crate) struct VolumeData {
     pub(crate) is_sure: bool,
     /// The digest of its archive, if another archive would replace it.
     pub(crate) seed: Option<String>,
+    /// Whether it stays as it is, whatever an order imports into it.
+    #[serde(default)]
+    pub(crate) ignores_imports: bool,
 }
 
 /// A file that is not as an order has written it.

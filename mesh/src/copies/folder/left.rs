@@ -151,7 +151,10 @@ impl StoreWorker {
         if self.snapshots().is_err() {
             self.abandon_snapshots(&service.join(&mark.state))?;
         }
-        let about = format!("the files of the removed service, of epoch {}", mark.epoch.0);
+        let about = format!(
+            "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
+            mark.epoch.0
+        );
         if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
             self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
         }
@@ -172,7 +175,8 @@ impl StoreWorker {
         let (ran, all) = (ran.max(self.retired), self.complete()?);
         let newest = all.last().copied().filter(|id| Some(id.epoch) > ran);
         let full = self.full_state().filter(|id| all.contains(id));
-        let why = Why::new("removed", "a copy of the removed service");
+        let why =
+            Why::new("removed", "a copy of the removed service, which may lack the last writes");
         let unpacked =
             newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()));
         let Err(error) = unpacked else { return Ok(()) };

@@ -74,7 +74,11 @@ impl Volumes {
         };
         // Nothing tells what an earlier release has filled a read-only volume with.
         let is_sure = filled.is_some() || seed.is_none() || self.has_edited_texts(name);
-        VolumeData { has_data: !is_as_imported, is_sure, seed }
+        let ignores_imports = match self.note(name) {
+            Some(noted) => noted == WRITABLE,
+            None => self.state.folder.folder(name).is_ok_and(|it| !is_empty(&it)),
+        };
+        VolumeData { has_data: !is_as_imported, is_sure, seed, ignores_imports }
     }
 
     /// The file that the text of this name would overwrite, if it is not what an order has written.
