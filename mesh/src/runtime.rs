@@ -261,7 +261,7 @@ impl Workloads {
             let prepare = |backend: &dyn Backend, job: &Job| {
                 let Some(old) = &replaced else { return Ok(()) };
                 shims::refuse_taken_ports(&job.spec, |port| {
-                    let shim = workers.launched(&instance).and_then(|it| it.shared.shim());
+                    let shim = workers.shim(&instance);
                     old.ports.iter().any(|it| it.port == port)
                         || old.later.publish.iter().any(|it| it.port == port)
                         || shim.is_some_and(|shim| listeners::is_below(shim, port))

@@ -225,6 +225,11 @@ impl Workers {
         self.all().contains_key(instance)
     }
 
+    /// The shim of an instance that runs.
+    pub(super) fn shim(&self, instance: &Instance) -> Option<Pid> {
+        self.all().get(instance)?.shared.shim()
+    }
+
     /// The thread of an instance that may be running.
     pub(super) fn launched(&self, instance: &Instance) -> Option<Worker> {
         self.all().get(instance).filter(|it| it.shared.launched.load(Ordering::Acquire)).cloned()

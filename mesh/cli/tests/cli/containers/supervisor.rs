@@ -42,7 +42,11 @@ fn a_writable_layer_moves_with_its_service_and_containers_stop_in_order() {
     home.boards[0].json(&["stop", "shop"]);
     home.until(0, "it has stopped", |it| it["state"] == "stopped");
     let ends = home.boards[home.active()].home.join("services/shop/volumes/data/ends");
-    assert_eq!(fs::read_to_string(ends).unwrap(), "web\ndb\n");
+    assert_eq!(
+        fs::read_to_string(ends).unwrap(),
+        "web\ndb\n".repeat(2),
+        "at the move, and at the stop"
+    );
 }
 
 #[test]

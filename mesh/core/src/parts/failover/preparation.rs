@@ -165,8 +165,7 @@ pub(super) fn who_prepares(
     order: &Order,
     change: &ChangeOf,
 ) -> Option<NodeId> {
-    let (ChangeOf::Row { instance, row: Some(new), .. }, Action::Run(spec)) =
-        (change, &order.action)
+    let (ChangeOf::Row { instance, row: Some(_), .. }, Action::Run(spec)) = (change, &order.action)
     else {
         return None;
     };
@@ -174,7 +173,7 @@ pub(super) fn who_prepares(
     let old = table.row(instance)?;
     // The active may have started a moment ago, before its report is here.
     let may_run = !old.retiring && ctx.directory.serving(instance).is_none_or(|it| it.runs);
-    let is_new = old.spec != new.spec && !table.orders.contains(&noted(order));
+    let is_new = ctx.specs.get(&old.spec) != Some(spec) && !table.orders.contains(&noted(order));
     let board = if needs_move(ctx, order, change) { old.standby? } else { old.active };
     let can_answer = ctx.members.is_up(&board) && ctx.speaks(&board, WIRE_GRACEFUL);
     // The program of a hosted service brings its new version along.

@@ -80,7 +80,7 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
                 sent,
                 lease_ms,
                 as_master,
-                confirmed: 0,
+                confirmed: sent,
             };
             failover.on_grant(&mut board.ctx(ms), &AuthoritySnapshot::default(), giver, &grant);
             board.effects().iter().any(|effect| matches!(effect, Effect::Start { .. }))

@@ -107,7 +107,7 @@ fn an_instance_does_not_start_if_its_lease_is_too_short() {
         let one = bench.one;
         let (instance, epoch) = (row.instance(), row.epoch);
         let grant =
-            Grant { instance, epoch, sent: at(100).0, lease_ms, as_master: false, confirmed: 0 };
+            Grant { instance, epoch, sent: at(100).0, lease_ms, as_master: false, confirmed: 1 };
         super::starts(&bench.act(100, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &grant)))
     };
     // Killing it takes up to 200 ms.

@@ -309,7 +309,8 @@ fn an_existing_service_can_change_but_not_gain_or_lose_its_state() {
     let other = |spec: &mut ServiceSpec| {
         spec.command = crate::base::bounded::List::capped([Text::capped("./b")])
     };
-    assert_eq!(changed(other, |_| ()), (None, Some((false, None, false))));
+    assert_eq!(changed(other, again), (None, Some((false, None, false))));
+    assert_eq!(changed(other, |_| ()), (None, None), "its board gets ready first");
 }
 
 #[test]
