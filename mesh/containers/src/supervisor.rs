@@ -21,7 +21,7 @@ use super::setup::Setup;
 use super::{mounts, network, texts};
 
 /// A start is over when no container has started or ended for this time.
-const QUIET: Duration = Duration::from_secs(3);
+const QUIET: Duration = Duration::from_millis(1500);
 /// The time instead while a container waits for another one, or for its next start.
 const QUIET_WHILE_WAITING: Duration = Duration::from_secs(15);
 /// A start is over after this time in any case.
