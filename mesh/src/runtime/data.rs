@@ -18,6 +18,7 @@ use crate::copies::folder::{self, Mark};
 /// Something on a board that no service needs, and that only an operator removes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(not(feature = "orders"), expect(unreachable_pub, reason = "only `orders` exports it"))]
 pub struct Leftover {
     /// Its name on its board.
     pub id: String,

@@ -22,7 +22,7 @@ use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::identity::{Fit, StateFolder, has_files, is_empty};
 use super::{FolderError, MARK, Mark, forget_disk, restore_to};
-use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
+use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
@@ -98,7 +98,7 @@ impl OpenState {
     /// Sets a file or folder of the state aside.
     pub(crate) fn take(&self, path: &Path, why: Why) -> io::Result<()> {
         let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
-            true => self.folder.folder(LOST_AND_FOUND),
+            true => self.folder.folder(crate::copies::aside::LOST_AND_FOUND),
             false => above(self.found.path()),
         };
         self.aside.take((&self.folder, path), holder, why)
