@@ -263,8 +263,10 @@ async fn declare(
         // An order is valid for some minutes only, and the boards that decide may be off for longer.
         let order = || signed(Some(operator), nonce, Action::Run(Box::new(spec.clone())));
         loop {
-            if let Ok(given) = timeout(SIGNED_FOR, give(client, order()?)).await {
-                break given?;
+            match timeout(SIGNED_FOR, give(client, order()?)).await {
+                Ok(Err(error)) if was_interrupted(&error) => tokio::time::sleep(LOOK_AGAIN).await,
+                Ok(given) => break given?,
+                Err(_) => {}
             }
         }
         let listed = async {
@@ -282,6 +284,11 @@ async fn declare(
         // The service may have been removed meanwhile.
         (nonce, has_ordered) = (random_nonce(), true);
     }
+}
+
+/// Whether an order was left without an answer, because its master has stopped in a rolling update. No program would repeat it.
+fn was_interrupted(error: &MeshError) -> bool {
+    matches!(error, MeshError::Refused { code, .. } if code == "unknown")
 }
 
 /// What a board remembers may have been removed meanwhile.
