@@ -1,5 +1,6 @@
 //! Everything that goes into a node or comes out of it: inputs, effects, answers and the journal.
 
+pub mod capacity;
 pub mod commit;
 pub mod config;
 pub mod effects;

@@ -3,13 +3,16 @@
 //! The node itself handles its phases (starting, running, left, halted) and who may speak. The node ignores
 //! everything from a peer until the `hello` of that peer was accepted. All later messages go to a part.
 
+mod capacity;
 mod commands;
 mod departure;
 mod door;
 mod facts;
+mod moves;
 mod paths;
 mod recover;
 mod remote;
+mod routes;
 mod services;
 mod stalls;
 mod states;
@@ -100,6 +103,8 @@ pub struct Node {
     departure: departure::Departure,
     withdrawal: Option<withdrawal::Withdrawal>,
     questions: states::Questions,
+    planning: moves::Planning,
+    other_memory: capacity::OtherMemory,
     /// The time of the last call.
     called_at: Time,
     stalls: stalls::Stalls,
@@ -142,6 +147,7 @@ impl Node {
                 }
             }
             Input::Paths(news) => self.on_paths(now, news, out),
+            Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
             Input::Disconnected { peer, why } => self.on_disconnected(now, peer, why, out),
@@ -257,6 +263,9 @@ impl Node {
         if due(self.questions_timeout()) {
             self.run_questions(now, out);
         }
+        if due(self.planning_timeout()) {
+            self.run_planning(now, out);
+        }
         self.act_on_notices(now, out);
     }
 
@@ -294,6 +303,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.departure_timeout());
                 let parts = Timeout::earlier(parts, self.withdrawal_timeout());
                 let parts = Timeout::earlier(parts, self.questions_timeout());
+                let parts = Timeout::earlier(parts, self.planning_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
@@ -361,6 +371,10 @@ impl Node {
         if self.last_refusal.is_some_and(|last| !last.by_me && last.node == from) {
             self.last_refusal = None;
         }
+        self.pass_to_part(now, from, message, out);
+    }
+
+    fn pass_to_part(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects) {
         let snapshot = self.snapshot(now);
         let (Parts { membership, authority, failover, copies, topics }, mut ctx) =
             self.ctx(now, out);
@@ -399,8 +413,15 @@ impl Node {
             Message::Key(key) => failover.on_key(&mut ctx, key),
             Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
             Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
+            Message::WantSupport(want) => {
+                authority.support(&ctx, from, want).map(|support| ctx.send(from, support));
+            }
+            Message::Support(support) => failover.on_support(&mut ctx, from, &support),
             Message::Claim(claim) => failover.on_claim(&mut ctx, &snapshot, from, claim),
             Message::Drilled(drilled) => failover.on_drilled(&ctx, from, drilled),
+            Message::Shift(shift) => failover.on_shift(&mut ctx, &snapshot, from, &shift),
+            Message::AskMoves(asked) => self.on_ask_moves(now, from, asked, out),
+            Message::Moves(told) => self.on_moves(now, from, told, out),
             Message::Offer(offer) => copies.on_offer(&mut ctx, from, offer),
             Message::Stored(stored) => copies.on_stored(&mut ctx, from, &stored),
             Message::Unstorable(report) => copies.on_unstorable(&mut ctx, from, &report),
@@ -442,7 +463,8 @@ impl Node {
         self.act_on_membership(now, out);
         self.act_on_copies(now, out);
         for notice in self.failover.take_notices() {
-            let (Parts { membership, authority, copies, .. }, mut ctx) = self.ctx(now, out);
+            let (Parts { membership, authority, failover, copies, .. }, mut ctx) =
+                self.ctx(now, out);
             match notice {
                 failover::Notice::Change(change) => authority.submit(&mut ctx, *change),
                 failover::Notice::Serving(signed) => membership.on_serving(&mut ctx, None, &signed),
@@ -456,6 +478,12 @@ impl Node {
                 failover::Notice::Checkpoint(instance) => copies.capture_now(&mut ctx, &instance),
                 failover::Notice::Close(instance, closing) => {
                     copies.close(&mut ctx, &instance, closing);
+                }
+                failover::Notice::WantSupport(want) => {
+                    let me = ctx.me.id();
+                    if let Some(support) = authority.support(&ctx, me, want) {
+                        failover.on_support(&mut ctx, me, &support);
+                    }
                 }
             }
         }
@@ -564,6 +592,7 @@ impl Node {
             master: newer.map(|newer| newer.master).or(heard),
             electorate: table.electorate().into_iter().collect(),
             changing: self.authority.changing().collect(),
+            pending: self.authority.pending(),
             suspected: self.membership.suspicions().subjects().chain(withdrawn).collect(),
             inherits: self.authority.inherits(now),
         }

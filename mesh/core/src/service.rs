@@ -6,4 +6,5 @@ pub mod drill;
 pub mod exit;
 pub mod health;
 pub mod order;
+pub mod placement;
 pub mod spec;

@@ -22,8 +22,8 @@ use self::authority::{
 };
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
 use self::failover::{
-    Claim, Drilled, Grant, Key, Pass, Prepare, Renew, Spec, Submit, Submitted, WantKey, WantSpec,
-    Working,
+    AskMoves, Claim, Drilled, Grant, Key, Moves, Pass, Prepare, Renew, Shift, Spec, Submit,
+    Submitted, Support, WantKey, WantSpec, WantSupport, Working,
 };
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
@@ -40,6 +40,8 @@ pub const WIRE_GROWS: u16 = 2;
 pub(crate) const WIRE_HANDS_OVER: u16 = 4;
 /// The first wire version in which an order may take long, and in which a service without data needs a master.
 pub(crate) const WIRE_GRACEFUL: u16 = 4;
+/// The first wire version with [`Support`], replicas, capacity by memory, and moves to a chosen board.
+pub(crate) const WIRE_PLACES: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -176,6 +178,12 @@ messages! {
     71 Working,
     /// The master asks a board to get ready for a new version.
     72 Prepare,
+    /// The master asks an active to move an instance.
+    73 Shift,
+    /// Asks the master which moves would spread the services better.
+    74 AskMoves,
+    /// These moves.
+    75 Moves,
     /// The active asks for a new lease of an instance.
     80 Renew,
     /// The new lease.
@@ -184,6 +192,10 @@ messages! {
     82 Claim,
     /// The standby has tried to start its copy.
     83 Drilled,
+    /// The active asks a voter to extend its lease.
+    84 WantSupport,
+    /// The voter's promise.
+    85 Support,
     /// The active has a complete state, for the receiver to fetch.
     96 Offer,
     /// The sender holds that state, verified and durable.

@@ -3,6 +3,7 @@
 //! The core says codes and data ([`Reason`], [`Event`](crate::interface::io::Event)); this module makes one
 //! sentence of each. The log, the command line and HTTP show the same one.
 
+mod capacity;
 mod command;
 mod event;
 mod finding;
@@ -55,6 +56,7 @@ impl Explain for Reason {
             Self::Service(reason) => reason.explain(f, terms),
             Self::Finding(finding) => finding.explain(f, terms),
             Self::Command(error) => error.explain(f, terms),
+            Self::Survival(error) => error.explain(f, terms),
         }
     }
 }

@@ -370,6 +370,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             health: file.health.map(|it| it.into_inner().0).unwrap_or_default(),
             secrets: None,
             update_by_move: file.update == Some(UpdateBy::Move),
+            placement: Default::default(),
             drill_ms: file.drill.map(|every| every.0),
         },
     })

@@ -116,6 +116,7 @@ mod tests {
     #[test]
     fn the_list_fits_the_screen_whatever_things_are_called() {
         let text = table(&[InstanceView {
+            ordinal: 0,
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-long-board-name".to_owned(),

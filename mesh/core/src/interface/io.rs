@@ -12,8 +12,8 @@ use super::journal::Record;
 use super::reason::{CommandError, Reason};
 pub use super::report::{Found, Report};
 pub use super::views::{
-    InstanceView, MasterView, NodeView, PublishedView, ResolvedView, StateView, StatesView,
-    StatusView, Target, UNKNOWN, ViewState, WhyView,
+    InstanceView, MasterView, MoveView, NodeView, PublishedView, ResolvedView, StateView,
+    StatesView, StatusView, Target, UNKNOWN, ViewState, WhyView,
 };
 use crate::base::bounded::{Blob, List, Text};
 use crate::base::id::{Epoch, MeshId, NodeId, OpId};
@@ -155,6 +155,8 @@ pub enum Input {
     DiskNearlyFull,
     /// The driver has found out something about paths across NATs.
     Paths(crate::policy::paths::PathNews),
+    /// The memory that programs other than Hedgerow and its services use, bytes. Given at the start and about every ten seconds.
+    OtherMemory(u64),
 }
 
 /// Something that the driver must do.
@@ -677,6 +679,8 @@ pub enum Command {
     },
     /// As `Withdraw`, because the whole computer shuts down. The services that cannot move are stopped here.
     Vacate,
+    /// Ask the master which moves would spread the services better. Nothing moves.
+    PlanMoves,
 }
 
 /// The answer to a [`Command`].
@@ -702,6 +706,8 @@ pub enum Reply<W = String> {
     Done,
     /// Not done.
     Error(ReplyError<W>),
+    /// To `PlanMoves`.
+    Moves(Vec<MoveView>),
 }
 
 impl<W> Reply<W> {
@@ -722,6 +728,7 @@ impl<W> Reply<W> {
             Self::Resolved(view) => Reply::Resolved(view),
             Self::States(view) => Reply::States(view),
             Self::Done => Reply::Done,
+            Self::Moves(moves) => Reply::Moves(moves),
             Self::Error(ReplyError { code, message }) => {
                 Reply::Error(ReplyError { code, message: say(message) })
             }

@@ -3,6 +3,7 @@
 
 use core::net::IpAddr;
 
+use super::capacity::{BoardUse, InstanceUse, Survival};
 use super::views::ViewState;
 use crate::base::id::{Digest16, NodeId, PublicKey};
 use crate::state::table::CheckpointId;
@@ -28,6 +29,8 @@ pub enum Reason {
     Finding(Finding),
     /// Why a command was not carried out.
     Command(CommandError),
+    /// What the next death of a board would cost.
+    Survival(Box<Survival>),
 }
 
 macro_rules! into_reason {
@@ -292,6 +295,10 @@ pub enum ServiceReason {
     DownWithoutData(String),
     /// It has no data, and its board reaches no master.
     NeedsMaster,
+    /// It runs an earlier version than the first instance of its service.
+    AwaitsVersion,
+    /// It gets no new clients, and stops when its clients are done.
+    FinishesClients,
 }
 
 /// What a commit waits for.
@@ -361,6 +368,10 @@ pub enum Finding {
     Identity(u64, NodeId),
     /// Where the member says that it can be reached.
     Addresses(Vec<String>),
+    /// What fills the member.
+    BoardUse(Box<BoardUse>),
+    /// What an instance counts on its boards.
+    InstanceUse(InstanceUse),
 }
 
 /// What the standby of a service could do.
@@ -472,6 +483,22 @@ pub enum CommandError {
         /// What is missing there, for people.
         why: String,
     },
+    /// This name would mean both a service and an instance of another one.
+    NameClash(String),
+    /// The first instance of this service cannot be removed alone.
+    FirstInstance(String),
+    /// The board of an instance lacks the capacity for its new file: the instance, the board, the figures.
+    NoRoomThere(String, String, String),
+    /// An instance cannot move to a chosen board: the instance, the board, why.
+    NotMovedThere(String, String, String),
+    /// This instance has `spare = 0`, so there is no standby to move to.
+    NoStandbyWanted(String),
+}
+
+impl From<crate::policy::placement::NoRoom> for CommandError {
+    fn from(no_room: crate::policy::placement::NoRoom) -> Self {
+        Self::NoRoom(no_room.reasons)
+    }
 }
 
 /// Whether services have moved from a board that stays after all.
@@ -539,7 +566,7 @@ impl CommandError {
             Self::NotRunning => "not-running",
             Self::NotRoot => "not-root",
             Self::RevocationsFull | Self::TooManyDrained => "too-many",
-            Self::Refused(_) | Self::NotHere => "refused",
+            Self::Refused(_) | Self::NotHere | Self::FirstInstance(_) => "refused",
             Self::NotRecovered(_) => "not-recovered",
             Self::NoObject(_) | Self::NoService(_) | Self::NoBoard(_) => "not-found",
             Self::Ambiguous(..) => "ambiguous",
@@ -547,7 +574,7 @@ impl CommandError {
             Self::NotServing(_) | Self::NotRunningNow(_) => "not-serving",
             Self::NotMaster => "not-master",
             Self::NoMaster | Self::Stays(StayReason::NoMaster, _) => "no-master",
-            Self::NotCarriedOut | Self::NotMoved(_) => "not-carried-out",
+            Self::NotCarriedOut | Self::NotMoved(_) | Self::NotMovedThere(..) => "not-carried-out",
             Self::NotPrepared { .. } => "not-prepared",
             Self::Conflict(_) => "conflict",
             Self::Unknown(_) | Self::Stays(StayReason::Slow, _) => "unknown",
@@ -559,10 +586,11 @@ impl CommandError {
             Self::StateChanged(..) => "state-changed",
             Self::PortTaken(..) => "port-taken",
             Self::AddressTaken(..) => "address-taken",
-            Self::NoRoom(_) => "no-room",
+            Self::NoRoom(_) | Self::NoRoomThere(..) => "no-room",
+            Self::NameClash(_) => "name-taken",
             Self::Stopped(_) => "stopped",
             Self::NotNeeded(..) => "not-needed",
-            Self::NotReady(_) => "not-ready",
+            Self::NotReady(_) | Self::NoStandbyWanted(_) => "not-ready",
             Self::StandbyUnable(..) => "standby-unable",
             Self::Leaving(_) => "leaving",
             Self::LeavingAlready => "leaving-already",
@@ -583,13 +611,14 @@ impl CommandError {
 }
 
 /// The codes with which a master or another board answers an order.
-const TOLD: [&str; 22] = [
+const TOLD: [&str; 23] = [
     "address-taken",
     "being-removed",
     "busy",
     "conflict",
     "full",
     "leaving",
+    "name-taken",
     "no-room",
     "no-such-state",
     "not-carried-out",

@@ -84,6 +84,13 @@ pub enum Report {
         /// Their condition.
         condition: Condition,
     },
+    /// The memory that the instance uses now. Given about every ten seconds.
+    Memory {
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// Bytes, without files that the kernel could drop.
+        bytes: u64,
+    },
 }
 
 /// An instance that was already running under its shim when this node started.

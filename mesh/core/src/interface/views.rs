@@ -56,6 +56,12 @@ pub struct StatusView<W = String> {
     /// The boards that must be up before this node can know a master. Empty if none is missing.
     #[serde(default)]
     pub waits_for: W,
+    /// Whether all services would run again after the death of any one board. None: no service runs, or this node knows no table.
+    #[serde(default)]
+    pub survives: Option<bool>,
+    /// A sentence about `survives`. It says what is missing.
+    #[serde(default)]
+    pub survives_why: W,
     /// Every member.
     pub nodes: Vec<NodeView<W>>,
 }
@@ -165,7 +171,7 @@ pub struct InstanceView<W = String> {
     /// The digest of its specification. None if this node does not know the order with the specification.
     #[serde(default)]
     pub spec: Option<Digest16>,
-    /// Whether the running process was started with the present specification. With containers, their start must be over, too.
+    /// Whether the running process was started with the present specification of its service. With containers, their start must be over, too.
     #[serde(default)]
     pub current: bool,
     /// Why it is not both running and protected, and what to do next.
@@ -191,6 +197,25 @@ pub struct InstanceView<W = String> {
     /// The state of an update by a planned move. None: there is none, or it is done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Update>,
+    /// Its number among the replicas or shards of its service. From 1 on, `instance` ends with a dot and this number.
+    #[serde(default)]
+    pub ordinal: u16,
+}
+
+/// A move that would spread the services better.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MoveView {
+    /// The instance.
+    pub instance: String,
+    /// The name of the board that runs it.
+    pub from: String,
+    /// The name of the better board.
+    pub to: String,
+    /// The id of that board.
+    pub node: NodeId,
+    /// Why that board is better, for people.
+    pub why: String,
 }
 
 /// What a service is doing.
@@ -243,6 +268,12 @@ impl<W> InstanceView<W> {
     pub fn service_state(&self) -> ServiceState {
         let known = ServiceState::ALL.into_iter().find(|state| state.name() == self.state);
         known.unwrap_or(ServiceState::Unknown)
+    }
+
+    /// The name of its service.
+    pub fn service(&self) -> &str {
+        let parts = self.instance.rsplit_once('.').filter(|_| self.ordinal > 0);
+        parts.map_or(&self.instance, |(service, _)| service)
     }
 
     /// Whether the service runs on every board that fits. This is then the instance of the asked board, and it has no epoch.
@@ -368,6 +399,8 @@ impl<W> StatusView<W> {
             recoveries: self.recoveries,
             master: self.master.map(|master| master.map(say)),
             waits_for: say(self.waits_for),
+            survives: self.survives,
+            survives_why: say(self.survives_why),
             nodes: self.nodes.into_iter().map(|node| node.map(say)).collect(),
         }
     }
@@ -427,6 +460,7 @@ impl<W> InstanceView<W> {
             address_fault: self.address_fault,
             drill: self.drill,
             update: self.update,
+            ordinal: self.ordinal,
         }
     }
 }

@@ -46,6 +46,9 @@ impl Node {
             Command::States(service) if self.phase == Phase::Running => {
                 return self.list_states(now, op, service, out);
             }
+            Command::PlanMoves if self.phase == Phase::Running => {
+                return self.plan_moves(now, op, out);
+            }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
                 parts.topics.publish(&mut ctx, topic, body);
@@ -59,6 +62,7 @@ impl Node {
             | Command::Vacate
             | Command::Withdraw { .. }
             | Command::States(_)
+            | Command::PlanMoves
             | Command::Publish { .. }
             | Command::Revoke(_)
             | Command::Order(_) => CommandError::NotRunning.into(),

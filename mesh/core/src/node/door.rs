@@ -11,6 +11,7 @@ use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
 use crate::parts::ops::Purpose;
 use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
 use crate::trust::admission;
 use crate::trust::ticket::{Revocation, Ticket};
 use crate::wire::WIRE_VERSION_MIN;
@@ -56,8 +57,11 @@ impl Node {
     /// The wire version that a board must speak to read every order of the table.
     fn wire_in_use(&self) -> u16 {
         let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
-        let specs = rows.filter_map(|row| self.specs.get(&row.spec));
-        specs.map(ServiceSpec::wire_version).max().unwrap_or(WIRE_VERSION_MIN)
+        let needed = |row: &Row| match row.ordinal {
+            0 => self.specs.get(&row.spec).map(ServiceSpec::wire_version),
+            _ => Some(crate::wire::WIRE_PLACES),
+        };
+        rows.filter_map(needed).max().unwrap_or(WIRE_VERSION_MIN)
     }
 
     fn accept(

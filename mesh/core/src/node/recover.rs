@@ -135,6 +135,8 @@ impl Node {
             bootstrap_at: now,
             departure: super::departure::Departure::default(),
             withdrawal: None,
+            planning: Default::default(),
+            other_memory: Default::default(),
             questions: Default::default(),
             called_at: now,
             stalls: Default::default(),

@@ -4,24 +4,19 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Node;
-use crate::base::id::{Epoch, NodeId};
+use crate::base::id::Epoch;
 use crate::base::machine::Time;
-use crate::interface::io::{InstanceView, PublishedView, Reply, ResolvedView};
-use crate::interface::reason::{
-    CommandError, CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding,
-};
+use crate::interface::io::InstanceView;
+use crate::interface::reason::{CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding};
 use crate::interface::views::{ServiceState as Phase, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
-use crate::policy::placement::choose_standby;
 use crate::service::exit::ExitKind;
 use crate::service::order::{Instance, Serving};
-use crate::service::spec::{Publish, ServiceSpec};
+use crate::service::spec::ServiceSpec;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
-use crate::trust::record::Name;
-use crate::trust::ticket::host_in;
 
 /// A commit that waits for longer than this is reported.
 const COMMITS_WAIT_SECONDS: u64 = 1;
@@ -36,7 +31,7 @@ impl Node {
     }
 
     /// Before a master has told a table: the instances of which the store has a state, and the journal no row.
-    fn remembered_states(&self) -> impl Iterator<Item = &Instance> {
+    pub(super) fn remembered_states(&self) -> impl Iterator<Item = &Instance> {
         let rows = self.rows();
         let untold = self.directory.newest().is_none();
         self.holdings.instances().filter(move |known| untold && !rows.contains_key(*known))
@@ -83,6 +78,7 @@ impl Node {
             address_fault: String::new(),
             drill: None,
             update: None,
+            ordinal: instance.ordinal,
         }
     }
 
@@ -134,7 +130,7 @@ impl Node {
                 .and_then(Source::confirmed_at)
                 .map(|at| now.since(at).as_millis() as u64),
             spec: self.specs.get(&row.spec).map(ServiceSpec::digest),
-            current: containers.is_some_and(|it| !it.is_starting),
+            current: containers.is_some_and(|it| !it.is_starting) && !self.awaits_version(row),
             why: self.with_failing(row, failing, self.instance_why(now, row, state, here, serving)),
             about: self
                 .specs
@@ -153,6 +149,7 @@ impl Node {
                 .collect(),
             addresses: reach.addresses.iter().map(ToString::to_string).collect(),
             address_fault: fault.unwrap_or_default(),
+            ordinal: row.ordinal,
             update: there.and_then(|it| it.later.update.clone()),
             drill: there
                 .and_then(|it| it.later.drill.clone())
@@ -164,12 +161,18 @@ impl Node {
     fn with_failing(&self, row: &Row, failing: Option<&str>, other: Reason) -> Reason {
         let Some(failing) = failing.map(str::to_owned) else { return other };
         let also = if let Reason::Service(also) = other { Some(Box::new(also)) } else { None };
-        let logs = (row.service.to_string(), self.name_of(&row.active));
+        let logs = (row.instance().to_string(), self.name_of(&row.active));
         ServiceReason::ContainersFail { failing, logs, also }.into()
     }
 
+    /// Whether the service has a new version that has not reached this instance yet.
+    fn awaits_version(&self, row: &Row) -> bool {
+        let first = self.directory.newest().and_then(|it| it.table.rows_of(&row.service).first());
+        !row.retiring && first.is_some_and(|first| first.spec != row.spec)
+    }
+
     /// Whether the standby could take over: it is up, and it has a state and the program.
-    fn is_ready(&self, row: &Row) -> bool {
+    pub(super) fn is_ready(&self, row: &Row) -> bool {
         let has_images =
             self.specs.get(&row.spec).is_some_and(|it| !it.later.containers.is_empty());
         // A standby says that it is able when it has fetched the images, which may take minutes.
@@ -187,17 +190,22 @@ impl Node {
     /// Why no other board can become its standby, as far as this board knows. None if one can.
     pub(super) fn nowhere(&self, row: &Row) -> Option<String> {
         let spec = self.specs.get(&row.spec)?;
-        let table = &self.directory.newest()?.table;
-        let master = self.authority.master().0.unwrap_or(row.active);
-        let none = BTreeSet::new();
-        let chosen = choose_standby(row, spec, &self.members, table, &master, &none);
-        chosen.err().map(|full| full.reasons)
+        let mut placer = self.placer()?;
+        placer.remove(&row.instance());
+        placer.standby((row, spec), &BTreeSet::new()).err().map(|full| full.reasons)
+    }
+
+    /// Whether the file of an instance says `spare = 0`.
+    fn wants_no_standby(&self, row: &Row) -> bool {
+        let told = || self.directory.need(&row.instance())?.spare;
+        self.specs.get(&row.spec).map_or_else(told, |spec| spec.later.placement.spare) == Some(0)
     }
 
     /// Why no board can stand by for this instance, if there is none.
     pub fn unprotected(&self, instance: &str) -> Option<ServiceReason> {
         let row = self.rows().into_values().find(|row| row.instance().to_string() == instance)?;
-        let reasons = row.standby.is_none().then(|| self.nowhere(row)).flatten()?;
+        let lacks = row.standby.is_none() && !self.wants_no_standby(row);
+        let reasons = lacks.then(|| self.nowhere(row)).flatten()?;
         Some(ServiceReason::NoRoomForStandby(reasons))
     }
 
@@ -246,7 +254,7 @@ impl Node {
 
     fn starts_again(&self, row: &Row, exit: String) -> ServiceReason {
         let began = ExitKind::decode(&exit) != ExitKind::NotStarted;
-        let logs = began.then(|| (row.service.to_string(), self.name_of(&row.active)));
+        let logs = began.then(|| (row.instance().to_string(), self.name_of(&row.active)));
         ServiceReason::StartsAgain { exit, logs }
     }
 
@@ -272,7 +280,7 @@ impl Node {
             (Phase::Down, _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
             (Phase::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
             (Phase::Down, _) if row.able == Some(false) => {
-                ServiceReason::DownUnable { active: active(), service: row.service.to_string() }
+                ServiceReason::DownUnable { active: active(), service: row.instance().to_string() }
             }
             (Phase::Down, _) if self.is_without_data(row, serving) => {
                 ServiceReason::DownWithoutData(active())
@@ -281,6 +289,7 @@ impl Node {
             (Phase::Starting, _) if here.is_some_and(|it| it.lease.waits_for_master(now)) => {
                 ServiceReason::NeedsMaster
             }
+            _ if self.failover.finishes_clients(&row.instance()) => ServiceReason::FinishesClients,
             _ if here.is_some_and(Assignment::is_moving) => ServiceReason::Moving,
             (Phase::Starting, Some(why)) if row.lost => {
                 ServiceReason::StateMissing { active: active(), why }
@@ -297,6 +306,7 @@ impl Node {
                 ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
             }
             (Phase::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
+            _ if self.awaits_version(row) => ServiceReason::AwaitsVersion,
             _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
             _ => match self.standby_why(row) {
                 Some(why) => why,
@@ -341,6 +351,9 @@ impl Node {
 
     /// What is wrong with the protection of an instance that runs.
     fn standby_why(&self, row: &Row) -> Option<ServiceReason> {
+        if self.wants_no_standby(row) {
+            return None;
+        }
         let Some(standby) = row.standby else {
             return Some(match self.nowhere(row) {
                 Some(reasons) => ServiceReason::NoRoomForStandby(reasons),
@@ -351,7 +364,7 @@ impl Node {
             return Some(ServiceReason::StandbyReplaced);
         }
         if row.able == Some(false) {
-            let (standby, service) = (self.name_of(&standby), row.service.to_string());
+            let (standby, service) = (self.name_of(&standby), row.instance().to_string());
             return Some(ServiceReason::StandbyUnable { standby, service });
         }
         if row.ready && !self.is_ready(row) {
@@ -370,38 +383,6 @@ impl Node {
         Some(stretched.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
     }
 
-    /// Where a service can be reached.
-    pub(super) fn resolve(&self, service: &Name) -> Reply<Reason> {
-        let instance = Instance { service: service.clone(), ordinal: 0 };
-        let remembered = self.remembered_states().any(|known| *known == instance);
-        if !remembered && !self.rows().contains_key(&instance) {
-            return CommandError::NoService(service.to_string()).into();
-        }
-        let serving = self.directory.serving(&instance);
-        // The last report of a board that was declared down helps nobody.
-        let serves = |s: &&Serving| s.runs && self.members.is_up(&s.node);
-        let Some(serving) = serving.filter(serves) else {
-            return CommandError::NotServing(service.to_string()).into();
-        };
-        if serving.endpoints.is_empty() {
-            let spec = self.rows().get(&instance).and_then(|row| self.specs.get(&row.spec));
-            let has_ports = spec.is_none_or(|spec| !spec.ports.is_empty());
-            return match has_ports {
-                // It has not said yet that it can be reached.
-                true => CommandError::NotServing(service.to_string()).into(),
-                false => CommandError::NoPorts(service.to_string()).into(),
-            };
-        }
-        let endpoints = serving.endpoints.iter();
-        Reply::Resolved(ResolvedView {
-            service: service.to_string(),
-            epoch: serving.epoch.0,
-            node: serving.node,
-            name: self.name_of(&serving.node),
-            endpoints: endpoints.map(|e| (e.name.to_string(), e.address.to_string())).collect(),
-        })
-    }
-
     /// The specification of a `Start` or `Check` with its secrets, which no effect carries. None: this node lacks their key.
     pub fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
         self.failover.decrypt(instance, spec)
@@ -417,6 +398,11 @@ impl Node {
     /// Whether a `Start` of this instance is the trial of an update. The trial ends when the runtime reports `Started`.
     pub fn is_on_trial(&self, instance: &Instance) -> bool {
         self.failover.is_on_trial(instance)
+    }
+
+    /// Whether the instance of a `Stop` without `kill` first gets time to finish its clients. No board sends it new ones.
+    pub fn finishes_clients(&self, instance: &Instance) -> bool {
+        self.failover.finishes_clients(instance)
     }
 
     /// Whether this instance was taken over from a board that has failed. Then its newest writes may be lost in any case.
@@ -451,53 +437,6 @@ impl Node {
         Some(texts.filter(|text| !text.is_empty()).collect())
     }
 
-    /// The ports that this node answers on for services, and where each service runs now.
-    pub fn published(&self) -> Vec<PublishedView> {
-        let published = self.directory.published();
-        let view = |(instance, Publish { name, port }): (&Instance, &Publish)| {
-            let serving = self.directory.serving(instance);
-            let serving = serving.filter(|it| it.runs && self.members.is_up(&it.node));
-            let target = serving.and_then(|serving| {
-                let endpoint = serving.endpoints.iter().find(|endpoint| endpoint.name == *name)?;
-                self.target(serving, endpoint)
-            });
-            let (service, name) = (instance.to_string(), name.to_string());
-            let addresses = self.directory.reach(instance).addresses;
-            let addresses = addresses.iter().map(|address| address.ip).collect();
-            PublishedView { service, name, port: *port, target, addresses }
-        };
-        published.map(view).collect()
-    }
-
-    /// The address to which this node forwards clients of a service on another board. A false member must not lead them to
-    /// other computers, to the own services of this board, or round in a circle: only the port is the member's choice.
-    pub(super) fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
-        let (host, port) = endpoint.rsplit_once(':')?;
-        let port: u16 = port.parse().ok()?;
-        if self.directory.published().any(|(_, publish)| publish.port == port) {
-            return None;
-        }
-        if *node == self.me.id() {
-            return Some(endpoint.to_owned());
-        }
-        // The board may have moved to another address since it announced the service.
-        let hosts: Vec<String> = self.hosts_of(node).collect();
-        let known = hosts.iter().find(|known| *known == host).or(hosts.first());
-        let host = known.map_or("127.0.0.1", String::as_str);
-        let is_near = |host: &str| host.starts_with("127.") || host == "[::1]";
-        // The boards of a test or a demo are all on one computer.
-        let mut own = self.me.record().addresses.iter().map(|address| host_in(address));
-        let all_near = own.all(|host| host.is_none_or(|host| is_near(&host)));
-        (all_near || !is_near(host)).then(|| format!("{host}:{port}"))
-    }
-
-    /// The hosts in the addresses that a member announces.
-    pub(super) fn hosts_of(&self, node: &NodeId) -> impl Iterator<Item = String> {
-        let member = self.members.get(node);
-        let addresses = member.into_iter().flat_map(|member| &member.record.addresses);
-        addresses.filter_map(|address| host_in(address))
-    }
-
     /// The states in this board's store.
     fn states(&self, instance: &Instance) -> Option<Finding> {
         let pinned: Vec<_> = self.holdings.pinned(instance).collect();
@@ -524,6 +463,7 @@ impl Node {
             findings.push(Finding::About(view.about));
         }
         findings.extend(standby);
+        findings.extend(self.instance_use(row).filter(|_| !row.retiring).map(Finding::InstanceUse));
         findings.extend(view.copy_age_ms.map(Finding::CopyAge));
         if let Some((_, here)) = self.failover.assignments().find(|(known, _)| **known == instance)
         {

@@ -55,7 +55,7 @@ impl Node {
         service: Name,
         out: &mut Effects,
     ) {
-        let instance = Instance { service, ordinal: 0 };
+        let instance = self.directory.instance_named(&service);
         let here = kept(&self.holdings, &instance);
         let parties = self.rows().get(&instance).map(|row| parties(row));
         let error = match &parties {

@@ -5,6 +5,7 @@ use core::time::Duration;
 use super::{DUPLICATE_KEY_SHOWN, LastRefusal, Node, Phase};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
+use crate::interface::capacity::Survival;
 use crate::interface::io::{MasterView, NodeView, Reply, StatusView, ViewState, WhyView};
 use crate::interface::reason::{
     BoardReason, CommandError, Finding, Gap, MasterReason, Outdated, Reason, ViewReason,
@@ -23,6 +24,7 @@ impl Node {
         let nodes = self.nodes(now);
         let count = |state| nodes.iter().filter(|node| node.state == state).count() as u32;
         let (view, view_why) = self.view(now);
+        let survival = self.survival();
         StatusView {
             node: self.me.id(),
             name: self.me.record().name.to_string(),
@@ -46,6 +48,8 @@ impl Node {
                 .number(),
             master: self.master_view(now),
             waits_for: self.awaited_voters().map_or(Reason::Nothing, Reason::from),
+            survives: survival.as_ref().map(Survival::holds),
+            survives_why: survival.map_or(Reason::Nothing, |it| Reason::Survival(Box::new(it))),
             nodes,
         }
     }
@@ -151,7 +155,13 @@ impl Node {
                 false => node.to_string().starts_with(object),
             })
             .collect();
-        let wanted = |row: &&Row| row.instance().to_string() == object;
+        let first =
+            self.directory.newest().and_then(|newest| newest.table.find(object)).map(Row::instance);
+        let wanted = |row: &&Row| {
+            first
+                .as_ref()
+                .map_or_else(|| row.instance().to_string() == object, |it| row.instance() == *it)
+        };
         if let Some(row) = self.rows().into_values().find(wanted) {
             return Reply::Why(WhyView {
                 object: format!("service {object}"),
@@ -329,6 +339,13 @@ impl Node {
         let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
         if view.me {
             findings.push(Finding::Answers(self.view(now).0));
+        }
+        if let Some(used) =
+            self.board_use(&member.record).filter(|_| member.standing == Standing::Up)
+        {
+            let instances = used.instances.clone();
+            findings.push(Finding::BoardUse(Box::new(used)));
+            findings.extend(instances.into_iter().map(Finding::InstanceUse));
         }
         if let Some(watch) = self.membership.watch(node) {
             findings.push(match (watch.heard, watch.rtt) {

@@ -21,7 +21,6 @@ use crate::interface::io::{Effect, Reply};
 use crate::interface::reason::CommandError;
 use crate::parts::copies::Source;
 use crate::parts::failover::active::Run;
-use crate::policy::placement::choose_standby;
 use crate::service::order::Instance;
 use crate::state::table::Row;
 use crate::wire::WIRE_HANDS_OVER;
@@ -239,12 +238,12 @@ impl Node {
         let stays = |node: NodeId| {
             node != self.me.id() && self.members.is_up(&node) && !gone.contains(&node)
         };
-        let (Some(spec), Some(newest)) = (self.specs.get(&row.spec), self.directory.newest())
-        else {
+        let (Some(spec), Some(mut placer)) = (self.specs.get(&row.spec), self.placer()) else {
             return false;
         };
+        placer.remove(&row.instance());
         [row.standby, row.fill].into_iter().flatten().any(stays)
-            || choose_standby(row, spec, &self.members, &newest.table, &newest.master, gone).is_ok()
+            || spec.later.placement.wants_standby() && placer.standby((row, spec), gone).is_ok()
     }
 
     /// Whether this board votes, and reaches a master that can say whether the vote is needed.

@@ -15,6 +15,7 @@
 //! - `departure`: whether a board may leave. The boards that stay must be able to decide without it.
 //! - `withdrawal`: whether a board can stop for a while without costing the master its lease.
 //! - `succession`: a master hands its role to another voter.
+//! - `support`: while no master answers, a majority of the voters extends the leases of services.
 //! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
 //! - [`rank`]: the order in which boards ask for votes.
 //! - `recovery`: an operator says that a majority of the voters is gone for good.
@@ -30,6 +31,7 @@ pub mod rank;
 mod recovery;
 mod reign;
 mod succession;
+mod support;
 mod voter;
 mod withdrawal;
 
@@ -80,7 +82,7 @@ pub struct Authority {
     stored: VoterState,
     /// The newest table that this node has written, chosen or not (rule `joint-majority`).
     table: Table,
-    /// A newer table, whose orders are not all here yet, and the term in which it was sent.
+    /// A newer table, which waits for its orders or for the end of a promise, and the term in which it was sent.
     offered: Option<(Term, Box<Table>)>,
     /// The orders that are missing here, and when this node asked for each.
     wanted: BTreeMap<SpecHash, Time>,
@@ -92,6 +94,9 @@ pub struct Authority {
     promise: Promise,
     /// The master whose heartbeats are being answered.
     master: Option<NodeId>,
+    /// From then on, the next heartbeat of that master is overdue.
+    master_due: Time,
+    supported: support::Supported,
     /// After a restart: the end of the longest promise that this node may have forgotten.
     silent_until: Time,
     /// True after a forced recovery, until something is decided: a newer table of the old generation still
@@ -109,8 +114,8 @@ pub struct Authority {
     announcement: Option<SignedTable>,
     /// Changes that wait until the version in flight is chosen.
     waiting: Vec<Change>,
-    /// Changes in the version in flight, and which row each changes.
-    in_flight: Vec<(u64, Option<Moving>)>,
+    /// Changes in the version in flight, and which rows each changes.
+    in_flight: Vec<(u64, Vec<Moving>)>,
     verdicts: Vec<(u64, Verdict)>,
     succession: Succession,
     /// Members that have said that they stop: in which incarnation, and until when that counts.
@@ -158,6 +163,8 @@ impl Authority {
             role: Role::Follower,
             promise,
             master: None,
+            master_due: now,
+            supported: BTreeMap::new(),
             silent_until: promise.until(),
             gathers_tables: false,
             continues_from: Version::default(),

@@ -15,7 +15,7 @@ use crate::state::holdings::Holdings;
 use crate::state::links::Links;
 use crate::state::members::Members;
 use crate::state::specs::Specs;
-use crate::state::table::{CheckpointId, Voters};
+use crate::state::table::{CheckpointId, Row, Voters};
 use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::Myself;
@@ -53,6 +53,13 @@ impl CallContext<'_> {
     /// Whether a member speaks this wire version.
     pub(crate) fn speaks(&self, node: &NodeId, version: u16) -> bool {
         self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
+    }
+
+    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board.
+    pub(crate) fn wants_standby(&self, row: &Row) -> bool {
+        let leaves =
+            self.directory.newest().is_some_and(|it| it.table.is_draining_or_leaving(&row.active));
+        leaves || self.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.wants_standby())
     }
 
     /// Sends news to a peer, in the format that the peer can read.
@@ -148,7 +155,7 @@ pub(crate) mod samples {
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;
-    use crate::state::table::{Row, Table};
+    use crate::state::table::Table;
     use crate::trust::record::{Admission, Board};
     use crate::trust::ticket::{Address, Role, Ticket};
     use crate::wire::gossip::Standing;

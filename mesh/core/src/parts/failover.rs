@@ -3,7 +3,8 @@
 //! The table says which board *should* run an instance. A lease says whether that board *may* run it at this
 //! moment. Each instance has three voters: its active, its standby and the master. Any two of them decide:
 //!
-//! - The active runs the instance while the standby or the master grants it a lease.
+//! - The active runs the instance while the standby or the master grants it a lease. Without a master, a majority of the
+//!   mesh's voters extends that lease.
 //! - The standby takes over with the vote of the master, once no promise to the active binds either of them.
 //!
 //! Silence alone never starts anything. The shim kills a service when its lease ends, without help. So a
@@ -17,6 +18,9 @@
 //! - [`handover`]: the active gives its epoch up: for a planned move, or because the service does not start.
 //! - [`claims`]: what an active or a standby tells the master about its row.
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
+//! - `rolling`: a new version reaches the instances of a service one by one.
+//! - `repair`: moves to a chosen board, and the repair of broken rules of placement.
+//! - `peak`: the measured memory of an instance.
 //! - `ability`: whether this board could start the instances that it stands by for.
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
 //! - `without_data`: a service without data starts elsewhere when both of its boards are dead.
@@ -41,8 +45,12 @@ mod keys;
 mod order_decisions;
 pub mod orders;
 mod passed;
+mod peak;
 mod preparation;
 pub mod renewal;
+mod repair;
+mod rolling;
+mod run_decisions;
 mod search;
 mod serving;
 pub mod standby;
@@ -74,7 +82,7 @@ use crate::state::change::Change;
 pub use crate::state::holdings::INSTANCES_MAX;
 use crate::state::hosting::Hosting;
 use crate::state::table::Row;
-use crate::wire::failover::WantSpec;
+use crate::wire::failover::{WantSpec, WantSupport};
 
 /// The name in release 0.1.0.
 #[doc(hidden)]
@@ -112,6 +120,8 @@ pub struct Failover {
     /// Whether the computer shuts down, so that nothing starts.
     is_closed: bool,
     watched: without_data::Watched,
+    proving: rolling::Proving,
+    repairs: repair::Repairs,
     keys: keys::Keys,
     order_queue: OrderQueue,
     carried_out: CarriedOut,
@@ -180,6 +190,8 @@ pub enum Notice {
     Checkpoint(Instance),
     /// True: capture the last state before a handover. False: the handover is cancelled.
     Close(Instance, bool),
+    /// Ask this board's own authority for support.
+    WantSupport(WantSupport),
 }
 
 /// What this part needs to know about the authority.
@@ -193,6 +205,8 @@ pub struct AuthoritySnapshot {
     pub electorate: Vec<NodeId>,
     /// Rows that are about to change; true if the epoch changes too.
     pub changing: BTreeMap<Instance, bool>,
+    /// These rows as they will be.
+    pub pending: Vec<Row>,
     /// Boards that a member has lost contact with, or that are about to stop: no new instance is placed there.
     pub suspected: BTreeSet<NodeId>,
     /// Whether any active may still run on a lease of an earlier master. No instance is taken from its active
@@ -248,6 +262,8 @@ impl Failover {
             preparations: BTreeMap::new(),
             is_closed: false,
             watched: without_data::Watched::default(),
+            proving: BTreeMap::new(),
+            repairs: repair::Repairs::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
             carried_out: CarriedOut::default(),

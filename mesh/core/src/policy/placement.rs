@@ -1,23 +1,32 @@
-//! Placement: which board runs a service, and which one stands by. Pure functions.
+//! Placement: which board runs an instance, and which one stands by. Pure functions.
 //!
-//! A board must be up, run services, have the wanted class and labels, have a durable disk if the service has state, and
-//! have room. Memory moves only between boards that can keep it and have the same kind of processor.
-//!
-//! Of the boards that fit, the least used one is chosen. A hash decides between equal boards, so
-//! services spread evenly and every board would choose alike. The master's board comes last among equal ones.
-//! As a standby it comes after all others: if one board is both and dies, nobody can renew the active's
-//! lease. A standby with a direct path to the active comes before a relayed one.
-//! A metered board is chosen only if no other one fits.
+//! A board must be up, meet the requirements of the service, and have capacity. Of the boards that fit, the
+//! one with the lowest `Rank` is chosen. A hash decides between equal boards, so services spread evenly and every board would
+//! choose alike. See `docs/design/placement.md`.
 
-use std::collections::BTreeSet;
+mod fitness;
+mod refusals;
 
+use core::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::fitness::Requirements;
+use self::refusals::{Refusal, Refusals};
+use super::capacity::{Capacity, Load, Loads};
 use super::paths::{is_metered, is_relayed};
 use crate::base::id::NodeId;
 use crate::service::order::Instance;
+use crate::service::placement::Need;
 use crate::service::spec::ServiceSpec;
+use crate::state::directory::Directory;
 use crate::state::members::{Member, Members};
+use crate::state::specs::Specs;
 use crate::state::table::{Row, Table};
-use crate::trust::record::{Board, Class, Fidelity};
+use crate::trust::record::{Class, Name};
+use crate::wire::WIRE_PLACES;
+
+/// Boards with the same value of this label are near each other.
+const SITE_LABEL: &str = "site";
 
 /// Why no board fits.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,196 +35,380 @@ pub struct NoRoom {
     pub reasons: String,
 }
 
-/// The best board to run `instance`.
-///
-/// # Errors
-/// No board fits, and why.
-pub fn choose_active(
-    instance: &Instance,
-    spec: &ServiceSpec,
-    members: &Members,
-    table: &Table,
-    master: &NodeId,
-    silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoRoom> {
-    let full = |node: &NodeId, member: &Member| {
-        used(node, table) >= usize::from(member.record.board.class.index())
-    };
-    let needs = Needs::of(spec, None);
-    let is_alone = |node: &NodeId| {
-        let beside = Needs { beside: members.get(node).map(|it| &it.record.board), ..needs };
-        needs.memory && members.up().all(|(other, it)| other == node || beside.unfit(it).is_some())
-    };
-    let rank = |node: &NodeId| {
-        (
-            is_alone(node),
-            is_metered(members, node),
-            used(node, table),
-            node == master,
-            tie(instance, node),
-        )
-    };
-    choose(needs, (members, silent), table, full, |_| false, rank)
+/// All that placement knows of the mesh. A caller puts its own decisions in, so that the next choice counts them.
+#[derive(Clone)]
+pub(crate) struct Placer<'a> {
+    pub(crate) members: &'a Members,
+    pub(super) specs: &'a Specs,
+    directory: &'a Directory,
+    table: &'a Table,
+    master: NodeId,
+    /// The instances that are not stopped.
+    rows: BTreeMap<Instance, (Row, Need)>,
+    loads: Loads,
 }
 
-/// The best board to stand by for `row`. It is not the row's active, its present standby or the board that is
-/// being filled.
-///
-/// A board may stand by for more services than it could run at once. But if any *one* other board dies, it
-/// must be able to run everything that it then has to run (n + k of Das, section III.A, with k = 1).
-///
-/// # Errors
-/// No board fits, and why.
-pub fn choose_standby(
-    row: &Row,
-    spec: &ServiceSpec,
-    members: &Members,
-    table: &Table,
-    master: &NodeId,
-    silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoRoom> {
-    let instance = row.instance();
-    let holds =
-        |other: &Row, node: &NodeId| other.standby == Some(*node) || other.fill == Some(*node);
-    let full = |node: &NodeId, member: &Member| {
-        let others = table.rows.iter().filter(|other| other.instance() != instance);
-        let promoted = others.filter(|other| other.active == row.active && holds(other, node));
-        let room = usize::from(member.record.board.class.index());
-        used(node, table) + promoted.count() >= room
-    };
-    let rank = |node: &NodeId| {
-        let standing_by = table.rows.iter().filter(|other| holds(other, node)).count();
-        (
-            is_metered(members, node),
-            node == master,
-            is_relayed(members, [&row.active, node]),
-            used(node, table) + standing_by,
-            tie(&instance, node),
-        )
-    };
-    let taken = |node: &NodeId| *node == row.active || holds(row, node);
-    let needs = Needs::of(spec, members.get(&row.active).map(|active| &active.record.board));
-    choose(needs, (members, silent), table, full, taken, rank)
+/// Whether a new active may use the capacity that a board keeps for takeovers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Spare {
+    Kept,
+    /// For an instance whose boards have died: that is what the capacity is for.
+    Usable,
 }
 
-/// Whether the present boards of `row` can keep the memory of a service, if `spec` wants that.
-///
-/// # Errors
-/// The board that cannot, and why.
-pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<(), NoRoom> {
-    let needs = Needs::of(spec, members.get(&row.active).map(|active| &active.record.board));
-    let boards = [Some(row.active), row.standby, row.fill].into_iter().flatten();
-    for member in boards.filter_map(|node| members.get(&node)) {
-        if let Some(why) = needs.loses_memory(&member.record.board) {
-            return Err(NoRoom {
-                reasons: format!("it is on {}, a board {why}", member.record.name),
-            });
+/// How good a board is for an instance. The lowest one is the best, and an earlier field counts more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Rank {
+    pub(super) is_metered: bool,
+    /// Whether another service has one of its fixed ports there.
+    pub(super) has_port_taken: bool,
+    /// The other instances of its service there.
+    pub(super) siblings: usize,
+    /// From the service that it should be near: 0 is the same board, 1 the same site, 2 elsewhere.
+    pub(super) distance: u8,
+    /// Only for a heavy instance.
+    pub(super) class: Option<Reverse<Class>>,
+    /// The part of the board that is in use, millionths.
+    pub(super) share: u64,
+}
+
+impl<'a> Placer<'a> {
+    /// The mesh as the newest table has it. None before a master has told one.
+    pub(crate) fn of(
+        members: &'a Members,
+        specs: &'a Specs,
+        directory: &'a Directory,
+    ) -> Option<Self> {
+        let newest = directory.newest()?;
+        Some(Self::new((members, specs, directory), &newest.table, newest.master))
+    }
+
+    fn new(
+        (members, specs, directory): (&'a Members, &'a Specs, &'a Directory),
+        table: &'a Table,
+        master: NodeId,
+    ) -> Self {
+        let (rows, loads) = Default::default();
+        let mut placer = Self { members, specs, directory, table, master, rows, loads };
+        table.rows.iter().for_each(|row| placer.put(row.clone()));
+        placer
+    }
+
+    /// Counts a row, in place of the earlier row of its instance.
+    pub(crate) fn put(&mut self, row: Row) {
+        let instance = row.instance();
+        self.remove(&instance);
+        if !row.retiring {
+            let need = self.need(&instance, self.specs.get(&row.spec));
+            self.loads.add(&row, need);
+            self.rows.insert(instance, (row, need));
         }
     }
-    Ok(())
+
+    /// Takes an instance out. Do this before a board is chosen for it.
+    pub(crate) fn remove(&mut self, instance: &Instance) {
+        if let Some((row, need)) = self.rows.remove(instance) {
+            self.loads.remove(&row, need);
+        }
+    }
+
+    /// Looks at the mesh as it would be without an instance.
+    pub(crate) fn without<R>(&mut self, instance: &Instance, look: impl FnOnce(&Self) -> R) -> R {
+        let row = self.rows.get(instance).map(|(row, _)| row.clone());
+        self.remove(instance);
+        let seen = look(self);
+        row.into_iter().for_each(|row| self.put(row));
+        seen
+    }
+
+    /// Makes boards keep capacity for as many deaths as a new specification asks for.
+    pub(crate) fn keep_spare_for(&mut self, spec: &ServiceSpec) {
+        self.loads.keep_spare_for(Need::of(spec, 0));
+    }
+
+    pub(crate) fn rows(&self) -> impl Iterator<Item = &(Row, Need)> {
+        self.rows.values()
+    }
+
+    /// The instances of one service.
+    pub(crate) fn rows_of(&self, service: &str) -> impl Iterator<Item = &Row> {
+        let instance = |ordinal| Instance { service: Name::capped(service), ordinal };
+        self.rows.range(instance(0)..=instance(u16::MAX)).map(|(_, (row, _))| row)
+    }
+
+    pub(crate) fn loads(&self) -> &Loads {
+        &self.loads
+    }
+
+    /// What an instance needs. One that has never run is expected to use as much as the first one of its service.
+    pub(crate) fn need(&self, instance: &Instance, spec: Option<&ServiceSpec>) -> Need {
+        let first = || self.directory.need(&Instance { ordinal: 0, ..instance.clone() });
+        let told = self.directory.need(instance).or_else(first).unwrap_or_default();
+        spec.map_or(told, |spec| Need::of(spec, told.measured_mib))
+    }
+
+    /// The best board to run an instance, apart from the boards in `silent`.
+    ///
+    /// # Errors
+    /// No board fits, and why.
+    pub(crate) fn active(
+        &self,
+        (instance, spec): (&Instance, &ServiceSpec),
+        silent: &BTreeSet<NodeId>,
+        spare: Spare,
+    ) -> Result<NodeId, NoRoom> {
+        let choice = Choice::new(self, instance, spec);
+        let rank = |node: &NodeId, member: &Member| {
+            let mut rank = choice.rank(node, member, self.loads.own(node));
+            // Its sibling would need another standby.
+            rank.has_port_taken |= choice.has_fixed_port() && choice.standing_by.contains(node);
+            (choice.has_no_partner(node, member), rank, *node == self.master, tie(instance, node))
+        };
+        let chosen =
+            choice.best(silent, |node, member| choice.full_for_active(node, member, spare), rank);
+        // A service that asks for nothing runs on any board that is below its index, even if a standby there loses its place.
+        let is_modest = choice.need.reserved_mib == 0 && !choice.need.is_heavy;
+        chosen.or_else(|no_room| {
+            let is_busy = |(node, member): &(&NodeId, &Member)| {
+                !is_modest || self.loads.own(node).instances >= Capacity::of(&member.record).slots
+            };
+            let busy = self.members.up().filter(is_busy).map(|(node, _)| *node);
+            let without = silent.iter().copied().chain(busy).collect();
+            choice.best(&without, |_, _| None, rank).map_err(|_| no_room)
+        })
+    }
+
+    /// The best board to stand by for `row`. It is not the row's active, its present standby or the board that is being filled.
+    ///
+    /// # Errors
+    /// No board fits, and why.
+    pub(crate) fn standby(
+        &self,
+        (row, spec): (&Row, &ServiceSpec),
+        silent: &BTreeSet<NodeId>,
+    ) -> Result<NodeId, NoRoom> {
+        let instance = row.instance();
+        let mut choice = Choice::new(self, &instance, spec).beside(&row.active);
+        choice.skipped = [Some(row.active), row.standby, row.fill].into_iter().flatten().collect();
+        let avoids_master = !voters_support(self.members, self.table, &row.active);
+        let rank = |node: &NodeId, member: &Member| {
+            let inherited = || self.loads.inherited(node);
+            let from_active =
+                inherited().filter(|(active, _)| *active == row.active).map(|it| it.1);
+            let rank = choice.rank(node, member, self.loads.own(node) + from_active.sum());
+            let is_master = *node == self.master;
+            let path = (
+                rank.is_metered,
+                is_master && avoids_master,
+                is_relayed(self.members, [&row.active, node]),
+            );
+            let standing_by = inherited().map(|(_, load)| load.instances).sum::<u64>();
+            (path, rank, standing_by, is_master, tie(&instance, node))
+        };
+        choice.best(silent, |node, member| choice.full_for_standby(node, member, row.active), rank)
+    }
+
+    /// Checks whether one board could run an instance.
+    ///
+    /// # Errors
+    /// Why not.
+    pub(crate) fn check_active(
+        &self,
+        (instance, spec): (&Instance, &ServiceSpec),
+        (from, to): (&NodeId, &NodeId),
+    ) -> Result<(), NoRoom> {
+        let mut choice = Choice::new(self, instance, spec).beside(from);
+        choice.skipped =
+            self.members.up().map(|(node, _)| *node).filter(|node| node != to).collect();
+        let full =
+            |node: &NodeId, member: &Member| choice.full_for_active(node, member, Spare::Kept);
+        choice.best(&BTreeSet::new(), full, |_, _| ()).map(drop)
+    }
+
+    /// Checks only whether the active of `row` has the capacity for this specification.
+    ///
+    /// # Errors
+    /// What it lacks.
+    pub(crate) fn check_capacity(&self, row: &Row, spec: &ServiceSpec) -> Result<(), NoRoom> {
+        let choice = Choice::new(self, &row.instance(), spec);
+        let Some(member) = self.members.get(&row.active) else { return Ok(()) };
+        let Some(refusal) = choice.full_for_active(&row.active, member, Spare::Kept) else {
+            return Ok(());
+        };
+        let mut refusals = Refusals::default();
+        refusals.add(member, refusal);
+        Err(refusals.explain(choice.need))
+    }
+
+    /// Whether a board meets the requirements of a service.
+    pub(crate) fn is_fit(&self, spec: &ServiceSpec, node: &NodeId) -> bool {
+        self.members
+            .get(node)
+            .is_none_or(|member| Requirements::of(spec, None).unfit(member).is_none())
+    }
+
+    /// Whether a standby could not run all that it would take over, and would lack less without this row.
+    pub(crate) fn overbooks(&mut self, row: &Row, standby: &NodeId) -> bool {
+        let Some(capacity) = self.members.get(standby).map(|it| Capacity::of(&it.record)) else {
+            return false;
+        };
+        let lacks = |placer: &Self, active| {
+            let from_active =
+                placer.loads.inherited(standby).filter(|(node, _)| Some(*node) == active);
+            let inherited = if active.is_some() {
+                from_active.map(|it| it.1).sum()
+            } else {
+                placer.loads.kept(standby, None)
+            };
+            capacity.lacks(placer.loads.own(standby) + inherited)
+        };
+        let before = lacks(self, None);
+        before.is_some()
+            && (lacks(self, Some(row.active)).is_some()
+                || self.without(&row.instance(), |it| lacks(it, None)) != before)
+    }
+
+    /// How good a board is for an instance that is taken out, as if the instance ran there.
+    pub(super) fn rank(
+        &self,
+        (instance, spec): (&Instance, &ServiceSpec),
+        node: &NodeId,
+    ) -> Option<Rank> {
+        let choice = Choice::new(self, instance, spec);
+        Some(choice.rank(node, self.members.get(node)?, self.loads.own(node) + choice.need.into()))
+    }
 }
 
-fn choose<R: Ord>(
-    needs: Needs<'_>,
-    (members, silent): (&Members, &BTreeSet<NodeId>),
-    table: &Table,
-    full: impl Fn(&NodeId, &Member) -> bool,
-    taken: impl Fn(&NodeId) -> bool,
-    rank: impl Fn(&NodeId) -> R,
-) -> Result<NodeId, NoRoom> {
-    let mut refused: std::collections::BTreeMap<&'static str, usize> = Default::default();
-    let best = members
-        .up()
-        .filter(|(node, _)| !taken(node))
-        .filter(|(node, member)| {
-            match needs
-                .unfit(member)
-                .or(table.is_drained(node).then_some("drained"))
+/// Whether the voters can keep the services of a board alive without a master (rule `voters-extend-lease`). Otherwise the master's
+/// board is a bad standby: after its death, nobody could renew the lease.
+pub(crate) fn voters_support(members: &Members, table: &Table, active: &NodeId) -> bool {
+    let knows = |node| members.get(node).is_some_and(|it| it.record.board.wire.1 >= WIRE_PLACES);
+    table.voters.len() > 1 && table.voters.iter().chain([active]).all(knows)
+}
+
+/// The choice of a board for one instance.
+struct Choice<'a> {
+    placer: &'a Placer<'a>,
+    spec: &'a ServiceSpec,
+    requirements: Requirements<'a>,
+    need: Need,
+    /// Boards that are no candidates, and need no explanation.
+    skipped: BTreeSet<NodeId>,
+    /// How many other instances of the service each board runs.
+    siblings: BTreeMap<NodeId, usize>,
+    /// The standbys of these instances.
+    standing_by: BTreeSet<NodeId>,
+    /// The boards on which other services have one of its fixed ports.
+    port_taken: BTreeSet<NodeId>,
+    /// The boards of the service that it should be near.
+    near: BTreeSet<NodeId>,
+}
+
+impl<'a> Choice<'a> {
+    fn new(placer: &'a Placer<'a>, instance: &Instance, spec: &'a ServiceSpec) -> Self {
+        let others =
+            || placer.rows_of(&instance.service).filter(|row| row.ordinal != instance.ordinal);
+        let mut siblings = BTreeMap::new();
+        others().for_each(|row| *siblings.entry(row.active).or_default() += 1);
+        let fixed = spec.ports.iter().map(|port| port.port).filter(|port| *port != 0);
+        let users = fixed.flat_map(|port| {
+            let has = move |spec: &ServiceSpec| spec.ports.iter().any(|it| it.port == port);
+            let rows = placer.rows().map(|(row, _)| row).filter(|row| row.service != spec.name);
+            rows.filter(move |row| placer.specs.get(&row.spec).is_some_and(has))
+        });
+        Self {
+            placer,
+            spec,
+            requirements: Requirements::of(spec, None),
+            need: placer.need(instance, Some(spec)),
+            skipped: BTreeSet::new(),
+            siblings,
+            standing_by: others().filter_map(|row| row.standby).collect(),
+            port_taken: users.map(|row| row.active).collect(),
+            near: placer.rows_of(&spec.later.placement.near).map(|row| row.active).collect(),
+        }
+    }
+
+    /// The state comes from that board.
+    fn beside(mut self, node: &NodeId) -> Self {
+        if let Some(member) = self.placer.members.get(node) {
+            self.requirements = self.requirements.of_partner(&member.record.board);
+        }
+        self
+    }
+
+    fn has_fixed_port(&self) -> bool {
+        self.spec.ports.iter().any(|port| port.port != 0)
+    }
+
+    /// Whether no other board could restore the memory that the service keeps.
+    fn has_no_partner(&self, node: &NodeId, member: &Member) -> bool {
+        let beside = self.requirements.of_partner(&member.record.board);
+        let mut others = self.placer.members.up().filter(|(other, _)| *other != node);
+        self.requirements.keeps_memory && others.all(|(_, other)| beside.unfit(other).is_some())
+    }
+
+    fn rank(&self, node: &NodeId, member: &Member, load: Load) -> Rank {
+        let members = self.placer.members;
+        let site = |node: &NodeId| {
+            let labels = &members.get(node)?.record.labels;
+            labels.iter().find(|(key, _)| **key == *SITE_LABEL).map(|(_, value)| value)
+        };
+        let is_same_site = |other: &NodeId| site(other).is_some() && site(other) == site(node);
+        let distance = |other: &NodeId| {
+            u8::from(other != node) + u8::from(other != node && !is_same_site(other))
+        };
+        Rank {
+            is_metered: is_metered(members, node),
+            has_port_taken: self.port_taken.contains(node),
+            siblings: self.siblings.get(node).copied().unwrap_or_default(),
+            distance: self.near.iter().map(distance).min().unwrap_or_default(),
+            class: self.need.is_heavy.then_some(Reverse(member.record.board.class)),
+            share: Capacity::of(&member.record).share(load),
+        }
+    }
+
+    fn full_for_active(&self, node: &NodeId, member: &Member, spare: Spare) -> Option<Refusal> {
+        let loads = &self.placer.loads;
+        let kept = if spare == Spare::Kept { loads.kept(node, None) } else { Load::default() };
+        full(member, loads.own(node) + kept + self.need.into(), kept)
+    }
+
+    fn full_for_standby(&self, node: &NodeId, member: &Member, active: NodeId) -> Option<Refusal> {
+        let loads = &self.placer.loads;
+        let kept = loads.kept(node, Some((active, self.need.into())));
+        full(member, loads.own(node) + kept, kept - self.need.into())
+    }
+
+    /// The board with the lowest rank among those that fit.
+    fn best<R: Ord>(
+        &self,
+        silent: &BTreeSet<NodeId>,
+        full: impl Fn(&NodeId, &Member) -> Option<Refusal>,
+        rank: impl Fn(&NodeId, &Member) -> R,
+    ) -> Result<NodeId, NoRoom> {
+        let Placer { members, table, .. } = self.placer;
+        let mut refusals = Refusals::default();
+        let candidates = members.up().filter(|(node, _)| !self.skipped.contains(node));
+        let fit = candidates.filter(|(node, member)| {
+            let has_port = self.has_fixed_port() && self.siblings.contains_key(node);
+            let unavailable = (table.is_drained(node).then_some("drained"))
                 .or(table.is_leaving(node).then_some("leaving"))
                 .or(silent.contains(node).then_some("silent"))
-                .or(full(node, member).then_some(full_as(member.record.board.class)))
-            {
-                None => true,
-                Some(why) => {
-                    *refused.entry(why).or_default() += 1;
-                    false
-                }
-            }
-        })
-        .min_by_key(|(node, _)| rank(node));
-    best.map(|(node, _)| *node).ok_or_else(|| NoRoom {
-        reasons: match refused.is_empty() {
-            true => "no other board is up".to_owned(),
-            false => refused
-                .iter()
-                .map(|(why, count)| format!("{count} {why}"))
-                .collect::<Vec<_>>()
-                .join(", "),
-        },
-    })
-}
-
-/// The needs of a service.
-#[derive(Clone, Copy)]
-struct Needs<'a> {
-    spec: &'a ServiceSpec,
-    /// Whether its memory is kept.
-    memory: bool,
-    /// The board of the active, if a standby is chosen.
-    beside: Option<&'a Board>,
-}
-
-impl<'a> Needs<'a> {
-    fn of(spec: &'a ServiceSpec, beside: Option<&'a Board>) -> Self {
-        Self { spec, memory: spec.containers().is_some_and(|all| all.memory), beside }
-    }
-
-    /// Why a board cannot run the service. `None` if it can.
-    fn unfit(self, member: &Member) -> Option<&'static str> {
-        let (spec, board) = (self.spec, &member.record.board);
-        let labelled = |wanted| member.record.labels.iter().any(|label| label == wanted);
-        if !board.runs_services() {
-            return Some("built without services");
-        }
-        if !spec.classes.is_empty() && !spec.classes.contains(&board.class) {
-            return Some("of another class");
-        }
-        if !spec.labels.iter().all(labelled) {
-            return Some("without the labels");
-        }
-        if spec.state.is_some() && !board.durable {
-            return Some("with a data folder that a reboot empties (tmpfs)");
-        }
-        self.loses_memory(board)
-    }
-
-    fn loses_memory(self, board: &Board) -> Option<&'static str> {
-        if self.memory && board.runtimes.iter().all(|(_, keeps)| *keeps != Fidelity::Memory) {
-            return Some(
-                "unable to keep memory (install CRIU 4.1 or newer, and restart the agent as root)",
-            );
-        }
-        let differs =
-            |active: &Board| active.arch != board.arch || active.page_bytes != board.page_bytes;
-        if self.memory && self.beside.is_some_and(differs) {
-            return Some("with another kind of processor or page size than the active");
-        }
-        None
+                .or(has_port
+                    .then_some("with another instance on its fixed port (use `publish` instead)"));
+            let unfit = self.requirements.unfit(member).or(unavailable.map(str::to_owned));
+            let refusal = unfit.map(Refusal::Unfit).or_else(|| full(node, member));
+            refusal.map(|refusal| refusals.add(member, refusal)).is_none()
+        });
+        let best = fit.min_by_key(|(node, member)| rank(node, member));
+        best.map(|(node, _)| *node).ok_or_else(|| refusals.explain(self.need))
     }
 }
 
-/// Why a board of this class has no room.
-fn full_as(class: Class) -> &'static str {
-    match class {
-        Class::Low => "full (class low runs 1 service)",
-        Class::Med => "full (class med runs 2 services)",
-        Class::Hi => "full (class hi runs 4 services)",
-    }
-}
-
-/// How many instances a board runs.
-fn used(node: &NodeId, table: &Table) -> usize {
-    table.rows.iter().filter(|row| row.active == *node && !row.retiring).count()
+fn full(member: &Member, load: Load, kept: Load) -> Option<Refusal> {
+    let (resource, missing) = Capacity::of(&member.record).lacks(load)?;
+    Some(Refusal::Full { resource, missing, kept_mib: kept.memory_mib })
 }
 
 fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
@@ -228,57 +421,59 @@ fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
     tie
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::bounded::{List, Text};
-    use crate::parts::call_context::samples::Surroundings;
-    use crate::service::containers::{Container, Containers};
-    use crate::service::order::samples::spec;
-    use crate::state::table::samples::row;
-
-    #[test]
-    fn a_board_that_is_built_without_services_gets_none() {
-        let mut around = Surroundings::new();
-        let active = around.member(1, |_| ());
-        around.member(2, |config| {
-            let runtime = (Text::capped(Board::NO_RUNTIME), Fidelity::DiskOnly);
-            config.board.runtimes = List::capped([runtime]);
-        });
-        let (me, row) = (around.me.id(), row("a", active, None));
-        let (members, table) = (&around.members, Table::default());
-        let standby = choose_standby(&row, &spec(), members, &table, &me, &[me].into());
-        assert!(standby.unwrap_err().reasons.contains("1 built without services"));
-    }
-
-    #[test]
-    fn memory_goes_only_to_boards_that_can_restore_it() {
-        let mut around = Surroundings::new();
-        let mut board = |number, arch: &str, page_bytes, keeps| {
-            around.member(number, |config| {
-                (config.board.arch, config.board.page_bytes) = (Text::capped(arch), page_bytes);
-                config.board.runtimes = List::capped([(Text::capped("oci"), keeps)]);
-            })
-        };
-        let pair = [1, 2].map(|number| board(number, "aarch64", 4096, Fidelity::Memory));
-        board(3, "aarch64", 4096, Fidelity::DiskOnly);
-        board(4, "aarch64", 16_384, Fidelity::Memory);
-        board(5, "x86_64", 4096, Fidelity::Memory);
-        let containers = vec![Container { name: "cache".to_owned(), ..Container::default() }];
-        let containers = Containers { containers, memory: true, ..Containers::default() };
-        let mut spec = spec();
-        spec.later.containers = Text::capped(&containers.to_json().unwrap());
-        let (members, table, master) = (&around.members, Table::default(), around.me.id());
-        let none = BTreeSet::new();
-
-        for name in ["a", "b", "c", "d", "e", "f"] {
-            let row = row(name, pair[0], None);
-            let active = choose_active(&row.instance(), &spec, members, &table, &master, &none);
-            assert!(pair.contains(&active.unwrap()), "only these two have a partner");
-            assert_eq!(choose_standby(&row, &spec, members, &table, &master, &none), Ok(pair[1]));
-            let others = choose_standby(&row, &spec, members, &table, &master, &pair.into());
-            let reasons = others.unwrap_err().reasons;
-            assert!(reasons.contains("1 unable to keep") && reasons.contains("2 with another"));
+/// Whether the present boards of `row` can keep the memory of a service, if `spec` wants that.
+///
+/// # Errors
+/// The board that cannot, and why.
+pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<(), NoRoom> {
+    let wanted =
+        Requirements::of(spec, members.get(&row.active).map(|active| &active.record.board));
+    let boards = [Some(row.active), row.standby, row.fill].into_iter().flatten();
+    for member in boards.filter_map(|node| members.get(&node)) {
+        if let Some(why) = wanted.loses_memory(&member.record.board) {
+            return Err(NoRoom {
+                reasons: format!("it is on {}, a board {why}", member.record.name),
+            });
         }
     }
+    Ok(())
 }
+
+/// The best board to run `instance`, if all instances of the table are small.
+///
+/// # Errors
+/// No board fits, and why.
+pub fn choose_active(
+    instance: &Instance,
+    spec: &ServiceSpec,
+    members: &Members,
+    table: &Table,
+    master: &NodeId,
+    silent: &BTreeSet<NodeId>,
+) -> Result<NodeId, NoRoom> {
+    let (specs, directory) = Default::default();
+    let mut placer = Placer::new((members, &specs, &directory), table, *master);
+    placer.remove(instance);
+    placer.active((instance, spec), silent, Spare::Kept)
+}
+
+/// The best board to stand by for `row`, if all instances of the table are small.
+///
+/// # Errors
+/// No board fits, and why.
+pub fn choose_standby(
+    row: &Row,
+    spec: &ServiceSpec,
+    members: &Members,
+    table: &Table,
+    master: &NodeId,
+    silent: &BTreeSet<NodeId>,
+) -> Result<NodeId, NoRoom> {
+    let (specs, directory) = Default::default();
+    let mut placer = Placer::new((members, &specs, &directory), table, *master);
+    placer.remove(&row.instance());
+    placer.standby((row, spec), silent)
+}
+
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{FLOATING_MAX, FloatingAddress};
 use super::drill::Drill;
+use super::placement::Need;
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError};
@@ -53,7 +54,7 @@ pub struct Order {
     pub action: Action,
 }
 
-/// The change that an order asks for.
+/// The change that an order asks for. In place of a service, an order may name one of its instances, such as `web.2`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Action {
     /// Run this service, or change it to this specification.
@@ -103,6 +104,20 @@ pub enum Action {
         node: NodeId,
         /// True to drain, false to end it.
         drained: bool,
+    },
+    /// Give a service so many instances.
+    Scale {
+        /// The service.
+        service: Name,
+        /// The number of instances, from 1.
+        count: u16,
+    },
+    /// Move an instance to this board, which becomes its standby first.
+    MoveTo {
+        /// The service, or one of its instances.
+        service: Name,
+        /// The board.
+        to: NodeId,
     },
 }
 
@@ -263,6 +278,15 @@ pub struct Instance {
     pub ordinal: u16,
 }
 
+impl Instance {
+    /// The instance that a name such as `web.2` means, unless a service has that name.
+    pub(crate) fn with_ordinal(name: &str) -> Option<Self> {
+        let (service, digits) = name.rsplit_once('.')?;
+        let ordinal = digits.parse::<u16>().ok().filter(|it| it.to_string() == digits)?;
+        Some(Self { service: service.try_into().ok()?, ordinal })
+    }
+}
+
 impl core::fmt::Display for Instance {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "{}", self.service)?;
@@ -321,9 +345,11 @@ pub struct ServingLater {
     pub update: Option<Update>,
     /// Whether the containers have no volume to write to, so that any board can start them.
     pub without_data: bool,
-    /// How its containers do. Wire version 4 added it, and it is written only if there is something to tell.
-    #[serde(default, skip_serializing_if = "Condition::is_fine")]
+    /// How its containers do. Wire version 4 added this field and the next one.
     pub containers: Condition,
+    /// What the instance needs of a board.
+    #[serde(default, skip_serializing_if = "Need::is_default")]
+    pub need: Need,
 }
 
 /// How the containers of a running service do.

@@ -9,6 +9,7 @@ use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
 use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
 use super::exit::Exit;
 use super::health::{Health, HealthError};
+use super::placement::{Placement, PlacementError};
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
 use crate::base::id::Digest16;
@@ -97,6 +98,9 @@ pub struct Later {
     pub drill_ms: Option<u32>,
     /// Whether the standby tries this specification, so that the one before can go on if this one fails.
     pub update_by_move: bool,
+    /// How many instances the service has, and where they run. Wire version 4 added it, and it is written only if it is given.
+    #[serde(default, skip_serializing_if = "Placement::is_empty")]
+    pub placement: Placement,
 }
 
 impl Later {
@@ -256,6 +260,9 @@ pub enum SpecError {
     /// The name of a port cannot be part of an environment variable.
     #[error("`{0}` cannot be a port's name: use letters, digits and `_`")]
     Port(String),
+    /// The instances cannot be placed as the file says.
+    #[error(transparent)]
+    Placement(#[from] PlacementError),
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -275,11 +282,12 @@ pub(crate) fn service_name<'de, D: Deserializer<'de>>(from: D) -> Result<Name, D
 }
 
 impl ServiceSpec {
-    /// The hash of the specification. Equal specifications have equal hashes.
+    /// The hash of the specification. Equal [versions](Self::is_same_version) have equal hashes.
     pub fn digest(&self) -> Digest16 {
-        let mut bytes = codec::encode(self).expect("a specification fits a frame");
+        let spec = self.without_count();
+        let mut bytes = codec::encode(&spec).expect("a specification fits a frame");
         // A version with more fields writes more zeros for the same specification.
-        while !self.later.is_empty() && bytes.last() == Some(&0) {
+        while !spec.later.is_empty() && bytes.last() == Some(&0) {
             bytes.pop();
         }
         let mut digest = [0; 16];
@@ -294,7 +302,8 @@ impl ServiceSpec {
         match &self.later {
             later if later.is_empty() => 1,
             later if *later == only_about => 2,
-            _ => 3,
+            later if later.placement.is_empty() => 3,
+            _ => crate::wire::WIRE_PLACES,
         }
     }
 
@@ -375,6 +384,7 @@ impl ServiceSpec {
             return Err(SpecError::EngineOfNothing);
         }
         self.check_published()?;
+        self.check_placement()?;
         // A container is asked in its own network, where no board answers.
         let published = if self.later.containers.is_empty() { &*self.later.publish } else { &[] };
         self.later.health.check(&self.ports, published)?;

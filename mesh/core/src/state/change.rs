@@ -42,6 +42,51 @@ pub enum ChangeOf {
         /// False if it stays.
         leaving: bool,
     },
+    /// Several rows change, all or none.
+    Rows(Vec<RowChange>),
+}
+
+/// The change of one row, with the fields of [`ChangeOf::Row`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RowChange {
+    pub(crate) instance: Instance,
+    pub(crate) made_for: Option<u64>,
+    pub(crate) row: Option<Row>,
+}
+
+impl RowChange {
+    /// Replaces or removes an existing row.
+    pub(crate) fn of(before: &Row, row: Option<Row>) -> Self {
+        Self { instance: before.instance(), made_for: Some(before.revision), row }
+    }
+
+    /// Adds a row.
+    pub(crate) fn adding(row: Row) -> Self {
+        Self { instance: row.instance(), made_for: None, row: Some(row) }
+    }
+}
+
+impl From<Vec<RowChange>> for ChangeOf {
+    fn from(changes: Vec<RowChange>) -> Self {
+        match <[RowChange; 1]>::try_from(changes) {
+            Ok([RowChange { instance, made_for, row }]) => Self::Row { instance, made_for, row },
+            Err(changes) => Self::Rows(changes),
+        }
+    }
+}
+
+impl ChangeOf {
+    /// Each row that changes: its instance, the revision that the change was made for, and the new row.
+    pub(crate) fn rows(&self) -> Vec<(&Instance, Option<u64>, Option<&Row>)> {
+        match self {
+            Self::Row { instance, made_for, row } => vec![(instance, *made_for, row.as_ref())],
+            Self::Rows(all) => {
+                all.iter().map(|it| (&it.instance, it.made_for, it.row.as_ref())).collect()
+            }
+            Self::Drain { .. } | Self::Leave { .. } => Vec::new(),
+        }
+    }
 }
 
 /// The result of a change.

@@ -18,7 +18,9 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
 use crate::service::order::{Instance, Order, Reach, Serving, SignedOrder};
+use crate::service::placement::Need;
 use crate::service::spec::Publish;
+use crate::trust::record::Name;
 use crate::wire::gossip::Fact;
 
 /// Instances whose addresses are kept.
@@ -54,6 +56,8 @@ pub struct Directory {
     /// How clients reach each instance wherever it runs, as the last believed statement says. This stays while another board
     /// takes over.
     reach: BTreeMap<Instance, Reach>,
+    /// What each instance needs, as the last believed statement says. This stays for as long as its row.
+    needs: BTreeMap<Instance, Need>,
     /// How often something changed that can lead clients to another address.
     moves: u64,
 }
@@ -249,12 +253,14 @@ impl Directory {
         };
         let is_there = |instance: &Instance| table.row(instance).is_some_and(|row| !row.retiring);
         self.reach.retain(|instance, _| is_there(instance));
+        self.needs.retain(|instance, _| table.row(instance).is_some());
         for (instance, statements) in &mut self.serving {
             let row = table.row(instance);
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
                 if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
                     self.reach.insert(instance.clone(), statement.said.later.reach.clone());
+                    self.needs.insert(instance.clone(), statement.said.later.need);
                 }
                 if !statements.knows(&statement.said, row) {
                     statements.put(statement, row);
@@ -272,6 +278,17 @@ impl Directory {
     /// How clients reach this instance wherever it runs.
     pub fn reach(&self, instance: &Instance) -> Reach {
         self.reach.get(instance).cloned().unwrap_or_default()
+    }
+
+    /// The instance that an operator means by the name of a service, or by a name such as `web.2`. Only the table tells them apart.
+    pub fn instance_named(&self, name: &Name) -> Instance {
+        let row = self.newest().and_then(|newest| newest.table.find(name));
+        row.map_or_else(|| Instance { service: name.clone(), ordinal: 0 }, Row::instance)
+    }
+
+    /// What an instance needs, if an active has told it.
+    pub(crate) fn need(&self, instance: &Instance) -> Option<Need> {
+        self.needs.get(instance).copied()
     }
 
     /// A number that rises whenever a service may be reached somewhere else.
@@ -318,6 +335,7 @@ impl Directory {
         let statements = self.serving.entry(serving.instance.clone()).or_default();
         if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
             self.reach.insert(serving.instance.clone(), serving.later.reach.clone());
+            self.needs.insert(serving.instance.clone(), serving.later.need);
         }
         statements.put(Statement { said: serving, signed }, row);
         true
@@ -373,6 +391,7 @@ mod tests {
             why: Default::default(),
             endpoints: List::new(),
             later: crate::service::order::ServingLater {
+                need: Default::default(),
                 without_data: false,
                 drill: None,
                 update: None,

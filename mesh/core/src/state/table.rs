@@ -154,6 +154,11 @@ impl Row {
         Instance { service: self.service.clone(), ordinal: self.ordinal }
     }
 
+    /// This row with that order. It is not known whether the standby has the program of another one.
+    pub(crate) fn with_order(&self, order: [u8; 32]) -> Self {
+        Self { spec: order, able: self.able.filter(|_| order == self.spec), ..self.clone() }
+    }
+
     /// Whether this is the first epoch of the instance.
     pub fn is_first(&self) -> bool {
         self.previous == Epoch::default() && self.base == CheckpointId::default()
@@ -223,6 +228,18 @@ impl Table {
     /// The row of an instance.
     pub fn row(&self, instance: &Instance) -> Option<&Row> {
         self.place_of(instance).ok().map(|at| &self.rows[at])
+    }
+
+    /// The rows of a service, by ordinal.
+    pub(crate) fn rows_of(&self, service: &str) -> &[Row] {
+        let first = self.rows.partition_point(|row| *row.service < *service);
+        let count = self.rows[first..].partition_point(|row| *row.service == *service);
+        &self.rows[first..first + count]
+    }
+
+    /// The row that an operator means: the first one of a service, or an instance such as `web.2`.
+    pub(crate) fn find(&self, name: &str) -> Option<&Row> {
+        self.rows_of(name).first().or_else(|| self.row(&Instance::with_ordinal(name)?))
     }
 
     /// Whether the nodes for which `agrees` holds are a majority of the voters and, while the voters change,

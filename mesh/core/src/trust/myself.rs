@@ -134,6 +134,12 @@ impl Myself {
         true
     }
 
+    /// Sets the memory that other programs use. Announce the record with a new incarnation then.
+    pub(crate) fn set_other_memory(&mut self, mib: u32) {
+        self.record.set_other_memory(mib);
+        self.signed = seal(&self.config, &self.record);
+    }
+
     /// The first message on a connection. `answer`: the peer has connected again and said hello again.
     pub fn hello(&self, answer: bool) -> Hello {
         Hello {
@@ -187,7 +193,7 @@ impl Myself {
 }
 
 fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
-    // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. Extensions, which
-    // could add as much, are empty in this version.
-    Signed::seal(record, &config.keypair).expect("a record without extensions is below the limit")
+    // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. The extensions of this
+    // version add a few bytes.
+    Signed::seal(record, &config.keypair).expect("a record is below the limit")
 }

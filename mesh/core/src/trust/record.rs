@@ -45,8 +45,24 @@ pub struct NodeRecord {
     pub link_cost: u16,
     /// Pairs of `key=value`. An operator can place services by them.
     pub labels: List<(Name, Name), LABELS_MAX>,
-    /// Fields of later versions. This version passes them on without reading them.
+    /// Fields that came later. A board passes on those that it does not know.
     pub extensions: List<(u16, Blob<EXTENSION_BYTES_MAX>), EXTENSIONS_MAX>,
+}
+
+/// The extension with the memory that programs other than Hedgerow and its services use: MiB as u32, little endian.
+const OTHER_MEMORY: u16 = 1;
+
+impl NodeRecord {
+    /// The memory that other programs use on the board, MiB. 0 if the board does not say.
+    pub fn other_memory_mib(&self) -> u32 {
+        let given = self.extensions.iter().find(|(kind, _)| *kind == OTHER_MEMORY);
+        given.and_then(|(_, bytes)| bytes.first_chunk().copied()).map_or(0, u32::from_le_bytes)
+    }
+
+    pub(super) fn set_other_memory(&mut self, mib: u32) {
+        let given = Blob::try_from(mib.to_le_bytes().to_vec()).ok();
+        self.extensions = List::capped(given.map(|bytes| (OTHER_MEMORY, bytes)));
+    }
 }
 
 /// Hardware and software of a board, measured once per boot.
@@ -142,7 +158,7 @@ impl Class {
         by_memory.min(by_cores)
     }
 
-    /// How many instances such a board runs: 1, 2 or 4.
+    /// How many heavy instances such a board runs: 1, 2 or 4.
     pub fn index(self) -> u16 {
         match self {
             Self::Low => 1,

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::bounded::Text;
+use crate::base::bounded::{List, Text};
 use crate::base::id::{Digest16, Epoch, Incarnation, NodeId};
+use crate::policy::rebalance::{MOVES_MAX, Move};
 use crate::service::drill::Drill;
 use crate::service::order::{Instance, SignedOrder};
 use crate::state::specs::SpecHash;
-use crate::state::table::CheckpointId;
+use crate::state::table::{CheckpointId, Voters};
 use crate::trust::secrets::SecretsKey;
 
 /// An operator's order, for the master.
@@ -95,6 +96,34 @@ pub struct Pass {
     pub epoch: Epoch,
 }
 
+/// The master asks an active to hand an instance over to its standby, because a rule of placement is broken.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Shift {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch that the move ends.
+    pub epoch: Epoch,
+    /// The standby.
+    pub to: NodeId,
+}
+
+/// Asks the master which moves would spread the services better.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AskMoves {
+    /// Sent back in the answer.
+    pub question: u64,
+}
+
+/// The answer to [`AskMoves`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Moves {
+    pub(crate) question: u64,
+    /// In the order in which they are to be made.
+    pub(crate) moves: List<Move, MOVES_MAX>,
+}
+
 /// The active asks a grantor (its standby or the master) for a new lease.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Renew {
@@ -141,6 +170,36 @@ pub struct Grant {
     pub confirmed: u64,
 }
 
+/// The active asks a voter to extend its lease, because neither its standby nor a master grants one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WantSupport {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch under which it runs.
+    pub epoch: Epoch,
+    /// When it was sent, in nanoseconds on the active's clock. The voter only sends it back.
+    pub sent: u64,
+    /// The length of the lease that the active asks for, milliseconds.
+    pub lease_ms: u32,
+}
+
+/// A voter promises to write no table that takes the instance from its active. A majority of these makes a lease.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Support {
+    /// The instance.
+    pub instance: Instance,
+    /// The epoch for which the promise counts.
+    pub epoch: Epoch,
+    /// `sent` of the request.
+    pub sent: u64,
+    /// The length of the promise, counted from `sent` on the active's clock, milliseconds.
+    pub lease_ms: u32,
+    /// The voters of the sender's table. Only promises among the same voters add up.
+    pub voters: Voters,
+}
+
 /// Boards of wire version 1 refuse more bytes than they expect.
 fn is_zero(time: &u64) -> bool {
     *time == 0
@@ -184,7 +243,7 @@ pub enum Claimed {
     /// The active says that the board that is being filled does not answer.
     AbortFill,
     /// The active says that the filled board holds at least what the standby holds. The active no longer
-    /// counts on the standby.
+    /// counts on the standby. Without a filled board, the instance wants no standby.
     Filled,
     /// The active says that the standby holds a complete state of this epoch.
     Ready,

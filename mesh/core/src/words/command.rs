@@ -138,6 +138,29 @@ impl Explain for CommandError {
                 "no board has room for the service: {reasons}. Add a board, stop another service, \
                  or {ask_for_less}"
             ),
+            Self::NoRoomThere(name, board, reasons) => write!(
+                f,
+                "`{name}` stays as it is, because its board {board} is {}. `{hedgerow} failover NAME --to BOARD` \
+                 moves a service that runs to another board; or {ask_for_less}",
+                reasons.trim_start_matches("1 ")
+            ),
+            Self::NotMovedThere(name, board, why) => {
+                write!(f, "`{name}` has not moved to {board}: {why}")
+            }
+            Self::NoStandbyWanted(name) => write!(
+                f,
+                "`{name}` has `spare = 0`, and so no standby. Name a board: `{hedgerow} failover {name} --to BOARD`"
+            ),
+            Self::NameClash(name) => write!(
+                f,
+                "`{name}` would be the name of a service, and of an instance of another service: give one of the two \
+                 services another name"
+            ),
+            Self::FirstInstance(name) => write!(
+                f,
+                "the first instance of `{name}` goes only with the whole service ({remove}{name}`); `{hedgerow} scale \
+                 {name} COUNT` removes the last ones"
+            ),
             Self::Told(_, text) => f.write_str(text),
             Self::NoService(name) => {
                 write!(f, "no service has the name `{name}`; {ps} lists the services")
@@ -151,7 +174,7 @@ impl Explain for CommandError {
             }
             Self::UpdateFirst(name, boards) => write!(
                 f,
-                "the {file} of `{name}` has a key that older boards cannot read (`about`): update \
+                "`{name}` uses a key or an order that older boards cannot read: update \
                  Hedgerow on {} first. If a board is gone for good, revoke it: `{hedgerow} ticket \
                  revoke`",
                 boards.join(", ")

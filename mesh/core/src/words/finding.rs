@@ -20,6 +20,8 @@ impl Explain for Finding {
                 write!(f, "ordered by the operator {key}, who has the ticket {ticket}")
             }
             Self::Standby(standby, finding) => write!(f, "{standby} {finding}"),
+            Self::BoardUse(used) => write!(f, "{used}"),
+            Self::InstanceUse(used) => write!(f, "{used}"),
             Self::CopyAge(ms) => {
                 write!(f, "the newest state that another board confirmed is {ms} ms old")
             }

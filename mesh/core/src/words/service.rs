@@ -28,6 +28,10 @@ impl Explain for ServiceReason {
                 "its board reaches no master; it has no data, so a master may have started it on \
                  another board: {status}"
             ),
+            Self::AwaitsVersion => f.write_str(
+                "it runs an earlier version, and gets the new one when all instances that have the new one serve",
+            ),
+            Self::FinishesClients => f.write_str("it gets no new clients, and stops when its clients are done"),
             Self::Stopping => f.write_str("its board has the order to stop it"),
             Self::Stopped { only_on } => {
                 write!(f, "stopped by an operator; {start_again} to start it")?;

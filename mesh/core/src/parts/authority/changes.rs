@@ -22,16 +22,13 @@ pub const CHANGES_MAX: usize = 1024;
 pub(super) type Moving = (Instance, bool);
 
 impl ChangeOf {
-    /// Which row it changes, and whether the right to run the instance changes.
-    fn moves(&self, table: &Table) -> Option<Moving> {
+    /// Which rows it changes, and whether the right to run each instance changes.
+    fn moves(&self, table: &Table) -> Vec<Moving> {
         let holder = |row: &Row| (row.active, row.epoch, row.retiring);
-        match self {
-            Self::Row { instance, row, .. } => {
-                let moves = table.row(instance).map(holder) != row.as_ref().map(holder);
-                Some((instance.clone(), moves))
-            }
-            Self::Drain { .. } | Self::Leave { .. } => None,
-        }
+        let moving = |(instance, _, row): (&Instance, _, Option<&Row>)| {
+            (instance.clone(), table.row(instance).map(holder) != row.map(holder))
+        };
+        self.rows().into_iter().map(moving).collect()
     }
 }
 
@@ -55,8 +52,16 @@ impl Authority {
     /// Rows that are about to change, and whether the right to run the instance changes. If so, the master
     /// grants no lease for the row until the change is decided (rule `batched-changes`).
     pub(crate) fn changing(&self) -> impl Iterator<Item = Moving> + '_ {
-        let waiting = self.waiting.iter().filter_map(|change| change.what.moves(&self.table));
-        self.in_flight.iter().filter_map(|(_, moving)| moving.clone()).chain(waiting)
+        let waiting = self.waiting.iter().flat_map(|change| change.what.moves(&self.table));
+        self.in_flight.iter().flat_map(|(_, moving)| moving.clone()).chain(waiting)
+    }
+
+    /// The rows that are about to change, as they will be.
+    pub(crate) fn pending(&self) -> Vec<Row> {
+        let in_flight = self.in_flight.iter().flat_map(|(_, moving)| moving);
+        let in_flight = in_flight.filter_map(|(instance, _)| self.table.row(instance));
+        let waiting = self.waiting.iter().flat_map(|change| change.what.rows());
+        in_flight.chain(waiting.filter_map(|(.., row)| row)).cloned().collect()
     }
 
     /// Puts all waiting changes into one new version, if no other version is being chosen.
@@ -70,7 +75,13 @@ impl Authority {
         table.orders.retain(|(_, expires)| *expires > unix);
         for change in core::mem::take(&mut self.waiting) {
             let moving = change.what.moves(&table);
-            match apply(&mut table, &change, unix) {
+            // This board may have supported an active before it became master (rule `voters-extend-lease`).
+            let is_promised = change.what.rows().into_iter().any(|(instance, _, next)| {
+                self.table.row(instance).is_some_and(|row| self.must_keep(row, next, ctx.now))
+            });
+            let applied =
+                if is_promised { Err(Verdict::Conflict) } else { apply(&mut table, &change, unix) };
+            match applied {
                 Ok(()) => self.in_flight.push((change.id, moving)),
                 Err(verdict) => self.verdicts.push((change.id, verdict)),
             }
@@ -105,9 +116,7 @@ fn apply(table: &mut Table, change: &Change, unix: u64) -> Result<(), Verdict> {
         return Err(Verdict::Full);
     }
     match &change.what {
-        ChangeOf::Row { instance, made_for, row } => {
-            change_row(table, instance, *made_for, row.clone())?;
-        }
+        ChangeOf::Row { .. } | ChangeOf::Rows(_) => change_rows(table, &change.what)?,
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
@@ -117,27 +126,27 @@ fn apply(table: &mut Table, change: &Change, unix: u64) -> Result<(), Verdict> {
     Ok(())
 }
 
-fn change_row(
-    table: &mut Table,
-    instance: &Instance,
-    made_for: Option<u64>,
-    row: Option<Row>,
-) -> Result<(), Verdict> {
-    let place = table.place_of(instance);
-    let revision = place.ok().map(|at| table.rows[at].revision);
-    if revision != made_for || (place.is_err() && row.is_none()) {
-        return Err(Verdict::Conflict);
+fn change_rows(table: &mut Table, change: &ChangeOf) -> Result<(), Verdict> {
+    let rows = change.rows();
+    for (instance, made_for, row) in &rows {
+        let revision = table.row(instance).map(|known| known.revision);
+        if revision != *made_for || (revision.is_none() && row.is_none()) {
+            return Err(Verdict::Conflict);
+        }
     }
-    if place.is_err() && table.rows.len() >= ROWS_MAX {
+    let added = rows.iter().filter(|(_, made_for, _)| made_for.is_none()).count();
+    if table.rows.len() + added > ROWS_MAX {
         return Err(Verdict::Full);
     }
-    match (place, row) {
-        (Ok(at), Some(row)) => {
-            table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
+    for (instance, _, row) in rows {
+        match (table.place_of(instance), row.cloned()) {
+            (Ok(at), Some(row)) => {
+                table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
+            }
+            (Ok(at), None) => drop(table.rows.remove(at)),
+            (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
+            (Err(_), None) => {}
         }
-        (Ok(at), None) => drop(table.rows.remove(at)),
-        (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
-        (Err(_), None) => {}
     }
     Ok(())
 }

@@ -36,7 +36,8 @@ impl Authority {
             return;
         }
         // New voters have promised earlier masters nothing, and could elect a master that inherits nothing.
-        if self.forget_departed(ctx) || self.inherits(ctx.now) {
+        // They know nothing of this board's support either.
+        if self.forget_departed(ctx) || self.inherits(ctx.now) || self.supports_any(ctx.now) {
             return;
         }
         let wanted = self.wanted_voters(ctx);

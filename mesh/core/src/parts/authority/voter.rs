@@ -108,13 +108,14 @@ impl Authority {
             Role::Follower => {}
         }
         self.master = Some(from);
+        self.master_due = ctx.now + lease / 4;
         self.promise.extend(ctx.now, lease);
         self.schedule(ctx, self.promise.until());
         self.keep_links(ctx);
         if let Some(table) = app.table {
             self.offered = Some((app.term, table));
-            self.take_offered(ctx);
         }
+        self.take_offered(ctx);
         if self.table.version >= app.committed {
             self.committed = self.committed.max(app.committed);
         }
@@ -199,6 +200,11 @@ impl Authority {
         if ctx.specs.missing(&table).next().is_some() {
             self.offered = Some((term, table));
             return self.want_specs(ctx);
+        }
+        if self.must_keep_back(ctx, &table) {
+            // The next heartbeat tries again (rule `voters-extend-lease`).
+            self.offered = Some((term, table));
+            return;
         }
         self.table = *table;
         self.persist_table(ctx);

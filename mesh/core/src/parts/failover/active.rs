@@ -182,9 +182,11 @@ impl Failover {
         if thaws {
             self.notices.push(Notice::Close(instance.clone(), false));
         }
-        if stops {
+        if stops && moved {
             assignment.run = Run::Stopping;
-            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: moved });
+            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: true });
+        } else if stops {
+            self.ask_to_end(ctx, &instance);
         } else if thaws {
             ctx.out.push(Effect::Thaw { instance: instance.clone() });
         } else {
@@ -371,6 +373,7 @@ impl Failover {
             | Report::Missing { epoch, .. }
             | Report::Address { epoch, .. }
             | Report::Keeps { epoch, .. }
+            | Report::Memory { epoch, .. }
             | Report::Containers { epoch, .. }
                 if self.is_of_another_epoch(instance, epoch) => {}
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
@@ -397,6 +400,7 @@ impl Failover {
             }
             Report::Keeps { has_data, .. } => self.on_data(ctx, instance, has_data),
             Report::Containers { condition, .. } => self.on_containers(ctx, instance, condition),
+            Report::Memory { bytes, .. } => self.on_memory(ctx, instance, bytes),
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
             // The `copies` part answers commits.
             Report::Commit { .. } => {}
@@ -481,6 +485,7 @@ impl Failover {
         let why = exit.to_string();
         assignment.address_fault.clear();
         assignment.captures_fail = false;
+        assignment.finishes_clients = false;
         assignment.containers = Default::default();
         assignment.failures += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
@@ -517,12 +522,42 @@ impl Failover {
 
     /// Gives each instance that runs here its stop signal.
     pub(crate) fn stop_all(&mut self, ctx: &mut CallContext<'_>) {
+        let mut running = Vec::new();
         for (instance, it) in &mut self.assignments {
             if matches!(it.run, Run::Starting | Run::Running) {
-                (it.run, it.learnt) = (Run::Stopping, ctx.now);
-                ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+                it.learnt = ctx.now;
+                running.push(instance.clone());
             }
         }
+        running.iter().for_each(|instance| self.ask_to_end(ctx, instance));
+    }
+
+    /// Asks an instance to end. If another instance of its service serves, new clients go there, and this one first finishes its
+    /// own (rule `clients-finish-first`).
+    pub(super) fn ask_to_end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&instance.service));
+        let takes_clients = |row: &Row| {
+            let serving = ctx.directory.serving(&row.instance());
+            let serves = serving.is_some_and(|it| it.runs && !it.endpoints.is_empty());
+            row.ordinal != instance.ordinal
+                && !row.retiring
+                && ctx.members.is_up(&row.active)
+                && serves
+        };
+        let has_clients = assignment.run == Run::Running && assignment.serves;
+        let finishes = has_clients && rows.into_iter().flatten().any(takes_clients);
+        assignment.run = Run::Stopping;
+        if finishes {
+            assignment.finishes_clients = true;
+            self.announce_serving(ctx, instance, &List::new());
+        }
+        ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+    }
+
+    /// Whether an instance that is asked to end gets time for its clients first.
+    pub(crate) fn finishes_clients(&self, instance: &Instance) -> bool {
+        self.assignments.get(instance).is_some_and(|it| it.finishes_clients)
     }
 
     /// Whether an instance has its stop signal, and may still save its data.

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::handover::Handover;
+use super::peak::Peak;
 use super::renewal::Lease;
 use super::trial::Trial;
 use crate::base::id::{Epoch, NodeId};
@@ -13,6 +14,7 @@ use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::{Condition, Instance};
+use crate::service::placement::CLIENTS_TIME_MAX;
 use crate::service::spec::Restart;
 use crate::state::holdings::Holdings;
 use crate::state::noted::Noted;
@@ -31,6 +33,8 @@ const GIVEN_BACK_AFTER: Duration = Duration::from_secs(60);
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// A drained board keeps a service for so long if its standby has given it back unstarted.
 const KEPT_FOR: Duration = Duration::from_secs(600);
+/// An instance with `spare = 0` keeps a standby for so long: the master may have named that board for a move.
+const SHED_AFTER: Duration = Duration::from_secs(30);
 
 /// An instance that this board is to run.
 #[derive(Debug)]
@@ -47,6 +51,10 @@ pub struct Assignment {
     pub(super) containers: Condition,
     /// The further time that the running instance gets to end by itself.
     pub(super) stop_grace: Duration,
+    /// Whether the instance finishes its clients before it gets its stop signal.
+    pub(super) finishes_clients: bool,
+    /// The measured memory of the instance.
+    pub(super) peak: Option<Peak>,
     /// How often the instance was started in this epoch.
     pub starts: u64,
     /// The epoch under which the instance was started or found last. Reports about other epochs are late.
@@ -142,6 +150,8 @@ impl Assignment {
             address_fault: String::new(),
             containers: Condition::default(),
             stop_grace: Duration::ZERO,
+            finishes_clients: false,
+            peak: None,
             starts: 0,
             run_epoch: Epoch::default(),
             started_by: SpecHash::default(),
@@ -185,6 +195,16 @@ impl Assignment {
     /// Whether the former standby does not count any more, while the row still names it.
     pub fn is_switching(&self) -> bool {
         self.switching == Some(self.row.revision)
+    }
+
+    /// Whether the row names a standby that the service does not want, and that no move needs.
+    pub(super) fn sheds_standby(&self, ctx: &CallContext<'_>) -> bool {
+        let row = &self.row;
+        let is_settled =
+            |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
+        ctx.now.since(self.learnt) >= SHED_AFTER
+            && row.standby.is_some_and(is_settled)
+            && !ctx.wants_standby(row)
     }
 
     /// Whether the instance may run for longer by the grants of a former standby than by those of the master.
@@ -290,7 +310,8 @@ impl Assignment {
 
     /// The longest time from the stop signal to the end of the instance.
     pub(super) fn stop_time_max(&self) -> Duration {
-        STOP_MAX + self.stop_grace
+        let clients = if self.finishes_clients { CLIENTS_TIME_MAX } else { Duration::ZERO };
+        clients + STOP_MAX + self.stop_grace
     }
 
     pub(super) fn due(&self) -> Time {

@@ -17,8 +17,6 @@ use crate::wire::failover::{Claim, Claimed};
 
 /// How often a master looks for rows without a standby. It also looks whenever the table changes.
 const APPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// A board must be up for so long before a standby moves to it without need.
-const STEADY_AFTER: Duration = Duration::from_secs(30);
 /// The number of a change that no order asked for: no operator waits for the result.
 const NOBODY: u64 = 0;
 
@@ -78,6 +76,9 @@ impl Failover {
                 Some(Row { fill: None, ..row.clone() })
             }
             Claimed::Filled if row.fill.is_some() => Some(self.judge_filled(ctx, &row)),
+            Claimed::Filled if !ctx.wants_standby(&row) => {
+                Some(Row { standby: None, ready: false, able: None, ..row.clone() })
+            }
             Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
             // The standby may take over with its newest complete state, ready or not (rule
             // `lost-state-is-told`).
@@ -237,7 +238,7 @@ impl Failover {
         })
     }
 
-    /// As master: finds a standby for every row without one, and better standbys for others.
+    /// As master: makes the changes for which no board asks.
     pub(super) fn appoint(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         if ctx.now < self.appoint_at {
             return;
@@ -254,60 +255,13 @@ impl Failover {
         let Some(newest) = ctx.directory.newest() else { return };
         let over = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
         let over: Vec<Row> = newest.table.rows.iter().filter(over).cloned().collect();
-        let lacking: Vec<Row> = newest
-            .table
-            .rows
-            .iter()
-            .filter(|row| row.standby.is_none() && !row.retiring)
-            .filter(|row| !snapshot.changing.contains_key(&row.instance()))
-            .cloned()
-            .collect();
         for row in over.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
         }
         self.find_better_standbys(ctx, snapshot);
-        for row in lacking {
-            if let Some(standby) = self.choose(ctx, snapshot, &row) {
-                let stateless = ctx.specs.get(&row.spec).is_some_and(|s| s.state.is_none());
-                let changed = Row { standby: Some(standby), ready: stateless, ..row.clone() };
-                self.change(&row, Some(changed));
-            }
-        }
-    }
-
-    /// As master: replaces standbys that are badly placed. One kind is this board itself: a former active is
-    /// the standby after a handover, and a standby may become master. The other kind is a board that cannot
-    /// start the instance.
-    fn find_better_standbys(&mut self, ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot) {
-        let me = ctx.me.id();
-        let Some(newest) = ctx.directory.newest() else { return };
-        let badly_placed = |row: &&Row| {
-            // If the active is about to hand over, the handover comes first.
-            let here = row.standby == Some(me)
-                && row.ready
-                && !newest.table.is_draining_or_leaving(&row.active);
-            let free = row.fill.is_none() && !row.retiring && !row.lost;
-            let unable = row.able == Some(false);
-            free && (here || unable) && !snapshot.changing.contains_key(&row.instance())
-        };
-        let badly_placed: Vec<Row> =
-            newest.table.rows.iter().filter(badly_placed).cloned().collect();
-        for row in badly_placed {
-            // A board that has just come back may go again. It is not worth moving a standby there only to
-            // keep it off the master's board.
-            let steady = |node: &NodeId| {
-                let member = ctx.members.get(node);
-                member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
-            };
-            let fill = self.choose_untried(ctx, snapshot, &row, |node| {
-                row.able == Some(false) || steady(node)
-            });
-            if let Some(node) = fill {
-                self.fills
-                    .insert(row.instance(), FillingBoard { node, optional: true, able: None });
-                self.change(&row, Some(Row { fill, ..row.clone() }));
-            }
-        }
+        self.find_first_standbys(ctx, snapshot);
+        self.roll(ctx, snapshot);
+        self.repair(ctx, snapshot);
     }
 
     /// A standby, or a board that is being filled, says whether it could start the instance.

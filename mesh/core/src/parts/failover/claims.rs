@@ -6,6 +6,7 @@
 use core::time::Duration;
 
 use super::active::{Assignment, Run};
+use super::renewal::next_beat;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
@@ -42,7 +43,7 @@ impl Failover {
         if ctx.now < assignment.claim_at {
             return;
         }
-        assignment.claim_at = ctx.now + heartbeat;
+        assignment.claim_at = next_beat(ctx.now, heartbeat);
         let row = assignment.row.clone();
         let rested = ctx.now >= assignment.hand_over_after;
         // A drained standby would hand the instance back at once, and so on for ever.
@@ -167,6 +168,7 @@ impl Failover {
 
     /// Switches to the board that was filled, if it holds everything that the standby holds and the lease
     /// also rests on the master. From then on the former standby does not count (rule `standby-replacement`).
+    /// An instance that wants no standby switches to none.
     fn switch_if_filled(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -177,7 +179,8 @@ impl Failover {
         let heartbeat = self.preset.heartbeat;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let row = &assignment.row;
-        let (Some(fill), Some(standby)) = (row.fill, row.standby) else { return };
+        let sheds = assignment.sheds_standby(ctx);
+        let Some(standby) = row.standby.filter(|_| row.fill.is_some() || sheds) else { return };
         let idle = assignment.handover.is_none() && assignment.should_run();
         if !idle
             || assignment.switching == Some(row.revision)
@@ -187,7 +190,8 @@ impl Failover {
         }
         let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
         let of_now = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
-        let filled = ctx.holdings.confirmed(instance, &fill).filter(of_now);
+        let filled =
+            row.fill.and_then(|fill| ctx.holdings.confirmed(instance, &fill)).filter(of_now);
         let held = ctx.holdings.confirmed(instance, &standby).filter(of_now);
         // A restarted active does not know what the standby had confirmed. It was at most what this board
         // held then (rule `filled-holds-as-much`).
@@ -196,7 +200,7 @@ impl Failover {
         let carried =
             by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
         let blank = assignment.is_blank();
-        if (filled.is_some() && filled >= held || stateless || blank) && carried {
+        if (filled.is_some() && filled >= held || stateless || blank || sheds) && carried {
             let revision = row.revision;
             assignment.switch_kept_for = Some(revision);
             self.tell_copies(instance);

@@ -144,8 +144,8 @@ impl Failover {
         let spec = ctx.specs.get(&assignment.row.spec);
         let must_stop = assignment.has_shim() && spec.is_none_or(|spec| !spec.moves_frozen());
         let pace = if must_stop { wanted } else { Pace::Fast };
-        let (stage, lasts) = match pace {
-            Pace::Fast => (assignment.first_copy_stage(ctx)?, self.preset.lease * 2),
+        let stage = match pace {
+            Pace::Fast => assignment.first_copy_stage(ctx)?,
             // Nothing stops for a standby that would not take the last copy (rule `stop-before-last-copy`).
             Pace::Graceful if !assignment.is_taking_copies(ctx, to, self.preset.heartbeat * 4) => {
                 return Err("its standby does not answer, or cannot store its state");
@@ -153,12 +153,18 @@ impl Failover {
             Pace::Graceful if assignment.captures_fail => {
                 return Err("its state cannot be captured");
             }
-            Pace::Graceful => (Stage::Stopping, assignment.stop_time_max()),
+            Pace::Graceful => Stage::Stopping,
         };
-        assignment.handover = Some(Handover { to, stage, until: ctx.now + lasts, pace });
         if stage == Stage::Stopping && assignment.run == Run::Running {
-            assignment.run = Run::Stopping;
-            ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
+            self.ask_to_end(ctx, instance);
+        }
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            let lasts = if stage == Stage::Stopping {
+                assignment.stop_time_max()
+            } else {
+                self.preset.lease * 2
+            };
+            assignment.handover = Some(Handover { to, stage, until: ctx.now + lasts, pace });
         }
         self.enter_stage(instance, stage);
         self.hand_over(ctx, instance);

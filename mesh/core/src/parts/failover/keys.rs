@@ -1,7 +1,7 @@
 //! The keys for [secrets](crate::trust::secrets) go to the boards that the table names for a service, and to no others (rule
 //! `orders-for-their-boards`).
 //!
-//! A board asks the other boards of its row, and the board on which the order was given. So that board may be off once one
+//! A board asks the other boards of its row, those of other instances, and the board on which the order was given. So that board may be off once one
 //! board of the service has the key, and a board that joins later can still become the standby.
 
 use core::time::Duration;
@@ -23,6 +23,8 @@ use crate::wire::failover::{Key, WantKey};
 pub(super) const KEY_PATIENCE: Duration = Duration::from_secs(5);
 /// The link to the ordering board outlasts the longest pause between two tries.
 const LINKED_FOR: Duration = Duration::from_secs(30);
+/// So many other instances of the service are asked, too.
+const SIBLINGS_ASKED_MAX: usize = 3;
 
 /// The keys of this board, for rows of the table only.
 #[derive(Debug, Default)]
@@ -45,7 +47,16 @@ impl Keys {
             return false;
         }
         ctx.links.want_until(origin, ctx.now + LINKED_FOR, ctx.now);
-        for board in [origin, row.active].into_iter().chain(row.standby) {
+        let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&row.service));
+        let siblings = rows
+            .into_iter()
+            .flatten()
+            .filter(|it| it.spec == row.spec && it.ordinal != row.ordinal);
+        let siblings: Vec<NodeId> = siblings.map(|it| it.active).take(SIBLINGS_ASKED_MAX).collect();
+        siblings
+            .iter()
+            .for_each(|board| ctx.links.want_until(*board, ctx.now + LINKED_FOR, ctx.now));
+        for board in [origin, row.active].into_iter().chain(row.standby).chain(siblings) {
             ctx.send(board, want.clone());
         }
         let asked = self.wanted.get(&want.instance).filter(|(wanted, _)| *wanted == id);
@@ -72,9 +83,11 @@ impl Keys {
         false
     }
 
-    /// The keys that this board has for an instance.
+    /// The keys that this board has for the service of an instance.
     fn of(&self, instance: &Instance) -> impl Iterator<Item = &SecretsKey> {
-        self.known.get(instance).into_iter().flatten().chain(self.next.get(instance))
+        let with = |ordinal| Instance { ordinal, ..instance.clone() };
+        let known = self.known.range(with(0)..=with(u16::MAX)).flat_map(|(_, keys)| keys);
+        known.chain(self.next.range(with(0)..=with(u16::MAX)).map(|(_, key)| key))
     }
 
     /// Forgets the keys of services that were removed.

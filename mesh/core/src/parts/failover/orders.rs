@@ -3,324 +3,41 @@
 //! Any board accepts an order and passes it to the master. The master checks the order, stores it durably,
 //! and asks the authority for the change.
 
-use core::time::Duration;
-use std::collections::BTreeMap;
+mod queue;
 
-use super::order_decisions::{
-    decide_drain, decide_row, decide_run, is_passed, service_of, who_carries_out,
-};
+use core::time::Duration;
+
+pub use self::queue::ORDER_TIME_MAX;
+use self::queue::{Answer, ORDER_PATIENCE, OnItsWay, Open, Stage};
+pub(super) use self::queue::{Asker, Done, OrderQueue, PASSED_PATIENCE, Passed, Progress};
+use super::order_decisions::{decide_drain, decide_rows, is_passed, who_carries_out};
 use super::preparation::who_prepares;
-use super::search::Search;
+use super::run_decisions::{Basis, decide_run, decide_scale};
 use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover, Notice};
 use crate::base::bounded::Text;
-use crate::base::id::{Epoch, NodeId, OpId};
-use crate::base::machine::Time;
+use crate::base::id::{NodeId, OpId};
 use crate::interface::io::{Effect, Reply};
 use crate::interface::journal::Record;
 use crate::interface::reason::{CommandError, Conflict, Unanswered};
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::Purpose;
-use crate::service::order::{Action, Instance, Order, OrderError, SignedOrder};
+use crate::service::order::{Action, Order, OrderError, SignedOrder};
 use crate::state::change::{Change, Verdict};
-use crate::state::noted::{Noted, noted};
+use crate::state::noted::noted;
 /// Release 0.1.0 has this limit here.
 #[doc(hidden)]
 pub use crate::state::specs::ORDERS_OPEN_MAX;
 use crate::state::specs::SpecHash;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
-use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
+use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
 
-/// How long an order may take. After that its result is reported as unknown.
-const ORDER_PATIENCE: Duration = Duration::from_secs(8);
-/// The same for an order that another board carries out. Both times begin again when that board says that it works on it.
-pub(super) const PASSED_PATIENCE: Duration = Duration::from_secs(6);
-/// No order stays open for longer, whatever another board says. A large image may need that long.
-pub const ORDER_TIME_MAX: Duration = Duration::from_secs(3600);
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
 /// The time between two questions to a board that gets ready for a new version.
 const PREPARE_AGAIN: Duration = Duration::from_secs(1);
-
-/// Orders that are not answered yet.
-#[derive(Default, Debug)]
-pub(super) struct OrderQueue {
-    next: u64,
-    retry_at: Time,
-    open: BTreeMap<u64, Open>,
-}
-
-#[derive(Debug)]
-struct Open {
-    asked_by: Asker,
-    since: Time,
-    until: Time,
-    /// When the order may be sent to a master again.
-    not_before: Time,
-    stage: Stage,
-    /// The search for a board that can start the service.
-    search: Search,
-    /// The board that is ready for the new version.
-    prepared_on: Option<NodeId>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Asker {
-    /// A command on this board.
-    Here(OpId),
-    /// Another board, and its number for the order.
-    Board(NodeId, u64),
-}
-
-#[derive(Debug)]
-enum Stage {
-    /// No master is known or can be reached yet.
-    Waiting(Box<SignedOrder>),
-    /// This master has the order and decides.
-    WithMaster(NodeId, Box<SignedOrder>),
-    /// This board writes the order to its journal.
-    Storing(Box<Order>, SpecHash),
-    /// The authority decides.
-    Deciding(Box<Order>, SpecHash),
-    /// The order is decided again soon, because the row has changed or a board for the start was not found
-    /// yet.
-    DecideAgain(Box<Order>, SpecHash),
-    /// Another board carries it out.
-    WithBoard(OnItsWay),
-    /// This board gets ready for the new version. Then the order is decided again.
-    Preparing(NodeId, Box<Order>, SpecHash),
-}
-
-impl Stage {
-    /// Another board that sent the order waits as long as [`ORDER_PATIENCE`], and must have the answer by then.
-    fn patience(&self) -> Duration {
-        let is_passed = matches!(self, Self::WithBoard(_) | Self::Preparing(..));
-        if is_passed { PASSED_PATIENCE } else { ORDER_PATIENCE }
-    }
-
-    /// The order, if it waits until another board is ready for a new version, or has stopped the old one.
-    fn new_version(&self) -> Option<&Action> {
-        let order = match self {
-            Self::Preparing(_, order, _) => order,
-            Self::WithBoard(way) => &way.order,
-            _ => return None,
-        };
-        Some(&order.action).filter(|action| matches!(action, Action::Run(_)))
-    }
-
-    /// The other board that has the order.
-    fn with(&self) -> Option<NodeId> {
-        match self {
-            Self::WithMaster(board, _) | Self::Preparing(board, ..) => Some(*board),
-            Self::WithBoard(way) => Some(way.passed.by),
-            Self::Waiting(_) | Self::Storing(..) | Self::Deciding(..) | Self::DecideAgain(..) => {
-                None
-            }
-        }
-    }
-}
-
-/// An order that another board carries out, and how to see in the table that it is done.
-#[derive(Clone, Debug)]
-pub(super) struct Passed {
-    pub(super) instance: Instance,
-    /// The epoch that the order ends.
-    pub(super) epoch: Epoch,
-    pub(super) by: NodeId,
-    pub(super) done: Done,
-}
-
-/// The row that shows that the order is done.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Done {
-    /// The active released its epoch.
-    Moved,
-    /// The active released its epoch, and its standby has this order.
-    Tried(SpecHash),
-    /// The new epoch starts from this state.
-    Restored(CheckpointId),
-    /// The named board is active. It may claim the epoch although the row does not name it.
-    Recovered,
-}
-
-impl Passed {
-    fn is_done(&self, row: &Row) -> bool {
-        let by_hand = row.previous == Epoch::default();
-        match self.done {
-            Done::Moved => row.released,
-            Done::Tried(order) => row.released && row.spec == order,
-            Done::Restored(base) => by_hand && row.base == base,
-            Done::Recovered => by_hand && row.active == self.by,
-        }
-    }
-}
-
-/// An order that another board carries out. It is sent again and again, since that board may have an older
-/// table.
-#[derive(Debug)]
-struct OnItsWay {
-    passed: Passed,
-    order: Box<Order>,
-    signed: Box<SignedOrder>,
-}
-
-/// The numbers of orders begin with the incarnation of the board, followed by so many bits.
-const INCARNATION_SHIFT: u32 = 32;
-
-/// The answer to an order.
-type Answer = Result<(), CommandError>;
-
-/// What the board that works on an order has to say.
-#[derive(Debug)]
-pub(super) enum Progress {
-    /// Nothing. The table shows whether the order is done.
-    Silent,
-    /// The order needs more time.
-    Working,
-    /// The order cannot be carried out.
-    Failed(CommandError),
-}
-
-impl OrderQueue {
-    fn open(&mut self, ctx: &CallContext<'_>, asked_by: Asker, stage: Stage) -> u64 {
-        // Numbers differ between incarnations, so a late answer to an order of the last incarnation meets no
-        // new order.
-        self.next = self.next.max(ctx.me.record().incarnation.0 << INCARNATION_SHIFT) + 1;
-        let until = ctx.now + stage.patience();
-        let search = Search::default();
-        let (since, not_before) = (ctx.now, ctx.now);
-        let open = Open { asked_by, since, until, not_before, stage, search, prepared_on: None };
-        self.open.insert(self.next, open);
-        self.next
-    }
-
-    /// The orders that other boards carry out.
-    fn passed(&self) -> Vec<(u64, Passed)> {
-        let passed = |(id, open): (&u64, &Open)| match &open.stage {
-            Stage::WithBoard(way) => Some((*id, way.passed.clone())),
-            _ => None,
-        };
-        self.open.iter().filter_map(passed).collect()
-    }
-
-    /// The order behind a change of the epoch. The table stores it together with the change, so that the same
-    /// order is not carried out again.
-    pub(super) fn order_behind(&self, before: &Row, after: &Row) -> Option<Noted> {
-        let instance = before.instance();
-        self.open.values().find_map(|open| match &open.stage {
-            Stage::WithBoard(OnItsWay { passed, order, .. })
-                if passed.instance == instance
-                    && passed.epoch == before.epoch
-                    && after.epoch != before.epoch
-                    && passed.is_done(after) =>
-            {
-                Some(noted(order))
-            }
-            _ => None,
-        })
-    }
-
-    /// The order that is to replace that of the row when its active hands over.
-    pub(super) fn update_of(&self, row: &Row) -> Option<SpecHash> {
-        self.open.values().find_map(|open| {
-            let Stage::WithBoard(OnItsWay { passed, order, signed }) = &open.stage else {
-                return None;
-            };
-            let is_meant = passed.instance == row.instance() && passed.epoch == row.epoch;
-            (is_meant && matches!(order.action, Action::Run(_))).then(|| signed.hash())
-        })
-    }
-
-    /// Whether an operator ordered that board to start the instance, even if the row names other boards.
-    pub(super) fn recovers(&self, instance: &Instance, by: &NodeId) -> bool {
-        let wanted =
-            |p: &Passed| p.done == Done::Recovered && p.by == *by && p.instance == *instance;
-        self.passed().iter().any(|(_, passed)| wanted(passed))
-    }
-
-    pub(super) fn due(&self) -> Option<Time> {
-        let waits = |open: &Open| {
-            !matches!(open.stage, Stage::WithMaster(..) | Stage::Storing(..) | Stage::Deciding(..))
-        };
-        let due =
-            |open: &Open| if waits(open) { open.until.min(self.retry_at) } else { open.until };
-        self.open.values().map(due).min()
-    }
-
-    pub(super) fn expire(&mut self, ctx: &mut CallContext<'_>) {
-        let late: Vec<u64> =
-            self.open.iter().filter(|(_, open)| open.until <= ctx.now).map(|(id, _)| *id).collect();
-        for id in late {
-            let error = match self.open.get(&id).map(|open| &open.stage) {
-                Some(Stage::Waiting(_)) => CommandError::NoMaster,
-                Some(Stage::WithBoard(_) | Stage::Preparing(..)) => CommandError::NotCarriedOut,
-                Some(Stage::DecideAgain(..)) => CommandError::Conflict(Conflict::Again),
-                _ => CommandError::Unknown(Unanswered::Late),
-            };
-            self.close(ctx, id, Err(error));
-        }
-    }
-
-    /// The board `by` is ready for a new version, or cannot run it.
-    pub(super) fn on_prepared(
-        &mut self,
-        ctx: &mut CallContext<'_>,
-        by: NodeId,
-        id: u64,
-        answer: Answer,
-    ) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        match &open.stage {
-            Stage::Preparing(board, order, hash) if *board == by && answer.is_ok() => {
-                open.stage = Stage::DecideAgain(order.clone(), *hash);
-                open.prepared_on = Some(by);
-                self.retry_at = ctx.now;
-            }
-            Stage::Preparing(board, ..) if *board == by => self.close(ctx, id, answer),
-            _ => {}
-        }
-    }
-
-    /// Ends the earlier orders for new versions of the same service. They would undo the order `id` when they are done.
-    fn replace_new_versions(&mut self, ctx: &mut CallContext<'_>, id: u64, action: &Action) {
-        let is_replaced = |(earlier, open): (&u64, &Open)| {
-            (service_of(open.stage.new_version()?) == service_of(action)).then_some(*earlier)
-        };
-        for earlier in self.open.range(..id).filter_map(is_replaced).collect::<Vec<_>>() {
-            self.close(ctx, earlier, Err(CommandError::Conflict(Conflict::Moved)));
-        }
-    }
-
-    /// Another board is master. The askers give it the orders for new versions again, since only a master can complete them.
-    fn return_new_versions(&mut self, ctx: &mut CallContext<'_>) {
-        let open = self.open.iter().filter(|(_, open)| open.stage.new_version().is_some());
-        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.close(ctx, id, Err(CommandError::NotMaster));
-        }
-    }
-
-    /// Takes the word of the board that works on an order.
-    fn on_progress(&mut self, ctx: &mut CallContext<'_>, id: u64, progress: Progress) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        match progress {
-            Progress::Silent => {}
-            Progress::Failed(error) => self.close(ctx, id, Err(error)),
-            Progress::Working => {
-                let until = ctx.now + open.stage.patience();
-                open.until = until.min(open.since + ORDER_TIME_MAX);
-                tell_progress(ctx, open.asked_by, Progress::Working);
-            }
-        }
-    }
-
-    fn close(&mut self, ctx: &mut CallContext<'_>, id: u64, answer: Answer) {
-        if let Some(open) = self.open.remove(&id) {
-            tell(ctx, open.asked_by, answer);
-        }
-    }
-}
 
 pub(super) fn tell(ctx: &mut CallContext<'_>, asker: Asker, answer: Answer) {
     match asker {
@@ -354,8 +71,7 @@ pub(super) fn tell_progress(ctx: &mut CallContext<'_>, asker: Asker, progress: P
 /// other board gives it the specification (rule `orders-for-their-boards`).
 fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
     let Action::Recover { service, .. } = action else { return };
-    let instance = Instance { service: service.clone(), ordinal: 0 };
-    let row = ctx.directory.newest().and_then(|newest| newest.table.row(&instance));
+    let row = ctx.directory.newest().and_then(|newest| newest.table.find(service));
     if let Some(order) = row.and_then(|row| ctx.specs.order(&row.spec)).cloned() {
         ctx.send(to, Spec { order });
     }
@@ -363,14 +79,17 @@ fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
 
 /// An order that some board of the mesh could not read is refused.
 fn all_can_read(ctx: &CallContext<'_>, order: &Order) -> Answer {
-    let Action::Run(spec) = &order.action else { return Ok(()) };
-    let below: Vec<&str> =
-        ctx.members.below(spec.wire_version()).map(|member| &*member.record.name).collect();
+    let (service, wire) = match &order.action {
+        Action::Run(spec) => (&spec.name, spec.wire_version()),
+        Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
+        _ => return Ok(()),
+    };
+    let below: Vec<&str> = ctx.members.below(wire).map(|member| &*member.record.name).collect();
     if below.is_empty() {
         return Ok(());
     }
     let names = below.into_iter().map(str::to_owned).collect();
-    Err(CommandError::UpdateFirst(spec.name.to_string(), names))
+    Err(CommandError::UpdateFirst(service.to_string(), names))
 }
 
 impl Failover {
@@ -539,6 +258,7 @@ impl Failover {
             self.pass_again(ctx, snapshot);
             for id in self.order_queue.open.keys().copied().collect::<Vec<_>>() {
                 self.ask_to_prepare(ctx, id);
+                self.approach_target(ctx, snapshot, id);
             }
             let again = |(id, open): (&u64, &Open)| {
                 matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
@@ -604,6 +324,9 @@ impl Failover {
             Ok(passed) => passed,
             Err(refusal) => return tell(ctx, asker, Err(refusal)),
         };
+        if passed.done == Done::MovedTo(passed.by) {
+            return tell(ctx, asker, Ok(()));
+        }
         let is_trial = matches!(order.action, Action::Run(_));
         let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
         let passed = Passed { done, ..passed };
@@ -613,7 +336,7 @@ impl Failover {
             tell(ctx, asker, Ok(()));
         } else {
             let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
-            let stage = Stage::WithBoard(OnItsWay { passed, order, signed });
+            let stage = Stage::WithBoard(OnItsWay { passed, order, signed, was_named: false });
             seq = self.order_queue.open(ctx, asker, stage);
         }
         if by == ctx.me.id() {
@@ -640,6 +363,34 @@ impl Failover {
         }
         ctx.links.want_until(board, ctx.now + ORDER_PATIENCE, ctx.now);
         ctx.send(board, Prepare { seq, order });
+    }
+
+    /// Makes the board to which an order moves an instance the standby. The active waits for that.
+    fn approach_target(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        id: u64,
+    ) {
+        let Some(Stage::WithBoard(way)) = self.order_queue.open.get(&id).map(|it| &it.stage) else {
+            return;
+        };
+        let row = ctx.directory.newest().and_then(|newest| newest.table.row(&way.passed.instance));
+        let (Done::MovedTo(to), Some(row), Some(_)) = (way.passed.done, row, snapshot.reign) else {
+            return;
+        };
+        let mut was_named = way.was_named;
+        let progress = match self.make_standby(ctx, snapshot, (row, to), &mut was_named) {
+            Ok(true) => Progress::Silent,
+            Ok(false) => Progress::Working,
+            Err(error) => Progress::Failed(error),
+        };
+        if let Some(Stage::WithBoard(way)) =
+            self.order_queue.open.get_mut(&id).map(|it| &mut it.stage)
+        {
+            way.was_named = was_named;
+        }
+        self.order_queue.on_progress(ctx, id, progress);
     }
 
     /// Sends the orders that other boards carry out once more.
@@ -701,53 +452,53 @@ impl Failover {
         hash: SpecHash,
     ) {
         self.order_queue.replace_new_versions(ctx, id, &order.action);
-        let decided = match &order.action {
-            Action::Run(spec) => {
-                // Failures with the old specification say nothing about the new one.
-                let instance = Instance { service: spec.name.clone(), ordinal: 0 };
-                self.passed_over.remove(&instance);
-                self.fills.remove(&instance);
-                let Some(open) = self.order_queue.open.get_mut(&id) else { return };
-                let Some(decided) =
-                    decide_run(ctx, snapshot, spec, hash, &mut open.search).transpose()
-                else {
-                    open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
-                    return;
-                };
-                let prepares =
-                    decided.as_ref().ok().and_then(|what| who_prepares(ctx, order, what));
-                if let Some(board) = prepares.filter(|_| prepares != open.prepared_on) {
-                    open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
-                    open.not_before = ctx.now;
-                    return self.ask_to_prepare(ctx, id);
-                }
-                if decided.as_ref().is_ok_and(|what| needs_move(ctx, order, what)) {
-                    let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
-                    let Some(signed) = signed else { return };
-                    self.order_queue.open.remove(&id);
-                    return self.pass(ctx, snapshot, asker, order, &signed);
-                }
-                decided
-            }
-            Action::Stop(name) => decide_row(ctx, name, |row| Some(Row { retiring: true, ..row })),
-            Action::Remove { service, force } => decide_row(ctx, service, |row| {
-                (!force).then_some(Row { retiring: true, removing: true, ..row })
-            }),
-            Action::Drain { node, drained } => decide_drain(ctx, *node, *drained),
-            Action::RecoverMesh { .. } => Err(CommandError::NotHere),
-            // The board that carries out such an order gets it from `pass`.
-            Action::Move(name)
-            | Action::Checkpoint(name)
-            | Action::Restore { service: name, .. }
-            | Action::Recover { service: name, .. } => decide_row(ctx, name, Some),
-        };
-        match decided {
-            Err(error) => self.order_queue.close(ctx, id, Err(error)),
-            Ok(what) => {
-                let order = Some(noted(order));
-                self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
-            }
+        if let Action::Run(spec) = &order.action {
+            // Failures with the old specification say nothing about the new one.
+            self.passed_over.retain(|instance, _| instance.service != spec.name);
+            self.fills.retain(|instance, _| instance.service != spec.name);
         }
+        let pending = self.pending(snapshot);
+        let Some(open) = self.order_queue.open.get_mut(&id) else { return };
+        let basis = Basis { pending, suspected: &snapshot.suspected, search: &mut open.search };
+        let decided = match &order.action {
+            Action::Run(spec) => decide_run(ctx, basis, spec, hash),
+            Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
+            Action::Stop(name) => {
+                decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
+            }
+            Action::Remove { service, force } => decide_rows(ctx, service, |row| {
+                (!force).then_some(Row { retiring: true, removing: true, ..row })
+            })
+            .map(Some),
+            Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
+            // The board that carries out such an order gets it from `pass`.
+            Action::Move(_)
+            | Action::MoveTo { .. }
+            | Action::Checkpoint(_)
+            | Action::Restore { .. }
+            | Action::Recover { .. }
+            | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
+        };
+        let what = match decided {
+            Ok(Some(what)) => what,
+            Ok(None) => return open.stage = Stage::DecideAgain(Box::new(order.clone()), hash),
+            Err(error) => return self.order_queue.close(ctx, id, Err(error)),
+        };
+        if let Some(board) =
+            who_prepares(ctx, order, &what).into_iter().find(|it| !open.prepared_on.contains(it))
+        {
+            open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
+            open.not_before = ctx.now;
+            return self.ask_to_prepare(ctx, id);
+        }
+        if needs_move(ctx, order, &what) {
+            let (asker, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
+            let Some(signed) = signed else { return };
+            self.order_queue.open.remove(&id);
+            return self.pass(ctx, snapshot, asker, order, &signed);
+        }
+        let order = Some(noted(order));
+        self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
     }
 }
 

@@ -52,11 +52,10 @@ impl Failover {
         epoch: Epoch,
     ) -> Progress {
         let action = &order.action;
-        let instance = |service: &Name| Instance { service: service.clone(), ordinal: 0 };
-        let now = service_of(action).and_then(|service| self.row(ctx, &instance(service)));
-        if now.is_none_or(|row| row.epoch != epoch) {
-            return Progress::Silent;
-        }
+        let now =
+            service_of(action).and_then(|name| self.row(ctx, &ctx.directory.instance_named(name)));
+        let Some(row) = now.filter(|row| row.epoch == epoch) else { return Progress::Silent };
+        let instance = row.instance();
         let newest = ctx.directory.newest();
         let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&noted(order)));
         if is_done || !self.carried_out.takes(order, epoch, ctx.time.for_orders(ctx.now)) {
@@ -67,15 +66,15 @@ impl Failover {
             Progress::Failed(CommandError::NoState(me, state, service.to_string()))
         };
         match action {
-            Action::Move(service) => return self.move_for(ctx, &instance(service), (order, pace)),
+            Action::Move(_) => return self.move_for(ctx, &instance, (order, pace)),
+            Action::MoveTo { to, .. } if row.standby == Some(*to) => {
+                return self.move_for(ctx, &instance, (order, pace));
+            }
             Action::Run(spec) if spec.later.update_by_move => {
-                return self.move_for(ctx, &instance(&spec.name), (order, pace));
+                return self.move_for(ctx, &instance, (order, pace));
             }
-            Action::Checkpoint(service) => {
-                self.notices.push(Notice::Checkpoint(instance(service)));
-            }
+            Action::Checkpoint(_) => self.notices.push(Notice::Checkpoint(instance)),
             Action::Restore { service, at } => {
-                let instance = instance(service);
                 if !ctx.holdings.own(&instance).any(|id| id == *at) {
                     return lacks(service, Some(*at));
                 }
@@ -87,8 +86,6 @@ impl Failover {
                 }
             }
             Action::Recover { service, from } if *from == ctx.me.id() => {
-                let instance = instance(service);
-                let Some(row) = self.row(ctx, &instance) else { return Progress::Silent };
                 let Some(spec) = ctx.specs.get(&row.spec) else {
                     want_spec(ctx, &row);
                     return Progress::Silent;
@@ -101,6 +98,8 @@ impl Failover {
                 }
             }
             Action::Recover { .. }
+            | Action::MoveTo { .. }
+            | Action::Scale { .. }
             | Action::Run(_)
             | Action::Stop(_)
             | Action::Remove { .. }

@@ -25,6 +25,7 @@ use crate::service::spec::ServiceSpec;
 use crate::state::change::ChangeOf;
 use crate::state::noted::noted;
 use crate::state::specs::SpecHash;
+use crate::state::table::Row;
 use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::Prepare;
 
@@ -74,11 +75,15 @@ impl Failover {
                 return self.tell_master(ctx, asked_by, Some(Err(refusal)));
             }
         };
-        let (instance, me) = (Instance { service: spec.name.clone(), ordinal: 0 }, ctx.me.id());
-        let row = self.row(ctx, &instance);
-        if row.is_none_or(|row| row.active != me && row.standby != Some(me)) {
+        let me = ctx.me.id();
+        let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&spec.name));
+        let mut rows = rows.into_iter().flatten();
+        let runs = rows.clone().find(|row| row.active == me);
+        let Some(instance) =
+            runs.or_else(|| rows.find(|row| row.standby == Some(me))).map(Row::instance)
+        else {
             return;
-        }
+        };
         let (order, now) = (signed.hash(), ctx.now);
         let known = self.preparations.remove(&instance).filter(|it| it.order == order);
         let (since, result) = known.map_or((now, None), |it| (it.since, it.result));
@@ -158,24 +163,24 @@ impl Failover {
     }
 }
 
-/// As master: the board that must get ready before this change is made. None if the change stops nothing, or if that board is
+/// As master: the boards that must get ready before this change is made. A board is left out if nothing stops there, or if it is
 /// too old for the question.
-pub(super) fn who_prepares(
-    ctx: &CallContext<'_>,
-    order: &Order,
-    change: &ChangeOf,
-) -> Option<NodeId> {
-    let (ChangeOf::Row { instance, row: Some(_), .. }, Action::Run(spec)) = (change, &order.action)
-    else {
-        return None;
+pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &ChangeOf) -> Vec<NodeId> {
+    let (Action::Run(spec), Some(newest)) = (&order.action, ctx.directory.newest()) else {
+        return Vec::new();
     };
-    let table = &ctx.directory.newest()?.table;
-    let old = table.row(instance)?;
-    // The active may have started a moment ago, before its report is here.
-    let may_run = !old.retiring && ctx.directory.serving(instance).is_none_or(|it| it.runs);
-    let is_new = ctx.specs.get(&old.spec) != Some(spec) && !table.orders.contains(&noted(order));
-    let board = if needs_move(ctx, order, change) { old.standby? } else { old.active };
-    let can_answer = ctx.members.is_up(&board) && ctx.speaks(&board, WIRE_GRACEFUL);
+    let is_trial = needs_move(ctx, order, change);
     // The program of a hosted service brings its new version along.
-    (may_run && is_new && can_answer && !spec.is_hosted()).then_some(board)
+    let is_due = !newest.table.orders.contains(&noted(order)) && !spec.is_hosted();
+    let board = |old: &Row| {
+        // The active may have started a moment ago, before its report is here.
+        let may_run =
+            !old.retiring && ctx.directory.serving(&old.instance()).is_none_or(|it| it.runs);
+        let is_new = ctx.specs.get(&old.spec).is_none_or(|known| !known.is_same_version(spec));
+        let stays = old.ordinal < spec.later.placement.instances();
+        let board = if is_trial { old.standby? } else { old.active };
+        let can_answer = ctx.members.is_up(&board) && ctx.speaks(&board, WIRE_GRACEFUL);
+        (is_due && may_run && is_new && stays && can_answer).then_some(board)
+    };
+    newest.table.rows_of(&spec.name).iter().filter_map(board).collect()
 }

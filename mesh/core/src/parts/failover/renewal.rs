@@ -1,20 +1,22 @@
-//! Renewal: the active asks its standby for a lease, and the master if the standby does not answer.
+//! Renewal: the active asks its standby for a lease, the master if the standby does not answer, and the
+//! voters if neither does.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::active::Run;
 use super::without_data::{CONFIRM_AGAIN, CONFIRMED_FOR};
-use super::{AuthoritySnapshot, Failover};
+use super::{AuthoritySnapshot, Failover, Notice};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
+use crate::base::promises::lease_end;
 use crate::interface::io::Effect;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::state::specs::SpecHash;
-use crate::state::table::Row;
-use crate::wire::WIRE_GRACEFUL;
-use crate::wire::failover::{Grant, Renew};
+use crate::state::table::{Row, Voters};
+use crate::wire::failover::{Grant, Renew, Support, WantSupport};
+use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
 
 /// How long one request keeps the link to a grantor wanted.
 const LINK_ERRAND: Duration = Duration::from_secs(30);
@@ -26,6 +28,10 @@ const GRANTS_KEPT: u32 = 8;
 #[derive(Debug)]
 pub struct Lease {
     grants: BTreeMap<NodeId, Granted>,
+    /// Until when each of these voters supports the instance.
+    supports: (Voters, BTreeMap<NodeId, Time>),
+    /// Until when a majority of the voters does (rule `voters-extend-lease`).
+    supported_until: Time,
     pub(super) renew_at: Time,
     /// When the link to the standby last came up.
     linked: Option<Time>,
@@ -46,6 +52,8 @@ impl Lease {
     pub(super) fn new(now: Time) -> Self {
         Self {
             grants: BTreeMap::new(),
+            supports: Default::default(),
+            supported_until: Time::default(),
             renew_at: now,
             linked: None,
             confirmed: None,
@@ -55,7 +63,19 @@ impl Lease {
 
     /// Until when the instance may run, by this board's clock.
     pub fn until(&self) -> Time {
-        self.grants.values().map(|granted| granted.until).max().unwrap_or_default()
+        self.grants.values().map(|granted| granted.until).fold(self.supported_until, Time::max)
+    }
+
+    /// Counts the promise of one of these voters.
+    fn add_support(&mut self, voters: &Voters, from: NodeId, until: Time) {
+        if self.supports.0 != *voters {
+            self.supports = (voters.clone(), BTreeMap::new());
+        }
+        let known = self.supports.1.entry(from).or_default();
+        *known = until.max(*known);
+        let mut ends: Vec<_> = voters.iter().map(|it| self.supports.1.get(it).copied()).collect();
+        let majority = lease_end(&mut ends, Duration::ZERO).unwrap_or_default();
+        self.supported_until = self.supported_until.max(majority);
     }
 
     /// Until when the instance may run by the grants of all boards but `node`.
@@ -130,7 +150,12 @@ impl Failover {
         let is_urgent =
             standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
         let is_urgent = is_urgent || assignment.rests_on_former(ctx.now);
-        assignment.lease.renew_at = ctx.now + if is_urgent { heartbeat / 4 } else { heartbeat };
+        let left = assignment.lease.until().since(ctx.now);
+        let is_short = !left.is_zero() && left < self.preset.lease / 2;
+        assignment.lease.renew_at = match is_urgent || is_short {
+            true => ctx.now + heartbeat / 4,
+            false => next_beat(ctx.now, heartbeat),
+        };
         // An instance that is being given up needs no lease, and no board is to promise one.
         if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
             return;
@@ -147,11 +172,11 @@ impl Failover {
         // Normally the pair needs no master. It needs one if the standby has been silent for two heartbeats
         // or is about to be replaced, or if there is no lease yet.
         let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
-        if !pair_holds || row.fill.is_some() || is_overdue(2) {
-            let masters = snapshot.masters();
+        let granting = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
+        let needs_voters = is_short || !pair_holds && granting.is_none();
+        if !pair_holds || row.fill.is_some() || assignment.sheds_standby(ctx) || is_overdue(2) {
             // The known master, or all boards that might be master if it does not grant.
-            let one = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
-            grantors.extend(one.map_or(masters, |master| vec![master]));
+            grantors.extend(granting.map_or_else(|| snapshot.masters(), |master| vec![master]));
         } else if is_overdue(1) {
             grantors.extend(snapshot.master);
         }
@@ -184,6 +209,51 @@ impl Failover {
                 ctx.send(*grantor, renew.clone());
             }
         }
+        if needs_voters {
+            self.ask_voters(
+                ctx,
+                WantSupport { instance: instance.clone(), epoch, sent: ctx.now.0, lease_ms },
+            );
+        }
+    }
+
+    fn ask_voters(&mut self, ctx: &mut CallContext<'_>, want: WantSupport) {
+        // Support keeps a service alive. The first start under an epoch needs the standby or the master, since they know
+        // their promises to earlier actives.
+        let has_begun =
+            self.assignments.get(&want.instance).is_some_and(|it| it.has_shim() || !it.is_unused());
+        let voters = ctx.directory.newest().map(|newest| newest.table.voters.clone());
+        for voter in voters.filter(|_| has_begun).into_iter().flatten() {
+            if voter == ctx.me.id() {
+                self.notices.push(Notice::WantSupport(want.clone()));
+            } else if ctx.speaks(&voter, WIRE_PLACES) {
+                ctx.links.want_until(voter, ctx.now + LINK_ERRAND, ctx.now);
+                ctx.send(voter, want.clone());
+            }
+        }
+    }
+
+    /// Handles the promise of a voter.
+    pub(crate) fn on_support(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        support: &Support,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(&support.instance) else { return };
+        let voters = ctx.directory.newest().map(|newest| &newest.table.voters);
+        let counts = voters == Some(&support.voters) && support.voters.contains(&from);
+        if assignment.row.epoch != support.epoch || !assignment.needs_lease(ctx.now) || !counts {
+            return;
+        }
+        let sent = Time(support.sent);
+        if sent > ctx.now {
+            return ctx.misbehaved(from, "support for a request that was never made");
+        }
+        let lease = Duration::from_millis(u64::from(support.lease_ms)).min(self.preset.lease);
+        let before = assignment.lease.until();
+        assignment.lease.add_support(&support.voters, from, sent + lease);
+        self.use_lease(ctx, &support.instance, before);
     }
 
     /// A link to `peer` is up. A restarted standby may renew a forgotten promise only while that promise
@@ -207,7 +277,6 @@ impl Failover {
         from: NodeId,
         grant: &Grant,
     ) {
-        let kill_bound = self.preset.kill_bound;
         let Some(assignment) = self.assignments.get_mut(&grant.instance) else { return };
         // A grant of a former standby must not prolong the lease: the new standby counts the silence (rule
         // `former-standby-ignored`).
@@ -242,19 +311,32 @@ impl Failover {
             // The replacement of the standby may wait for this grant.
             assignment.claim_at = ctx.now;
         }
+        self.use_lease(ctx, &grant.instance, before);
+    }
+
+    /// Passes the lease on to the instance, if the lease has become longer than `before`.
+    fn use_lease(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, before: Time) {
+        let Some(assignment) = self.assignments.get(instance) else { return };
         let until = assignment.lease.until();
-        if until <= before || until <= ctx.now + kill_bound {
+        if until <= before || until <= ctx.now + self.preset.kill_bound {
             return;
         }
         match assignment.run {
             Run::Stopping if !assignment.is_saving(ctx.now) => {}
             Run::Starting | Run::Running | Run::Stopping => {
-                let (instance, epoch) = (grant.instance.clone(), grant.epoch);
+                let (instance, epoch) = (instance.clone(), assignment.row.epoch);
                 ctx.out.push(Effect::Extend { instance, epoch, until });
             }
-            Run::Idle => self.start_if_allowed(ctx, &grant.instance),
+            Run::Idle => self.start_if_allowed(ctx, instance),
             Run::Waiting(_) => {}
         }
-        self.hand_over(ctx, &grant.instance);
+        self.hand_over(ctx, instance);
     }
+}
+
+/// The next multiple of `heartbeat`. All instances of a board renew at these moments, so the board wakes up once for all of
+/// them, and their messages share packets.
+pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
+    let beat = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
+    Time(now.0 - now.0 % beat) + heartbeat
 }

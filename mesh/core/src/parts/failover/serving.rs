@@ -106,13 +106,17 @@ impl Failover {
             address: Text::capped(&format!("{host}:{port}")),
         });
         // Boards keep the published ports open while another board takes over, or while this one asks for a new order.
-        let reach = Reach {
+        let mut reach = Reach {
             fault: Text::capped(&assignment.address_fault),
             ..match ctx.specs.get(&assignment.row.spec) {
                 Some(spec) => Reach::of(spec),
                 None => ctx.directory.reach(instance),
             }
         };
+        if instance.ordinal > 0 {
+            // One address can be on one board only.
+            reach.addresses = List::new();
+        }
         let serving = Serving {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
@@ -122,6 +126,7 @@ impl Failover {
             runs: assignment.run == Run::Running,
             spec: assignment.started_by,
             why: match &assignment.last_exit {
+                _ if assignment.finishes_clients => Text::default(),
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
                 Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
                 // It may run for a while, and be killed again.
@@ -137,6 +142,7 @@ impl Failover {
                 update: assignment.trial.told(),
                 without_data: assignment.without_data == Some(assignment.started_by),
                 containers: assignment.containers.clone(),
+                need: assignment.need(ctx),
             },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {

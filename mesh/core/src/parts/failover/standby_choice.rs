@@ -3,10 +3,10 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::{AuthoritySnapshot, Failover, PassOverReason, PassedOver};
+use super::{AuthoritySnapshot, Failover, FillingBoard, Notice, PassOverReason, PassedOver};
 use crate::base::id::NodeId;
 use crate::parts::call_context::CallContext;
-use crate::policy::placement::choose_standby;
+use crate::policy::placement::{Placer, voters_support};
 use crate::state::table::Row;
 
 /// How long a board that was of no use as a standby is tried last.
@@ -20,10 +20,21 @@ pub(super) const UNABLE_FIRST: Duration = Duration::from_secs(5);
 pub(super) const UNABLE_FOR: Duration = Duration::from_secs(60);
 /// The limit for `UNABLE_FOR`.
 pub(super) const UNABLE_FOR_MAX: Duration = Duration::from_secs(1800);
+/// A board must be up for so long before a standby moves to it from the master's board.
+const STEADY_AFTER: Duration = Duration::from_secs(30);
 /// How many such boards are remembered for one instance.
 pub(super) const PASSED_OVER_MAX: usize = 32;
 
 impl Failover {
+    /// The rows that this master has decided on, and that are not chosen yet. They take capacity, too.
+    pub(super) fn pending(&self, snapshot: &AuthoritySnapshot) -> Vec<Row> {
+        let unsent = self.notices.iter().flat_map(|notice| match notice {
+            Notice::Change(change) => change.what.rows(),
+            _ => Vec::new(),
+        });
+        snapshot.pending.iter().chain(unsent.filter_map(|(.., row)| row)).cloned().collect()
+    }
+
     /// Chooses a standby for this row. A board that was of no use is still better than none.
     pub(super) fn choose(
         &self,
@@ -31,8 +42,20 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         row: &Row,
     ) -> Option<NodeId> {
-        self.choose_untried(ctx, snapshot, row, |_| true)
-            .or_else(|| choose_without(ctx, &snapshot.suspected, row))
+        self.choose_in(ctx, snapshot, &mut placer(ctx, &self.pending(snapshot))?, row)
+    }
+
+    fn choose_in(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        placer: &mut Placer<'_>,
+        row: &Row,
+    ) -> Option<NodeId> {
+        let untried = self.to_skip(ctx, snapshot, row, |_| true);
+        untried
+            .and_then(|without| choose_without(ctx, placer, &without, row))
+            .or_else(|| choose_without(ctx, placer, &snapshot.suspected, row))
     }
 
     /// Chooses a board that was not of no use lately, and that is `fit` for the caller.
@@ -43,6 +66,29 @@ impl Failover {
         row: &Row,
         fit: impl Fn(&NodeId) -> bool,
     ) -> Option<NodeId> {
+        let without = self.to_skip(ctx, snapshot, row, fit)?;
+        choose_without(ctx, &mut placer(ctx, &self.pending(snapshot))?, &without, row)
+    }
+
+    /// The boards that are not worth a try. None: no board is.
+    fn to_skip(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+        fit: impl Fn(&NodeId) -> bool,
+    ) -> Option<BTreeSet<NodeId>> {
+        let passed_over = self.passed_over_now(ctx, row);
+        if passed_over.len() >= PASSED_OVER_MAX {
+            // Other boards may have been tried too, but are not remembered. Each try copies the whole state.
+            return None;
+        }
+        let unfit = ctx.members.up().map(|(node, _)| *node).filter(|node| !fit(node));
+        Some(snapshot.suspected.iter().copied().chain(passed_over).chain(unfit).collect())
+    }
+
+    /// The boards that were of no use for this row lately.
+    pub(super) fn passed_over_now(&self, ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
         let now = ctx.now;
         let rests = |node: &NodeId, rest: &PassedOver| match rest.why {
             PassOverReason::Unable | PassOverReason::Failed => now < rest.until,
@@ -58,16 +104,97 @@ impl Failover {
             PassOverReason::Silent => now < rest.until,
         };
         let passed_over = self.passed_over.get(&row.instance()).into_iter().flatten();
-        let passed_over =
-            passed_over.filter(|(node, rest)| rests(node, rest)).map(|(node, _)| *node);
-        let passed_over: Vec<NodeId> = passed_over.collect();
-        if passed_over.len() >= PASSED_OVER_MAX {
-            // Other boards may have been tried too, but are not remembered. Each try copies the whole state.
-            return None;
+        passed_over.filter(|(node, rest)| rests(node, rest)).map(|(node, _)| *node).collect()
+    }
+
+    /// Makes a board the first standby of a row, or has it filled to replace a standby that is good enough.
+    pub(super) fn name_standby(&mut self, ctx: &CallContext<'_>, row: &Row, node: NodeId) -> Row {
+        let changed = if row.standby.is_some() {
+            self.fills.insert(row.instance(), FillingBoard { node, optional: true, able: None });
+            Row { fill: Some(node), ..row.clone() }
+        } else {
+            let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+            Row { standby: Some(node), ready: stateless, ..row.clone() }
+        };
+        self.change(row, Some(changed.clone()));
+        changed
+    }
+
+    /// As master: finds a standby for every row without one.
+    pub(super) fn find_first_standbys(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let lacks = |row: &&Row| row.standby.is_none() && ctx.wants_standby(row);
+        let mut lacking = free_rows(ctx, snapshot).filter(lacks).peekable();
+        let Some(mut placer) = lacking.peek().and_then(|_| placer(ctx, &self.pending(snapshot)))
+        else {
+            return;
+        };
+        for row in lacking {
+            if let Some(standby) = self.choose_in(ctx, snapshot, &mut placer, row) {
+                placer.put(self.name_standby(ctx, row, standby));
+            }
         }
-        let unfit = ctx.members.up().map(|(node, _)| *node).filter(|node| !fit(node));
-        let without = snapshot.suspected.iter().copied().chain(passed_over).chain(unfit).collect();
-        choose_without(ctx, &without, row)
+    }
+
+    /// As master: replaces standbys that cannot start their instance. It also replaces this board itself as a standby, unless the
+    /// voters could extend the lease after its death.
+    pub(super) fn find_better_standbys(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        let Some(table) = ctx.directory.newest().map(|newest| &newest.table) else { return };
+        let badly_placed = |row: &&Row| {
+            let here = row.standby == Some(ctx.me.id())
+                && row.ready
+                && !voters_support(ctx.members, table, &row.active)
+                // If the active is about to hand over, the handover comes first.
+                && !table.is_draining_or_leaving(&row.active);
+            !row.lost && (here || row.able == Some(false))
+        };
+        for row in free_rows(ctx, snapshot).filter(badly_placed) {
+            // A board that has just come back may go again. It is not worth moving a standby there only to
+            // keep it off the master's board.
+            let steady = |node: &NodeId| {
+                let member = ctx.members.get(node);
+                member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+            };
+            let fit = |node: &NodeId| row.able == Some(false) || steady(node);
+            if let Some(node) = self.choose_untried(ctx, snapshot, row, fit) {
+                self.name_standby(ctx, row, node);
+            }
+        }
+    }
+
+    /// As master: replaces one standby that does not meet the conditions of its service, or that could not run all that it would
+    /// take over.
+    pub(super) fn repair_standby(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        fit: impl Fn(&NodeId) -> bool,
+    ) {
+        let Some(mut placer) = placer(ctx, &self.pending(snapshot)) else { return };
+        for row in
+            free_rows(ctx, snapshot).filter(|row| row.ready && ctx.members.is_up(&row.active))
+        {
+            let (Some(standby), Some(spec)) = (row.standby, ctx.specs.get(&row.spec)) else {
+                continue;
+            };
+            if placer.is_fit(spec, &standby) && !placer.overbooks(row, &standby) {
+                continue;
+            }
+            let without = self.to_skip(ctx, snapshot, row, &fit);
+            if let Some(node) =
+                without.and_then(|without| choose_without(ctx, &mut placer, &without, row))
+            {
+                self.name_standby(ctx, row, node);
+                return;
+            }
+        }
     }
 
     /// Passes over a board that was of no use as a standby. A board that died, is drained or leaves is not
@@ -134,8 +261,31 @@ impl Failover {
     }
 }
 
-fn choose_without(ctx: &CallContext<'_>, without: &BTreeSet<NodeId>, row: &Row) -> Option<NodeId> {
-    let spec = ctx.specs.get(&row.spec)?;
-    let table = &ctx.directory.newest()?.table;
-    choose_standby(row, spec, ctx.members, table, &ctx.me.id(), without).ok()
+/// The mesh as it will be when the `pending` rows are chosen.
+pub(super) fn placer<'a>(ctx: &'a CallContext<'_>, pending: &[Row]) -> Option<Placer<'a>> {
+    let mut placer = Placer::of(ctx.members, ctx.specs, ctx.directory)?;
+    pending.iter().for_each(|row| placer.put(row.clone()));
+    Some(placer)
+}
+
+/// The rows of instances that are to run, and for which no change of the row or of the standby is under way.
+fn free_rows<'a>(
+    ctx: &'a CallContext<'_>,
+    snapshot: &'a AuthoritySnapshot,
+) -> impl Iterator<Item = &'a Row> {
+    let rows = ctx.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
+    let is_changing = |row: &Row| {
+        !snapshot.changing.is_empty() && snapshot.changing.contains_key(&row.instance())
+    };
+    rows.filter(move |row| !row.retiring && row.fill.is_none() && !is_changing(row))
+}
+
+fn choose_without(
+    ctx: &CallContext<'_>,
+    placer: &mut Placer<'_>,
+    without: &BTreeSet<NodeId>,
+    row: &Row,
+) -> Option<NodeId> {
+    let spec = ctx.specs.get(&row.spec).filter(|_| ctx.wants_standby(row))?;
+    placer.without(&row.instance(), |placer| placer.standby((row, spec), without).ok())
 }

@@ -7,12 +7,13 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::standby_choice::placer;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::id::{Epoch, Term};
 use crate::base::machine::Time;
 use crate::base::promises::promised;
 use crate::parts::call_context::CallContext;
-use crate::policy::placement::{choose_active, choose_standby};
+use crate::policy::placement::Spare;
 use crate::service::order::Instance;
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::WIRE_GRACEFUL;
@@ -28,7 +29,7 @@ pub(super) const CONFIRM_AGAIN: Duration = Duration::from_secs(3);
 pub(super) struct Watched(BTreeMap<Instance, ((Term, Epoch), Time)>);
 
 impl Failover {
-    /// As master: places the services without data anew whose active cannot run them any longer, or ends their removal.
+    /// As master: finds other boards for the services without data whose active cannot run them, or ends their removal.
     pub(super) fn replace_lost_pairs(
         &mut self,
         ctx: &CallContext<'_>,
@@ -52,10 +53,40 @@ impl Failover {
             }
             if row.removing {
                 self.change(row, None);
-            } else if let Some(placed) = place_anew(ctx, snapshot, row) {
+            } else if let Some(placed) = self.place_again(ctx, snapshot, row) {
                 self.change(row, Some(placed));
             }
         }
+    }
+
+    /// The row with which the service begins on other boards, as if it had never run.
+    fn place_again(
+        &self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        row: &Row,
+    ) -> Option<Row> {
+        let (spec, table) = (ctx.specs.get(&row.spec)?, &ctx.directory.newest()?.table);
+        let (instance, mut silent) = (row.instance(), snapshot.suspected.clone());
+        silent.insert(row.active);
+        let mut placer = placer(ctx, &self.pending(snapshot))?;
+        placer.remove(&instance);
+        let choose = |spare| placer.active((&instance, spec), &silent, spare).ok();
+        let placed = Row {
+            epoch: row.next_epoch(table.version.generation),
+            previous: Epoch::default(),
+            base: CheckpointId::default(),
+            active: choose(Spare::Kept).or_else(|| choose(Spare::Usable))?,
+            standby: None,
+            fill: None,
+            able: None,
+            released: false,
+            lost: false,
+            ..row.clone()
+        };
+        let standby =
+            placer.standby((&placed, spec), &silent).ok().filter(|_| ctx.wants_standby(&placed));
+        Some(Row { standby, ready: standby.is_some() && spec.state.is_none(), ..placed })
     }
 
     /// The runtime says whether the containers of an instance have data. Only their images can tell that.
@@ -78,26 +109,4 @@ fn depends_on_master(ctx: &CallContext<'_>, row: &Row) -> bool {
     let mut boards = [row.active].into_iter().chain(row.standby);
     (has_no_state || told.is_some_and(|it| it.later.without_data))
         && boards.all(|board| ctx.speaks(&board, WIRE_GRACEFUL))
-}
-
-/// The row with which the service begins on other boards, as if it had never run.
-fn place_anew(ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot, row: &Row) -> Option<Row> {
-    let (spec, table) = (ctx.specs.get(&row.spec)?, &ctx.directory.newest()?.table);
-    let (me, mut silent) = (ctx.me.id(), snapshot.suspected.clone());
-    silent.insert(row.active);
-    let active = choose_active(&row.instance(), spec, ctx.members, table, &me, &silent).ok()?;
-    let placed = Row {
-        epoch: row.next_epoch(table.version.generation),
-        previous: Epoch::default(),
-        base: CheckpointId::default(),
-        active,
-        standby: None,
-        fill: None,
-        able: None,
-        released: false,
-        lost: false,
-        ..row.clone()
-    };
-    let standby = choose_standby(&placed, spec, ctx.members, table, &me, &silent).ok();
-    Some(Row { standby, ready: standby.is_some() && spec.state.is_none(), ..placed })
 }

@@ -1,8 +1,10 @@
 use super::*;
 use crate::base::id::CellId;
+use crate::base::id::Epoch;
 use crate::base::promises::Preset;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::samples::{Surroundings, at};
+use crate::service::order::Instance;
 use crate::service::order::samples::order;
 use crate::state::table::samples::row;
 use crate::wire::Message;
@@ -42,7 +44,7 @@ fn pass_on_a_move(board: &mut Surroundings, failover: &mut Failover, by: NodeId)
     let passed = Passed { instance, epoch: Epoch(3), by, done: Done::Moved };
     let root = board.ctx(0).me.belonging.root;
     let order = Box::new(signed.verify(&root, CellId::default()).unwrap());
-    let stage = Stage::WithBoard(OnItsWay { passed, order, signed });
+    let stage = Stage::WithBoard(OnItsWay { was_named: false, passed, order, signed });
     failover.order_queue.open(&board.ctx(0), Asker::Here(OP), stage)
 }
 

@@ -1,0 +1,138 @@
+//! Capacity as this node tells it: its own memory, what fills each board, and whether the mesh survives the next death.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use super::{Node, Phase};
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::Time;
+use crate::interface::capacity::{BoardUse, InstanceUse, Shortage, Survival};
+use crate::interface::effects::Effects;
+use crate::policy::capacity::{Capacity, Load};
+use crate::policy::placement::Placer;
+use crate::service::order::Instance;
+use crate::service::placement::{Need, mib};
+use crate::state::table::Row;
+use crate::trust::record::NodeRecord;
+
+/// Each new figure for the memory of other programs goes to all members. So it must differ by such a part of the memory …
+const DIFFERS_BY_ONE_IN: u64 = 16;
+/// … for so long.
+const DIFFERS_FOR: Duration = Duration::from_secs(300);
+
+/// How the measured memory of other programs compares with the figure in this node's record.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum OtherMemory {
+    #[default]
+    Unmeasured,
+    Close,
+    DiffersSince(Time),
+}
+
+impl Node {
+    pub(super) fn on_other_memory(&mut self, now: Time, bytes: u64, out: &mut Effects) {
+        let (record, measured) = (self.me.record(), mib(bytes));
+        let tolerance = Capacity::of(record).total_mib / DIFFERS_BY_ONE_IN;
+        let differs = u64::from(measured.abs_diff(record.other_memory_mib())) > tolerance;
+        let before = core::mem::replace(&mut self.other_memory, OtherMemory::Close);
+        let is_due = match before {
+            // Before the start, a new figure costs nothing.
+            OtherMemory::Unmeasured => differs || measured > 0 && self.phase != Phase::Running,
+            OtherMemory::Close if differs => {
+                return self.other_memory = OtherMemory::DiffersSince(now);
+            }
+            OtherMemory::DiffersSince(since) if differs && now.since(since) < DIFFERS_FOR => {
+                return self.other_memory = before;
+            }
+            OtherMemory::Close | OtherMemory::DiffersSince(_) => differs,
+        };
+        if is_due {
+            self.me.set_other_memory(measured);
+            if self.phase == Phase::Running {
+                self.rise(now, Incarnation(0), out);
+            }
+        }
+    }
+
+    pub(super) fn placer(&self) -> Option<Placer<'_>> {
+        Placer::of(&self.members, &self.specs, &self.directory)
+    }
+
+    /// What an instance counts on its boards.
+    pub(super) fn instance_use(&self, row: &Row) -> Option<InstanceUse> {
+        let instance = row.instance();
+        Some(instance_use(&instance, self.placer()?.need(&instance, self.specs.get(&row.spec))))
+    }
+
+    /// What fills a board. None if it runs no services.
+    pub(super) fn board_use(&self, board: &NodeRecord) -> Option<BoardUse> {
+        let placer = self.placer().filter(|_| board.board.runs_services())?;
+        let (capacity, loads) = (Capacity::of(board), placer.loads());
+        let (own, kept) = (loads.own(&board.node), loads.kept(&board.node, None));
+        let here = placer.rows().filter(|(row, _)| row.active == board.node);
+        let mut instances: Vec<_> =
+            here.map(|(row, need)| instance_use(&row.instance(), *need)).collect();
+        instances.sort_by_key(|it| Reverse(it.need.memory_mib()));
+        let other_mib = board.other_memory_mib().into();
+        Some(BoardUse { capacity, other_mib, own, kept, spare: loads.spare(), instances })
+    }
+
+    /// Whether all services would run again after the death of any board. None if no service is to run.
+    pub(super) fn survival(&self) -> Option<Survival> {
+        let placer = self.placer().filter(|placer| placer.rows().next().is_some())?;
+        let voters = &self.directory.newest()?.table.voters;
+        let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.is_up(voter)).collect();
+        let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
+        let is_exposed = |(row, need): &&(Row, Need)| {
+            let serves_elsewhere =
+                |other: &Row| other.active != row.active && self.members.is_up(&other.active);
+            let has_replica =
+                !need.is_sharded && placer.rows_of(&row.service).any(serves_elsewhere);
+            let is_protected = self.is_ready(row) && self.members.is_up(&row.active);
+            need.spare != Some(0) && !is_protected && !has_replica
+        };
+        let exposed = placer.rows().filter(is_exposed);
+        let is_coming =
+            |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| self.members.is_up(&it));
+        let (waiting, lacking): (Vec<_>, Vec<_>) = exposed.partition(|(row, _)| is_coming(row));
+        let names = |rows: &[&(Row, Need)]| {
+            rows.iter().map(|(row, _)| row.instance().to_string()).collect()
+        };
+        Some(Survival {
+            needed_voters: up
+                .iter()
+                .filter(|_| needs_all)
+                .map(|voter| self.name_of(voter))
+                .collect(),
+            without_standby: names(&lacking),
+            missing: lacking.iter().map(|(_, need)| Load::from(*need)).sum(),
+            not_ready: names(&waiting),
+            shortages: self
+                .members
+                .up()
+                .filter_map(|(_, it)| self.shortage(&it.record, &placer))
+                .collect(),
+            spare: placer.loads().spare(),
+            is_spare_kept: self.members.up().all(|(node, it)| {
+                let load = placer.loads().own(node) + placer.loads().kept(node, None);
+                Capacity::of(&it.record).lacks(load).is_none()
+            }),
+            unwanted: placer.rows().filter(|(_, need)| need.spare == Some(0)).count(),
+        })
+    }
+
+    /// The most that a board would lack after one death, or lacks already.
+    fn shortage(&self, board: &NodeRecord, placer: &Placer<'_>) -> Option<Shortage> {
+        let (capacity, own) = (Capacity::of(board), placer.loads().own(&board.node));
+        let after = |(dead, load)| Some((capacity.lacks(own + load)?, Some(dead)));
+        let worst = || placer.loads().inherited(&board.node).filter_map(after).max();
+        let ((resource, missing), dead) =
+            capacity.lacks(own).map(|lacks| (lacks, None)).or_else(worst)?;
+        let after_death_of = dead.map(|dead| self.name_of(&dead));
+        Some(Shortage { board: board.name.to_string(), resource, missing, after_death_of })
+    }
+}
+
+fn instance_use(instance: &Instance, need: Need) -> InstanceUse {
+    InstanceUse { instance: instance.to_string(), need }
+}

@@ -1,0 +1,111 @@
+//! The answer to `hedgerow rebalance`: which moves would spread the services better. Only the master can tell, since most boards
+//! lack most specifications.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Node, Parts};
+use crate::base::bounded::List;
+use crate::base::id::{NodeId, OpId};
+use crate::base::machine::{Time, Timeout};
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, MoveView, Reply};
+use crate::interface::reason::CommandError;
+use crate::policy::rebalance::Move;
+use crate::wire::WIRE_PLACES;
+use crate::wire::failover::{AskMoves, Moves};
+
+/// How long a master may take to answer, an election included.
+const PATIENCE: Duration = Duration::from_secs(8);
+/// The master is asked again after this time.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Questions of operators that are open at the same time.
+const OPEN_MAX: usize = 16;
+
+/// The commands that wait for the master, each with its deadline.
+#[derive(Debug, Default)]
+pub(super) struct Planning {
+    open: BTreeMap<OpId, Time>,
+    ask_at: Time,
+}
+
+impl Node {
+    pub(super) fn plan_moves(&mut self, now: Time, op: OpId, out: &mut Effects) {
+        let old: Vec<String> =
+            self.members.below(WIRE_PLACES).map(|it| it.record.name.to_string()).collect();
+        let error = match self.planning.open.len() {
+            _ if !old.is_empty() => CommandError::UpdateFirst("rebalance".to_owned(), old),
+            OPEN_MAX.. => CommandError::Busy,
+            _ => {
+                self.planning.open.insert(op, now + PATIENCE);
+                return self.run_planning(now, out);
+            }
+        };
+        out.push(Effect::Reply { op, reply: error.into() });
+    }
+
+    pub(super) fn planning_timeout(&self) -> Option<Timeout> {
+        (!self.planning.open.is_empty())
+            .then_some(Timeout { at: self.planning.ask_at, reason: "moves" })
+    }
+
+    /// Asks the master, and ends the commands that have waited for too long.
+    pub(super) fn run_planning(&mut self, now: Time, out: &mut Effects) {
+        self.planning.ask_at = now + ASK_AGAIN;
+        let master = self.snapshot(now).master;
+        for (op, until) in self.planning.open.clone() {
+            if now >= until {
+                self.planning.open.remove(&op);
+                out.push(Effect::Reply { op, reply: CommandError::NoMaster.into() });
+            } else if let Some(master) = master.filter(|master| *master != self.me.id()) {
+                let (_, mut ctx) = self.ctx(now, out);
+                ctx.links.want_until(master, until, now);
+                ctx.send(master, AskMoves { question: op.0 });
+            } else {
+                self.on_ask_moves(now, self.me.id(), AskMoves { question: op.0 }, out);
+            }
+        }
+    }
+
+    pub(super) fn on_ask_moves(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        asked: AskMoves,
+        out: &mut Effects,
+    ) {
+        let snapshot = self.snapshot(now);
+        if snapshot.reign.is_none() {
+            return;
+        }
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+        let moves = Moves {
+            question: asked.question,
+            moves: List::capped(failover.plan_moves(&ctx, &snapshot)),
+        };
+        if from == ctx.me.id() {
+            self.on_moves(now, from, moves, out);
+        } else {
+            ctx.send(from, moves);
+        }
+    }
+
+    pub(super) fn on_moves(&mut self, now: Time, from: NodeId, told: Moves, out: &mut Effects) {
+        let op = OpId(told.question);
+        if !self.snapshot(now).masters().contains(&from) || self.planning.open.remove(&op).is_none()
+        {
+            return;
+        }
+        let view = |Move { instance, from, to, why }| MoveView {
+            instance: instance.to_string(),
+            from: self.name_of(&from),
+            to: self.name_of(&to),
+            node: to,
+            why: why.to_string(),
+        };
+        out.push(Effect::Reply {
+            op,
+            reply: Reply::Moves(told.moves.into_iter().map(view).collect()),
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! Support: while no master answers, a majority of the voters extends the leases of services (rule
+//! `voters-extend-lease`).
+//!
+//! Only a table can take a service from its active, and only a majority of the voters can choose a table. So a
+//! voter can promise something that needs no master: "I write no table that takes this instance from you". Any
+//! majority that chooses such a table has one voter of the majority that has promised.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Authority, Role};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::base::promises::Promise;
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::state::table::{Row, Table};
+use crate::wire::failover::{Support, WantSupport};
+
+/// The promises of this voter. Each is to the active that its table names, so there is at most one for each row.
+pub(super) type Supported = BTreeMap<Instance, Promise>;
+
+impl Authority {
+    /// An active asks for support. Returns the answer, if there is one.
+    pub(crate) fn support(
+        &mut self,
+        ctx: &CallContext<'_>,
+        from: NodeId,
+        want: WantSupport,
+    ) -> Option<Support> {
+        let WantSupport { instance, epoch, sent, lease_ms } = want;
+        let row = self.table.row(&instance)?;
+        let votes = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
+        let is_active = row.active == from && row.epoch == epoch && !row.lost;
+        // A table that waits for the promises to end must not wait for ever. If its master has died, nothing waits.
+        let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
+        if !votes || !is_active || is_awaited || self.has_master(ctx.now) {
+            return None;
+        }
+        // The silence after a restart lasts only as long as the longest lease that is durable.
+        let lease_ms = lease_ms.min(self.stored.lease_ms);
+        self.supported.retain(|_, promise| promise.binds(ctx.now));
+        let promise = self.supported.entry(instance.clone()).or_default();
+        promise.extend(ctx.now, Duration::from_millis(u64::from(lease_ms)));
+        Some(Support { instance, epoch, sent, lease_ms, voters: self.table.voters.clone() })
+    }
+
+    /// Whether a master can grant leases, as far as this voter knows. Support would only delay that master's takeovers.
+    fn has_master(&self, now: Time) -> bool {
+        match self.role {
+            Role::Leader(_) => self.reign(now).is_some(),
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
+                now < self.master_due
+                    && self.committed.term == self.term
+                    && now >= self.silent_until
+            }
+        }
+    }
+
+    /// Whether any active may rely on the support of this voter.
+    pub(super) fn supports_any(&self, now: Time) -> bool {
+        self.supported.values().any(|promise| promise.binds(now))
+    }
+
+    /// Whether a promise forbids that this row of the written table becomes `next`.
+    pub(super) fn must_keep(&self, row: &Row, next: Option<&Row>, now: Time) -> bool {
+        let stays =
+            |next: &Row| next.active == row.active || next.given_up_by() == Some(row.active);
+        let binds = || self.supported.get(&row.instance()).is_some_and(|it| it.binds(now));
+        !next.is_some_and(stays) && (now < self.silent_until || binds())
+    }
+
+    /// Whether a promise, remembered or forgotten, forbids writing this table now.
+    pub(super) fn must_keep_back(&self, ctx: &CallContext<'_>, next: &Table) -> bool {
+        let (table, now) = (&self.table, ctx.now);
+        let may_bind = now < self.silent_until || self.supports_any(now);
+        // The next voters know nothing of the promises.
+        let has_other_voters = (&next.voters, &next.incoming) != (&table.voters, &table.incoming);
+        let takes = |row: &Row| self.must_keep(row, next.row(&row.instance()), now);
+        may_bind
+            && table.voters.contains(&ctx.me.id())
+            && !table.rows.is_empty()
+            && (has_other_voters || table.rows.iter().any(takes))
+    }
+}

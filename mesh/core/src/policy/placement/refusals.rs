@@ -1,0 +1,70 @@
+//! Why boards were not chosen, with the figures that an operator needs.
+
+use std::collections::BTreeMap;
+
+use super::NoRoom;
+use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource};
+use crate::service::placement::Need;
+use crate::state::members::Member;
+
+/// Why one board was not chosen.
+pub(super) enum Refusal {
+    /// Words that follow a number of boards.
+    Unfit(String),
+    /// The board lacks so much of a resource, and keeps so many MiB for takeovers.
+    Full { resource: Resource, missing: u64, kept_mib: u64 },
+}
+
+/// The refusals of one choice.
+#[derive(Default)]
+pub(super) struct Refusals<'a> {
+    unfit: BTreeMap<String, usize>,
+    full: BTreeMap<Resource, usize>,
+    /// The board that lacks the least memory: how much, how much it keeps, and its name.
+    closest: Option<(u64, u64, &'a str)>,
+}
+
+impl<'a> Refusals<'a> {
+    pub(super) fn add(&mut self, member: &'a Member, refusal: Refusal) {
+        match refusal {
+            Refusal::Unfit(why) => *self.unfit.entry(why).or_default() += 1,
+            Refusal::Full { resource, missing, kept_mib } => {
+                *self.full.entry(resource).or_default() += 1;
+                let this = (missing, kept_mib, &*member.record.name);
+                if resource == Resource::Memory && self.closest.is_none_or(|known| this < known) {
+                    self.closest = Some(this);
+                }
+            }
+        }
+    }
+
+    pub(super) fn explain(self, need: Need) -> NoRoom {
+        let full = self.full.iter().map(|(resource, count)| match resource {
+            Resource::Slots => format!(
+                "{count} full (it is heavy, and each slot is in use or kept for a takeover: class low has 1 slot, med 2, hi 4)"
+            ),
+            Resource::Memory => format!("{count} full ({})", self.memory(need)),
+            Resource::Instances => format!(
+                "{count} full (a board runs {BOARD_INSTANCES_MAX} instances at most, those that it would take over included)"
+            ),
+        });
+        let unfit = self.unfit.iter().map(|(why, count)| format!("{count} {why}"));
+        let reasons = full.chain(unfit).collect::<Vec<_>>().join(", ");
+        NoRoom {
+            reasons: if reasons.is_empty() { "no other board is up".to_owned() } else { reasons },
+        }
+    }
+
+    fn memory(&self, need: Need) -> String {
+        let (missing, kept_mib, board) = self.closest.unwrap_or_default();
+        let needed = u64::from(need.memory_mib());
+        let figures = format!(
+            "it needs {needed} MiB, and {board} has {} MiB free",
+            needed.saturating_sub(missing)
+        );
+        match kept_mib {
+            0 => figures,
+            _ => format!("{figures} beside {kept_mib} MiB that it keeps for takeovers"),
+        }
+    }
+}

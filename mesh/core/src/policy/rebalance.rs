@@ -1,0 +1,141 @@
+//! Which instances would be better on another board. Pure functions.
+//!
+//! A move closes connections. So the master makes only the moves that repair a broken rule, and an operator orders the others.
+
+use core::fmt;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::capacity::Capacity;
+use super::placement::{Placer, Rank, Spare};
+use crate::base::id::NodeId;
+use crate::service::order::Instance;
+use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
+
+/// The most moves of one plan.
+pub(crate) const MOVES_MAX: usize = 256;
+
+/// An instance, and a better board for it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Move {
+    pub(crate) instance: Instance,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    pub(crate) why: Why,
+}
+
+/// Why another board is better. The first three are broken rules.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Why {
+    Unfit,
+    Overloaded,
+    Siblings,
+    Port,
+    Metered,
+    Near,
+    Class,
+    Share,
+}
+
+impl fmt::Display for Why {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unfit => "its board does not meet its conditions",
+            Self::Overloaded => "its board runs more than fits",
+            Self::Siblings => "its board runs another instance of the service",
+            Self::Port => "another service on its board has the same port",
+            Self::Metered => "its board pays for each byte",
+            Self::Near => "nearer to the service that `place.near` names",
+            Self::Class => "it is heavy, and that board is stronger",
+            Self::Share => "that board is less used",
+        })
+    }
+}
+
+/// Which boards may not get an instance. None: the instance must stay.
+pub(crate) type Excluded<'a> = &'a dyn Fn(&Row) -> Option<BTreeSet<NodeId>>;
+
+/// The first move that repairs a broken rule.
+pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<Move> {
+    let broken = |row: &Row| breaks_rule(&placer, row).is_some();
+    let mut rows: Vec<_> = placer.rows().filter(|(row, _)| broken(row)).cloned().collect();
+    // The largest instance first: that needs the fewest moves.
+    rows.sort_by_key(|(_, need)| core::cmp::Reverse((need.is_heavy, need.memory_mib())));
+    let mut moves = rows.iter().filter_map(|(row, _)| better_board(&mut placer, row, excluded));
+    moves.find(|found| found.why <= Why::Siblings)
+}
+
+/// All moves that are worth making, in their order. No instance moves twice.
+pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> {
+    let specs = placer.specs;
+    let near = |row: &Row| {
+        specs.get(&row.spec).map(|spec| &*spec.later.placement.near).filter(|it| !it.is_empty())
+    };
+    let mut rows: Vec<Row> = placer.rows().map(|(row, _)| row.clone()).collect();
+    let followed: BTreeSet<&str> = rows.iter().filter_map(near).collect();
+    // A service that follows another one comes after it.
+    rows.sort_by_key(|row| (near(row).is_some(), breaks_rule(&placer, row).is_none()));
+    let mut moves = Vec::new();
+    for row in rows {
+        let is_worth = |found: &Move| found.why != Why::Share || !followed.contains(&*row.service);
+        if let Some(found) = better_board(&mut placer, &row, excluded).filter(is_worth) {
+            placer.put(Row { active: found.to, standby: Some(row.active), fill: None, ..row });
+            moves.push(found);
+        }
+        if moves.len() == MOVES_MAX {
+            break;
+        }
+    }
+    moves
+}
+
+fn breaks_rule(placer: &Placer<'_>, row: &Row) -> Option<Why> {
+    let spec = placer.specs.get(&row.spec)?;
+    let capacity = Capacity::of(&placer.members.get(&row.active)?.record);
+    if !placer.is_fit(spec, &row.active) {
+        Some(Why::Unfit)
+    } else if capacity.lacks(placer.loads().own(&row.active)).is_some() {
+        Some(Why::Overloaded)
+    } else {
+        let here = placer.rows_of(&row.service).filter(|other| other.active == row.active);
+        (here.count() > 1).then_some(Why::Siblings)
+    }
+}
+
+/// The best board for a row, if it is better than the present one.
+fn better_board(placer: &mut Placer<'_>, row: &Row, excluded: Excluded<'_>) -> Option<Move> {
+    let (spec, instance) = (placer.specs.get(&row.spec)?, row.instance());
+    let mut without = excluded(row)?;
+    without.insert(row.active);
+    let must_go = breaks_rule(placer, row).filter(|why| *why != Why::Siblings);
+    placer.without(&instance, |placer| {
+        best_other(placer, (&instance, spec), (row.active, &without), must_go)
+    })
+}
+
+fn best_other(
+    placer: &Placer<'_>,
+    service: (&Instance, &ServiceSpec),
+    (from, without): (NodeId, &BTreeSet<NodeId>),
+    must_go: Option<Why>,
+) -> Option<Move> {
+    let to = placer.active(service, without, Spare::Kept).ok()?;
+    placer.check_active(service, (&from, &to)).ok()?;
+    let why = must_go.or_else(|| gain(placer.rank(service, &from)?, placer.rank(service, &to)?))?;
+    Some(Move { instance: service.0.clone(), from, to, why })
+}
+
+/// In what `there` is better than `here`.
+fn gain(here: Rank, there: Rank) -> Option<Why> {
+    let gains = [
+        (there.siblings < here.siblings, Why::Siblings),
+        (!there.has_port_taken && here.has_port_taken, Why::Port),
+        (!there.is_metered && here.is_metered, Why::Metered),
+        (there.distance < here.distance, Why::Near),
+        (there.class < here.class, Why::Class),
+        (there.share < here.share, Why::Share),
+    ];
+    gains.into_iter().find(|(is_better, _)| there < here && *is_better).map(|(_, why)| why)
+}
