@@ -29,9 +29,11 @@ impl Ports {
                     address: format!("{ip}:{}", port.number),
                     is_here: false,
                     hosts: Vec::new(),
+                    is_unsteady: false,
                 };
                 places.extend(number(&port.name).map(|number| PublishedView {
                     service: plan.service.clone(),
+                    ordinal: 0,
                     name: port.name.clone(),
                     port: number,
                     target: Some(target),

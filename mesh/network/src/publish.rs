@@ -331,6 +331,7 @@ mod tests {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let place = |service: &str, address: &str| PublishedView {
             service: service.to_owned(),
+            ordinal: 0,
             name: "http".to_owned(),
             port: 80,
             target: None,

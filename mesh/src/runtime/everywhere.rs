@@ -153,6 +153,7 @@ impl Everywhere {
             let ports = seen.serving.map(|(_, ports)| ports).unwrap_or_default();
             all.extend(spec.later.publish.iter().map(|publish| PublishedView {
                 service: spec.name.to_string(),
+                ordinal: 0,
                 name: publish.name.to_string(),
                 port: publish.port,
                 target: ports.iter().find(|(name, _)| *name == publish.name).map(|(_, port)| {
@@ -162,6 +163,7 @@ impl Everywhere {
                         address: format!("127.0.0.1:{port}"),
                         is_here: true,
                         hosts: Vec::new(),
+                        is_unsteady: false,
                     }
                 }),
                 addresses: Vec::new(),

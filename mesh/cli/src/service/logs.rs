@@ -74,9 +74,9 @@ async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Optio
     };
     // Boards may have the same name. Only a service that runs tells the id of its board.
     let board = match context.client().get::<ResolvedView>(&format!("/v1/resolve/{name}")).await {
-        Ok(resolved) => resolved.node.to_string(),
-        Err(_) if instance.active == status.name || instance.is_everywhere() => return Ok(None),
-        Err(_) => instance.active.clone(),
+        Ok(resolved) if resolved.ordinal == instance.ordinal => resolved.node.to_string(),
+        _ if instance.active == status.name || instance.is_everywhere() => return Ok(None),
+        _ => instance.active.clone(),
     };
     which::board(context, &board).await.map(Some)
 }

@@ -295,13 +295,25 @@ pub struct ResolvedView {
     pub name: String,
     /// Port name → `host:port`.
     pub endpoints: std::collections::BTreeMap<String, String>,
+    /// The number of the replica or shard that these fields describe.
+    #[serde(default)]
+    pub ordinal: u16,
+    /// As [`Target::is_unsteady`].
+    #[serde(skip)]
+    pub is_unsteady: bool,
+    /// All instances that the name means and that serve, each under its own name. The first one is the one above.
+    #[serde(skip)]
+    pub instances: Vec<ResolvedView>,
 }
 
-/// A port that this node answers on for a service, wherever the service runs.
+/// A port that this node answers on for an instance of a service, wherever the instance runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PublishedView {
-    /// The service.
+    /// The instance: `web`, `web.1`, and so on.
     pub service: String,
+    /// Its number among the replicas or shards of its service.
+    #[serde(default)]
+    pub ordinal: u16,
     /// The name of its port.
     pub name: String,
     /// The port that clients use.
@@ -327,6 +339,9 @@ pub struct Target {
     /// All hosts of the board. A service without connections may answer from any of them.
     #[serde(skip)]
     pub hosts: Vec<String>,
+    /// Whether its containers still start or keep failing. Its port may then accept clients that nobody answers.
+    #[serde(skip)]
+    pub is_unsteady: bool,
 }
 
 /// The states of a service that boards have in their stores.

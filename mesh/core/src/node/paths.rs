@@ -50,6 +50,7 @@ impl Node {
     pub fn endpoints(&self) -> Vec<PublishedView> {
         let view = |serving: &Serving, endpoint: &Endpoint| PublishedView {
             service: serving.instance.to_string(),
+            ordinal: serving.instance.ordinal,
             name: endpoint.name.to_string(),
             port: 0,
             target: self.target(serving, endpoint),
@@ -70,6 +71,7 @@ impl Node {
             address: self.forward_to(&serving.node, &endpoint.address)?,
             is_here: serving.node == self.me.id(),
             hosts: self.hosts_of(&serving.node).collect(),
+            is_unsteady: !serving.later.containers.is_fine(),
         })
     }
 }

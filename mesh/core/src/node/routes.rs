@@ -13,60 +13,75 @@ use crate::trust::ticket::host_in;
 impl Node {
     /// Where a service can be reached: at the first of its instances that serves. A name such as `web.2` means one instance.
     pub(super) fn resolve(&self, service: &Name) -> Reply<Reason> {
+        let named = self.directory.instance_named(service);
         let rows = self.directory.newest().map(|newest| newest.table.rows_of(service));
-        let can_be_reached = |instance: &Instance| {
-            let serving = self.directory.serving(instance);
-            serving.is_some_and(|it| {
-                it.runs && !it.endpoints.is_empty() && self.members.is_up(&it.node)
-            })
-        };
-        let mut instances = rows.into_iter().flatten().map(Row::instance);
-        let instance = instances
-            .find(can_be_reached)
-            .unwrap_or_else(|| self.directory.instance_named(service));
-        let remembered = self.remembered_states().any(|known| *known == instance);
-        if !remembered && !self.rows().contains_key(&instance) {
-            return CommandError::NoService(service.to_string()).into();
+        let others = rows.into_iter().flatten().skip(1).map(Row::instance);
+        let meant = [named.clone()].into_iter().chain(others);
+        let instances: Vec<ResolvedView> = meant.filter_map(|it| self.place_of(&it)).collect();
+        match instances.first().cloned() {
+            Some(first) => {
+                Reply::Resolved(ResolvedView { service: service.to_string(), instances, ..first })
+            }
+            None => self.why_unresolved(service, &named).into(),
         }
-        let serving = self.directory.serving(&instance);
-        // The last report of a board that was declared down helps nobody.
-        let serves = |s: &&Serving| s.runs && self.members.is_up(&s.node);
-        let Some(serving) = serving.filter(serves) else {
-            return CommandError::NotServing(service.to_string()).into();
-        };
-        if serving.endpoints.is_empty() {
-            let spec = self.rows().get(&instance).and_then(|row| self.specs.get(&row.spec));
-            let has_ports = spec.is_none_or(|spec| !spec.ports.is_empty());
-            return match has_ports {
-                // It has not said yet that it can be reached.
-                true => CommandError::NotServing(service.to_string()).into(),
-                false => CommandError::NoPorts(service.to_string()).into(),
-            };
-        }
+    }
+
+    /// The report of an instance that runs. The last report of a board that was declared down helps nobody.
+    fn running(&self, instance: &Instance) -> Option<&Serving> {
+        self.directory.serving(instance).filter(|it| it.runs && self.members.is_up(&it.node))
+    }
+
+    fn place_of(&self, instance: &Instance) -> Option<ResolvedView> {
+        let serving = self.running(instance).filter(|it| !it.endpoints.is_empty())?;
         let endpoints = serving.endpoints.iter();
-        Reply::Resolved(ResolvedView {
-            service: service.to_string(),
+        Some(ResolvedView {
+            service: instance.to_string(),
             epoch: serving.epoch.0,
             node: serving.node,
             name: self.name_of(&serving.node),
             endpoints: endpoints.map(|e| (e.name.to_string(), e.address.to_string())).collect(),
+            ordinal: instance.ordinal,
+            is_unsteady: !serving.later.containers.is_fine(),
+            instances: Vec::new(),
         })
     }
 
-    /// The ports that this node answers on for services, and where each service runs now.
+    fn why_unresolved(&self, service: &Name, instance: &Instance) -> CommandError {
+        let remembered = self.remembered_states().any(|known| known == instance);
+        if !remembered && !self.rows().contains_key(instance) {
+            return CommandError::NoService(service.to_string());
+        }
+        let spec = self.rows().get(instance).and_then(|row| self.specs.get(&row.spec));
+        match self.running(instance).is_some() && spec.is_some_and(|spec| spec.ports.is_empty()) {
+            true => CommandError::NoPorts(service.to_string()),
+            false => CommandError::NotServing(service.to_string()),
+        }
+    }
+
+    /// The boards that are up. Clients of any other board wait in vain.
+    pub fn boards_up(&self) -> impl Iterator<Item = NodeId> {
+        self.members.up().map(|(node, _)| *node)
+    }
+
+    /// The ports that this node answers on for services, and where each instance runs now.
     pub fn published(&self) -> Vec<PublishedView> {
         let published = self.directory.published();
         let view = |(instance, Publish { name, port }): (&Instance, &Publish)| {
-            let serving = self.directory.serving(instance);
-            let serving = serving.filter(|it| it.runs && self.members.is_up(&it.node));
-            let target = serving.and_then(|serving| {
+            let target = self.running(instance).and_then(|serving| {
                 let endpoint = serving.endpoints.iter().find(|endpoint| endpoint.name == *name)?;
                 self.target(serving, endpoint)
             });
             let (service, name) = (instance.to_string(), name.to_string());
             let addresses = self.directory.reach(instance).addresses;
             let addresses = addresses.iter().map(|address| address.ip).collect();
-            PublishedView { service, name, port: *port, target, addresses }
+            PublishedView {
+                service,
+                ordinal: instance.ordinal,
+                name,
+                port: *port,
+                target,
+                addresses,
+            }
         };
         published.map(view).collect()
     }
