@@ -28,11 +28,6 @@ fn no_acknowledged_rule_is_lost_whatever_happens_to_the_boards() {
         site.stop(number);
         has_no_role(&site, number);
         site.back(number, PORTS[1]);
-        if number == 0 {
-            // The founder orders the new port. The next board stops when that is done.
-            site.door.serves_at(PORTS[1]);
-        }
-        site.settled();
     }
     site.door.serves_at(PORTS[1]);
     let written = writer.end();
@@ -41,12 +36,12 @@ fn no_acknowledged_rule_is_lost_whatever_happens_to_the_boards() {
     assert!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), written.rules.len());
 }
 
-/// Checks that a board that has just ended is neither master nor active, and has seen no fault meanwhile.
+/// Checks that a board that has just ended has given all its roles away, and has seen no fault meanwhile.
 fn has_no_role(site: &Site, number: usize) {
     let log = site.log(number);
     let master = site.master().unwrap_or_else(|| panic!("there is no master:\n{log}"));
     let (engine, name) = (site.door.engine(master), format!("board-{number}"));
-    assert!(engine["active"] != name, "{engine}\n{log}");
+    assert!(engine["active"] != name && engine["standby"] != name, "{engine}\n{log}");
     let faults = ["could not start it", "has moved to its standby in time", "its lease ran out"];
     let is_fault = |line: &str| line.contains("WARN") && faults.iter().any(|it| line.contains(it));
     assert!(!log.lines().any(is_fault), "{log}");

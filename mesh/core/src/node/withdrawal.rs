@@ -28,6 +28,8 @@ use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
 
 /// The time between two looks at the progress, and between two questions to the master.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// A board that has just started connects within this time. Until then, the others take it for a board that stays away.
+const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
 /// How long a master may take to find another standby.
 const FOUND_MAX: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
@@ -55,6 +57,8 @@ pub(super) struct Withdrawal {
     look_at: Time,
     /// When this board sent the newest question that a master has answered with more than "wait".
     cleared: Option<Time>,
+    /// When this board first asked to be replaced as a standby.
+    stood_aside: Option<Time>,
 }
 
 /// The role that is being given up.
@@ -90,6 +94,7 @@ impl Node {
             step_began: now,
             look_at: now,
             cleared: None,
+            stood_aside: None,
         });
     }
 
@@ -117,7 +122,7 @@ impl Node {
         if way.move_within.is_some() && self.is_busy(now) {
             way.busy_at = now;
         }
-        while !self.waits(now, &way, out) {
+        while !self.waits(now, &mut way, out) {
             way.step_began = now;
             way.step = match way.step {
                 Step::Master if way.move_within.is_some() => Step::Active,
@@ -142,12 +147,13 @@ impl Node {
         let sent = Time(answer.sent);
         if let Some(way) = self.withdrawal.as_mut().filter(|way| (way.began..=now).contains(&sent))
         {
-            way.cleared = (answer.word != Word::Wait).then_some(sent);
+            let is_final = answer.word == Word::Needed && sent >= way.began + CONNECTS_WITHIN;
+            way.cleared = (answer.word == Word::Go || is_final).then_some(sent);
         }
     }
 
     /// Does the work of the present step. Returns whether the step goes on.
-    fn waits(&mut self, now: Time, way: &Withdrawal, out: &mut Effects) -> bool {
+    fn waits(&mut self, now: Time, way: &mut Withdrawal, out: &mut Effects) -> bool {
         let preset = self.me.config().preset;
         let lasted = now.since(way.step_began);
         // By then a voter that restarted just before has ended its silence, and has answered.
@@ -156,7 +162,10 @@ impl Node {
         match way.step {
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+                let may_get_heir =
+                    authority.reign(now).is_some() && authority.table().voters.len() > 1;
                 hopes_for_voters && authority.give_way(&mut ctx)
+                    || may_get_heir && lasted < CONNECTS_WITHIN
             }
             Step::Active => {
                 let in_time = way.move_within.is_some_and(|within| lasted < within);
@@ -172,12 +181,12 @@ impl Node {
                 self.is_busy(now)
                     || self.sends_last_copy() && now.since(way.busy_at) < LAST_COPY_MAX
             }
-            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, lasted, out),
+            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, way, out),
             Step::Voter => {
                 let cleared = way.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
                 // A board that has just restarted may have been suspected still in the step before.
                 let stands_by = way.move_within.is_some() && lasted < REPLACED_MAX;
-                let is_being_replaced = stands_by && self.be_replaced(now, FOUND_MAX, out);
+                let is_being_replaced = stands_by && self.be_replaced(now, way, out);
                 is_being_replaced || hopes_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
@@ -219,7 +228,7 @@ impl Node {
     }
 
     /// Has other boards take the place of this one as standby. Returns whether that may still happen.
-    fn be_replaced(&mut self, now: Time, lasted: Duration, out: &mut Effects) -> bool {
+    fn be_replaced(&mut self, now: Time, way: &mut Withdrawal, out: &mut Effects) -> bool {
         let (me, gone) = (self.me.id(), self.snapshot(now).suspected);
         let Some(newest) = self.directory.newest() else { return false };
         let is_mine = |row: &&Row| [row.standby, row.fill].contains(&Some(me)) && !row.retiring;
@@ -230,7 +239,10 @@ impl Node {
         for row in &rows {
             failover.stand_aside(&ctx, &row.instance());
         }
-        rows.iter().any(|row| lasted < FOUND_MAX || row.fill.is_some_and(|fill| fill != me))
+        rows.iter().any(|row| {
+            let since = *way.stood_aside.get_or_insert(now);
+            now.since(since) < FOUND_MAX || row.fill.is_some_and(|fill| fill != me)
+        })
     }
 
     /// Whether another board stands by for that row, is being filled, or could be.

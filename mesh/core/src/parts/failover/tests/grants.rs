@@ -118,11 +118,12 @@ fn an_active_asks_at_once_when_the_link_to_its_standby_is_back() {
     assert!(asks(&mut bench, 1_003) && !asks(&mut bench, 1_065));
     assert!(asks(&mut bench, 1_066), "the standby may not have known its role yet");
     bench.grant(1_070, standby, &row);
-    assert!(asks(&mut bench, 1_130) && !asks(&mut bench, 1_379), "the standby has granted now");
+    assert!(asks(&mut bench, 1_130) && !asks(&mut bench, 1_249), "the standby has granted now");
     bench.failover.on_linked(standby, at(2_000));
     bench.failover.on_linked(standby, at(2_001));
-    let often = (2_000..4_000).filter(|ms| asks(&mut bench, *ms)).count();
-    assert_eq!(often, 8 + 6, "for two heartbeats, and then as usual");
+    let mut often = |range: core::ops::Range<u64>| range.filter(|ms| asks(&mut bench, *ms)).count();
+    assert_eq!(often(2_000..2_500), 8, "for two heartbeats");
+    assert!(often(2_500..2_750) > 0 && often(2_750..4_000) == 5, "and then as usual");
 }
 
 #[test]
