@@ -163,7 +163,7 @@ macro_rules! names {
 names! { RECORDS, record_name, Record:
     Belongs, Admission, Incarnations, Member, Forget, Revocation, Left,
     Term, Table, Identity, Spec, Assigned, Unassigned, Began,
-    Released, Switching, LastTableActedOn, Pinned, Grants, Voters, Key, TrialFailed,
+    Released, Switching, LastTableActedOn, Pinned, Grants, Voters, Key, TrialFailed, Forgotten,
 }
 
 names! { CLAIMS, claim_name, Claimed:

@@ -204,6 +204,11 @@ pub(crate) enum Command {
         /// The board's name, or the beginning of its id.
         board: String,
     },
+    /// Remove a board that is gone for good from the mesh.
+    Forget {
+        /// The board's name, or the beginning of its id. It must be down.
+        board: String,
+    },
     /// Continue after boards are gone for good: with one service, or with the whole mesh.
     Recover {
         /// The service. Without it, the mesh is recovered: this board decides alone until other boards become

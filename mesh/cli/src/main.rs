@@ -116,6 +116,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Delta(command) => delta::run(context, command),
         Command::Drain { board } => client(upkeep::drain(context, &board, true)),
         Command::Undrain { board } => client(upkeep::drain(context, &board, false)),
+        Command::Forget { board } => client(upkeep::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());
             client(upkeep::recover(context, service, from, &dead, force))

@@ -1,8 +1,8 @@
-//! Maintenance by an operator: `drain`, `undrain`, `checkpoint` and `recover`.
+//! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
 
 use hedgerow::control::schema::Status;
 use hedgerow_core::base::bounded::List;
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::service::order::Action;
 
 use crate::context::Context;
@@ -30,6 +30,25 @@ pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Out
             ),
             false => format!("{} may run services and vote again.", done.object),
         };
+        text::wrap(&sentence, 2)
+    })
+}
+
+/// Takes a board that is gone for good out of the mesh.
+///
+/// # Errors
+/// As for [`drain`].
+pub(crate) async fn forget(context: &Context, object: &str) -> Outcome {
+    let board = which::absent_board(context, object).await?;
+    let incarnation = Incarnation(board.incarnation);
+    context.orders().order(Action::Forget { node: board.node, incarnation }).await?;
+    let done = Done { done: "forgotten".to_owned(), object: board.name };
+    context.show(&done, |done| {
+        let sentence = format!(
+            "{} is forgotten. If it ever starts again, it is a member again. To lock it out: `{}`",
+            done.object,
+            context.command(&format!("ticket revoke --node {}", board.node))
+        );
         text::wrap(&sentence, 2)
     })
 }

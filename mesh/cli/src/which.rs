@@ -24,6 +24,19 @@ pub(crate) async fn board_for_good(context: &Context, given: &str) -> Outcome<No
     one(context, given, called(all(context).await?, given))
 }
 
+/// The same for a board that is gone: its successor may have its name, so boards that are up come last.
+///
+/// # Errors
+/// As for [`board`].
+pub(crate) async fn absent_board(context: &Context, given: &str) -> Outcome<NodeView> {
+    let is_there = |node: &NodeView| matches!(node.state, "up" | "suspect");
+    let (there, gone): (Vec<NodeView>, Vec<NodeView>) =
+        called(all(context).await?, given).into_iter().partition(is_there);
+    // The beginning of an id must fit one board only.
+    let is_name = gone.first().is_some_and(|node| node.name == given);
+    one(context, given, if is_name { gone } else { [there, gone].concat() })
+}
+
 async fn all(context: &Context) -> Outcome<Vec<NodeView>> {
     context.client().get("/v1/nodes").await
 }

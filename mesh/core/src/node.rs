@@ -479,6 +479,11 @@ impl Node {
                 failover::Notice::Close(instance, closing) => {
                     copies.close(&mut ctx, &instance, closing);
                 }
+                failover::Notice::Forget(order) => {
+                    membership.on_forgotten(&mut ctx, None, order);
+                    // The journal gets the order before the table that answers the operator.
+                    self.act_on_membership(now, out);
+                }
                 failover::Notice::WantSupport(want) => {
                     let me = ctx.me.id();
                     if let Some(support) = authority.support(&ctx, me, want) {
@@ -520,6 +525,11 @@ impl Node {
                 }
                 Notice::Remember(joined) => {
                     self.ops.persist(Record::Member(joined), Purpose::Memory, out);
+                }
+                Notice::Forgotten(order) => {
+                    self.ops.persist(Record::Forgotten(order), Purpose::Memory, out);
+                    let (Parts { failover, .. }, ctx) = self.ctx(now, out);
+                    failover.note_forgotten(&ctx);
                 }
                 Notice::Refute(incarnation) => self.rise(now, incarnation, out),
                 Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
@@ -612,7 +622,7 @@ impl Node {
 
     /// Tries to reach a board that a ticket names.
     fn dial_ticket_board(&mut self, contact: &Bootstrap, until: Time, now: Time) {
-        if contact.node != self.me.id() {
+        if contact.node != self.me.id() && !self.members.is_forgotten(&contact.node) {
             self.links.want_until(contact.node, until, now);
             for address in contact.addresses.iter().rev() {
                 self.links.learn(contact.node, address);

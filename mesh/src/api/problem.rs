@@ -51,9 +51,8 @@ impl From<ReplyError> for Problem {
             "ambiguous" | "not-running" | "decides-alone" | "services-stay" | "leaving-already"
             | "being-removed" | "conflict" | "full" | "leaving" | "no-room" | "not-needed"
             | "port-taken" | "address-taken" | "not-ready" | "not-serving" | "standby-unable"
-            | "not-prepared" | "state-changed" | "stopped" | "too-many" | "update-first" => {
-                StatusCode::CONFLICT
-            }
+            | "not-down" | "still-needed" | "not-prepared" | "state-changed" | "stopped"
+            | "too-many" | "update-first" => StatusCode::CONFLICT,
             "refused" => StatusCode::FORBIDDEN,
             "not-carried-out" | "unknown" => StatusCode::GATEWAY_TIMEOUT,
             "no-master" | "not-master" | "busy" => StatusCode::SERVICE_UNAVAILABLE,

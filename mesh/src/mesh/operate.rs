@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::interface::io::Command;
 use hedgerow_core::service::order::SignedOrder;
 use tokio::time::timeout;
@@ -52,6 +52,20 @@ impl Mesh {
     /// As for [`Mesh::drain`].
     pub async fn undrain(&self, board: NodeId) -> Result<(), MeshError> {
         self.order(Action::Drain { node: board, drained: false }).await
+    }
+
+    /// Takes a board that is gone for good out of the mesh, as if it had left. If it returns after all, it is a member again.
+    ///
+    /// # Errors
+    /// As for [`Mesh::drain`]; or the board is not down, or a service has no other board to run on.
+    pub async fn forget(&self, board: NodeId) -> Result<(), MeshError> {
+        let nodes = self.status().await?.seen.nodes;
+        let Some(known) = nodes.iter().find(|it| it.node == board) else {
+            let message = format!("no board has the id {board}; `Mesh::members` lists the boards");
+            return Err(RefusalCode::NotFound.error(message));
+        };
+        let incarnation = Incarnation(known.incarnation);
+        self.order(Action::Forget { node: board, incarnation }).await
     }
 
     /// Lets this board decide alone, because these boards are **gone for good** and too few others are left. Other boards

@@ -156,7 +156,7 @@ impl Sum {
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(*lease_ms),
             Record::Voters(known) => self.voters = (**known).clone(),
             // No simulated service has secrets, or is updated by a move.
-            Record::Key(..) | Record::TrialFailed(..) => {}
+            Record::Key(..) | Record::TrialFailed(..) | Record::Forgotten(_) => {}
         }
     }
 }

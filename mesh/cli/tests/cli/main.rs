@@ -24,6 +24,7 @@ mod faults;
 mod floating;
 mod flow;
 mod folders;
+mod forget;
 mod health;
 mod images;
 mod isolation;

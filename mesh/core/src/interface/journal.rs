@@ -138,6 +138,8 @@ pub enum Record {
     Key(Instance, KeptKeys),
     /// This board never starts the instance under the epoch of the trial again (rule `durable-before-sent`).
     TrialFailed(Instance, FailedTrial),
+    /// The order by which a member counts as left, until the next [`Record::Member`] of that board.
+    Forgotten(Box<SignedOrder>),
 }
 
 /// A new version whose writes are dropped.
@@ -188,6 +190,8 @@ pub struct Durable {
     pub voters: KnownVoters,
     /// The keys for the secrets of instances.
     pub keys: BTreeMap<Instance, KeptKeys>,
+    /// The members that an operator has forgotten, each with the order.
+    pub forgotten: BTreeMap<NodeId, SignedOrder>,
 }
 
 /// The promises that a voter remembers across restarts.
@@ -285,10 +289,15 @@ impl Durable {
             Record::Member(joined) => {
                 if let Ok(record) = joined.record.peek() {
                     self.members.insert(record.node, *joined);
+                    self.forgotten.remove(&record.node);
                 }
             }
             Record::Forget(node) => {
                 self.members.remove(&node);
+                self.forgotten.remove(&node);
+            }
+            Record::Forgotten(order) => {
+                self.forgotten.extend(order.forgets().map(|(node, _)| (node, *order)));
             }
             Record::Revocation(signed) => {
                 if let Ok(revocation) = signed.peek() {
@@ -396,6 +405,7 @@ impl Durable {
         records.extend(
             self.revocations.values().map(|signed| Record::Revocation(Box::new(signed.clone()))),
         );
+        records.extend(self.forgotten.values().map(|it| Record::Forgotten(Box::new(it.clone()))));
         records.extend(self.left.then_some(Record::Left));
         let VoterState { term, vote, lease_ms } = self.voter;
         if self.voter != VoterState::default() {

@@ -493,6 +493,10 @@ pub enum CommandError {
     NotMovedThere(String, String, String),
     /// This instance has `spare = 0`, so there is no standby to move to.
     NoStandbyWanted(String),
+    /// This board cannot be forgotten, since it was not declared down.
+    NotDown(String),
+    /// A board cannot be forgotten, since an instance has no other one to run on: the board, the instance.
+    StillNeeded(String, String),
 }
 
 impl From<crate::policy::placement::NoRoom> for CommandError {
@@ -593,6 +597,8 @@ impl CommandError {
             Self::NotReady(_) | Self::NoStandbyWanted(_) => "not-ready",
             Self::StandbyUnable(..) => "standby-unable",
             Self::Leaving(_) => "leaving",
+            Self::NotDown(_) => "not-down",
+            Self::StillNeeded(..) => "still-needed",
             Self::LeavingAlready => "leaving-already",
             Self::Forced => "forced",
             Self::Stays(StayReason::Needed, _) => "decides-alone",
@@ -611,7 +617,7 @@ impl CommandError {
 }
 
 /// The codes with which a master or another board answers an order.
-const TOLD: [&str; 23] = [
+const TOLD: [&str; 25] = [
     "address-taken",
     "being-removed",
     "busy",
@@ -622,6 +628,7 @@ const TOLD: [&str; 23] = [
     "no-room",
     "no-such-state",
     "not-carried-out",
+    "not-down",
     "not-found",
     "not-needed",
     "not-prepared",
@@ -631,6 +638,7 @@ const TOLD: [&str; 23] = [
     "refused",
     "standby-unable",
     "state-changed",
+    "still-needed",
     "stopped",
     "too-many",
     "unknown",

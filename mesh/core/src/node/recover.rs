@@ -22,6 +22,7 @@ use crate::parts::failover::Failover;
 use crate::parts::membership::Membership;
 use crate::parts::ops::{Ops, Purpose};
 use crate::parts::topics::Topics;
+use crate::service::order::SignedOrder;
 use crate::state::directory::Directory;
 use crate::state::holdings::{Held, Holdings};
 use crate::state::links::Links;
@@ -142,7 +143,7 @@ impl Node {
             stalls: Default::default(),
             rng: ChaCha8Rng::from_seed(seed),
         };
-        node.recall(durable.members.into_values(), now);
+        node.recall(durable.members.into_values(), durable.forgotten.into_values(), now);
         node.recall_assignments(durable.assigned.into_values(), now);
         Ok(node)
     }
@@ -161,11 +162,19 @@ impl Node {
         is_founders(&self.me.belonging)
     }
 
-    fn recall(&mut self, members: impl Iterator<Item = Joined>, now: Time) {
+    fn recall(
+        &mut self,
+        members: impl Iterator<Item = Joined>,
+        forgotten: impl Iterator<Item = SignedOrder>,
+        now: Time,
+    ) {
         let mut out = Effects::default();
         let (Parts { membership, .. }, mut ctx) = self.ctx(now, &mut out);
         for joined in members {
             membership.recall(&mut ctx, joined);
+        }
+        for order in forgotten {
+            membership.forget(&mut ctx, &order);
         }
     }
 

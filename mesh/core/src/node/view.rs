@@ -131,7 +131,7 @@ impl Node {
     }
 
     pub(super) fn nodes(&self, now: Time) -> Vec<NodeView<Reason>> {
-        self.members.iter().map(|(node, member)| self.node_view(now, node, member)).collect()
+        self.members.listed().map(|(node, member)| self.node_view(now, node, member)).collect()
     }
 
     /// Everything known about a service by its name, or about a member by its name or the beginning of its
@@ -146,10 +146,10 @@ impl Node {
             counts && *member.record.name == *object
         };
         // A name can look like the beginning of an id.
-        let by_name = self.members.iter().any(|(_, member)| named(member));
+        let by_name = self.members.listed().any(|(_, member)| named(member));
         let found: Vec<(&NodeId, &Member)> = self
             .members
-            .iter()
+            .listed()
             .filter(|(node, member)| match by_name {
                 true => named(member),
                 false => node.to_string().starts_with(object),
@@ -208,7 +208,7 @@ impl Node {
             Phase::Running if self.is_refused_as_duplicate() => {
                 return (ViewState::Isolated, refused().map_or(Reason::Nothing, Reason::from));
             }
-            Phase::Running if self.members.len() <= 1 => {
+            Phase::Running if self.members.listed().nth(1).is_none() => {
                 (ViewState::Alone, ViewReason::NobodyJoined)
             }
             Phase::Running if self.membership.is_isolated() => {

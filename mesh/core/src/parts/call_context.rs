@@ -55,11 +55,20 @@ impl CallContext<'_> {
         self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
     }
 
-    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board.
+    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board. A forgotten standby
+    /// goes first, whether or not another board can follow it.
     pub(crate) fn wants_standby(&self, row: &Row) -> bool {
+        if self.is_forgotten(row.standby) {
+            return false;
+        }
         let leaves =
             self.directory.newest().is_some_and(|it| it.table.is_draining_or_leaving(&row.active));
         leaves || self.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.wants_standby())
+    }
+
+    /// Whether a forgotten board has this place in a row.
+    pub(crate) fn is_forgotten(&self, place: Option<NodeId>) -> bool {
+        place.is_some_and(|node| self.members.is_forgotten(&node))
     }
 
     /// Sends news to a peer, in the format that the peer can read.

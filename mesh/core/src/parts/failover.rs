@@ -39,6 +39,7 @@ mod assignment;
 mod carried_out;
 mod claim_decisions;
 pub mod claims;
+mod forget;
 pub mod grantor;
 pub mod handover;
 mod keys;
@@ -75,7 +76,7 @@ use crate::base::machine::{Time, Timeout};
 use crate::base::promises::{Preset, promised};
 use crate::base::signed::Signed;
 use crate::interface::io::Exit;
-use crate::service::order::{Instance, Serving};
+use crate::service::order::{Instance, Serving, SignedOrder};
 use crate::state::change::Change;
 /// Release 0.1.0 has these here.
 #[doc(hidden)]
@@ -192,6 +193,8 @@ pub enum Notice {
     Close(Instance, bool),
     /// Ask this board's own authority for support.
     WantSupport(WantSupport),
+    /// Tell all members of this order to forget a board.
+    Forget(Box<SignedOrder>),
 }
 
 /// What this part needs to know about the authority.
@@ -297,6 +300,7 @@ impl Failover {
             );
         }
         self.follow_abilities(ctx);
+        self.note_forgotten(ctx);
         self.keys.follow_table(ctx);
         self.forget_what_is_gone(ctx);
         self.appoint_at = ctx.now;

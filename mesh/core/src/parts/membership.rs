@@ -13,6 +13,7 @@
 //! - `digest`: boards compare hashes to find what a push missed, with neighbours and now and then with a
 //!   random member. A member that is down is dialled now and then, so that two halves of a split mesh find
 //!   each other.
+//! - `forgotten`: an operator says that a member is gone for good.
 //! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
 //!
 //! A node that hears too few of those it observes is *isolated*. It then declares nobody down for a while, or
@@ -22,6 +23,7 @@
 
 mod digest;
 pub mod duplicate_key;
+mod forgotten;
 mod news;
 pub mod outbox;
 mod refute;
@@ -49,6 +51,7 @@ use crate::base::machine::{Time, Timeout};
 use crate::base::signed::Signed;
 use crate::interface::config::MembershipTiming;
 use crate::interface::io::Event;
+use crate::service::order::SignedOrder;
 use crate::state::table::Version;
 use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::Revocation;
@@ -125,6 +128,8 @@ pub enum Notice {
     Chosen,
     /// Two boards use this peer's key.
     DuplicateKey(NodeId),
+    /// Write this order to the journal, and stop counting on the board that it forgets.
+    Forgotten(Box<SignedOrder>),
 }
 
 impl Membership {

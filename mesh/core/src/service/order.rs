@@ -119,6 +119,13 @@ pub enum Action {
         /// The board.
         to: NodeId,
     },
+    /// Take a board that is gone for good out of the mesh. If it returns, it is a member again.
+    Forget {
+        /// The board.
+        node: NodeId,
+        /// Its last incarnation. The order says nothing about a later one.
+        incarnation: Incarnation,
+    },
 }
 
 /// How a service ends on its board when it moves.
@@ -220,6 +227,14 @@ impl SignedOrder {
         match pace {
             Pace::Graceful => Self::seal(order, key, credential),
             Pace::Fast => Ok(Self { order: Signed::seal_with(order, &pace, key)?, credential }),
+        }
+    }
+
+    /// The board that this order forgets, and its incarnation. The signature is not checked.
+    pub(crate) fn forgets(&self) -> Option<(NodeId, Incarnation)> {
+        match self.order.peek().ok()?.action {
+            Action::Forget { node, incarnation } => Some((node, incarnation)),
+            _ => None,
         }
     }
 

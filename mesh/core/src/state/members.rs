@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
+use crate::service::order::SignedOrder;
 use crate::trust::record::{Admission, NodeRecord};
 use crate::trust::ticket::{Credential, Revocation, Revoked};
 use crate::wire::gossip::{BUCKETS, Entry, Joined, Standing};
@@ -39,6 +40,8 @@ pub struct Member {
 pub struct Members {
     list: BTreeMap<NodeId, Member>,
     revoked: BTreeMap<Revoked, Signed<Revocation>>,
+    /// The members that count as left because of an operator's order.
+    forgotten: BTreeMap<NodeId, SignedOrder>,
     buckets: Buckets,
     revocations: u64,
 }
@@ -82,6 +85,11 @@ impl Members {
     /// All members in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (&NodeId, &Member)> {
         self.list.iter()
+    }
+
+    /// The members that people are shown: all but the forgotten ones.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = (&NodeId, &Member)> {
+        self.list.iter().filter(|(node, _)| !self.is_forgotten(node))
     }
 
     /// The members that are up, this node included.
@@ -128,6 +136,7 @@ impl Members {
             let Some(gone) = gone else { return Err(Box::new(member)) };
             self.remove(&gone);
         }
+        self.forgotten.remove(&node);
         self.toggle(&member.entry());
         if let Some(before) = self.list.insert(node, member) {
             self.toggle(&before.entry());
@@ -141,6 +150,7 @@ impl Members {
         if member.standing == standing {
             return false;
         }
+        self.forgotten.remove(node);
         let before = member.entry();
         member.standing = standing;
         member.since = now;
@@ -150,9 +160,26 @@ impl Members {
         true
     }
 
-    /// Forgets a member.
+    /// Lets a member count as left by an operator's order, until it has another record or standing.
+    pub(crate) fn forget(&mut self, node: NodeId, order: SignedOrder, now: Time) {
+        self.set_standing(&node, Standing::Left, now);
+        self.forgotten.insert(node, order);
+    }
+
+    /// The forgotten members, each with its order.
+    pub(crate) fn forgotten(&self) -> &BTreeMap<NodeId, SignedOrder> {
+        &self.forgotten
+    }
+
+    /// Whether an operator has said that this member is gone for good.
+    pub(crate) fn is_forgotten(&self, node: &NodeId) -> bool {
+        self.forgotten.contains_key(node)
+    }
+
+    /// Removes a member.
     pub fn remove(&mut self, node: &NodeId) -> Option<Member> {
         let member = self.list.remove(node)?;
+        self.forgotten.remove(node);
         self.toggle(&member.entry());
         Some(member)
     }
@@ -208,7 +235,7 @@ impl Members {
         self.list.contains_key(node) && !self.is_revoked(&Revoked::Node(*node))
     }
 
-    /// Whether the node has left on purpose or was revoked.
+    /// Whether the node has left on purpose, or was revoked or forgotten.
     pub fn has_left(&self, node: &NodeId) -> bool {
         let left = self.list.get(node).is_some_and(|member| member.standing == Standing::Left);
         left || self.is_revoked(&Revoked::Node(*node))

@@ -174,6 +174,8 @@ pub enum Fact {
     Voters(Box<VoterChange>),
     /// The order that began this generation of the table. It convinces boards that were away.
     Recovered(Box<SignedOrder>),
+    /// The order by which a board that is gone for good counts as left.
+    Forgotten(Box<SignedOrder>),
 }
 
 impl Fact {
@@ -181,7 +183,7 @@ impl Fact {
     pub fn for_version_1(self) -> Option<Self> {
         match self {
             Self::Table(told) => Some(Self::Chosen(Box::new(told.announcement))),
-            Self::Voters(_) | Self::Recovered(_) => None,
+            Self::Voters(_) | Self::Recovered(_) | Self::Forgotten(_) => None,
             other => Some(other),
         }
     }
@@ -189,7 +191,7 @@ impl Fact {
 
 /// The number of kinds that this version knows. A new kind goes to the end, and is sent only to peers whose
 /// wire version has it.
-const FACT_KINDS: u8 = 11;
+const FACT_KINDS: u8 = 12;
 
 /// A member's record and the proof that it was let in.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -245,7 +247,7 @@ pub enum Standing {
     Up,
     /// The member was declared down. A higher incarnation refutes that.
     Down,
-    /// The member left on purpose, or was revoked.
+    /// The member left on purpose, or was revoked or forgotten.
     Left,
 }
 
@@ -279,22 +281,8 @@ mod tests {
 
     #[test]
     fn the_last_kind_of_fact_is_known() {
-        let mut around = crate::parts::call_context::samples::Surroundings::new();
-        let node = around.joins();
-        let serving = Serving {
-            instance: crate::service::order::Instance { service: Text::capped("kv"), ordinal: 0 },
-            epoch: Default::default(),
-            life: Incarnation(1),
-            stamp: 1,
-            node,
-            runs: true,
-            spec: [0; 32],
-            why: Text::default(),
-            endpoints: List::new(),
-            later: Default::default(),
-        };
-        let signed = Signed::seal(&serving, around.me.keypair()).unwrap();
-        let news = News::from(Facts { facts: List::capped([Fact::Serving(Box::new(signed))]) });
+        let last = Fact::Forgotten(Box::new(crate::service::order::samples::run(1)));
+        let news = News::from(Facts { facts: List::capped([last]) });
         let bytes = codec::encode(&news).unwrap();
         assert_eq!(codec::decode::<News>(&bytes).unwrap(), news);
     }

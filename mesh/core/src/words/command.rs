@@ -17,6 +17,7 @@ impl Explain for CommandError {
             status,
             nodes,
             undrain,
+            forget,
             failover,
             why_of,
             remove,
@@ -60,6 +61,17 @@ impl Explain for CommandError {
                 f,
                 "{name} is leaving the mesh, as ordered on that board; this cannot be cancelled \
                  from here"
+            ),
+            Self::NotDown(name) => write!(
+                f,
+                "{name} is not down. To take a running board out of the mesh, run `{hedgerow} leave` on it. If \
+                 it has just died, wait until {nodes} shows it as down"
+            ),
+            Self::StillNeeded(board, name) => write!(
+                f,
+                "`{name}` depends on {board}, and runs on no other board. Wait if {ps} shows a standby that \
+                 can take over. If not, start it from an older state with `{hedgerow} recover {name} --from \
+                 BOARD --force`, or remove it with `{hedgerow} rm {name} --force`"
             ),
             Self::TooManyDrained => {
                 write!(f, "too many boards are drained; run {undrain} for some of them first",)
@@ -175,8 +187,7 @@ impl Explain for CommandError {
             Self::UpdateFirst(name, boards) => write!(
                 f,
                 "`{name}` uses a key or an order that older boards cannot read: update \
-                 Hedgerow on {} first. If a board is gone for good, revoke it: `{hedgerow} ticket \
-                 revoke`",
+                 Hedgerow on {} first. If a board is gone for good: {forget}",
                 boards.join(", ")
             ),
             Self::NoState(board, state, name) => {

@@ -10,6 +10,9 @@ use crate::policy::placement::NoRoom;
 use crate::wire::hello::Refusal;
 use crate::words::shell::quote;
 
+/// A board that is down for so long is not merely restarting.
+const DOWN_FOR_LONG_SECONDS: u64 = 3600;
+
 impl Explain for MasterReason {
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         match self {
@@ -153,7 +156,7 @@ impl fmt::Display for ViewState {
 
 impl Explain for BoardReason {
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
-        let Terms { undrain, .. } = terms;
+        let Terms { undrain, forget, .. } = terms;
         match self {
             Self::Leaving => f.write_str("leaving: its services move to other boards first"),
             Self::Volatile => f.write_str(
@@ -166,6 +169,9 @@ impl Explain for BoardReason {
                  start it with a preset that has longer leases (`sd`, `wan`)"
             ),
             Self::Suspected(by) => write!(f, "no answer to {}", by.join(", ")),
+            Self::Down(ago @ DOWN_FOR_LONG_SECONDS..) => {
+                write!(f, "no answer; declared down {ago} s ago. If it is gone for good: {forget}")
+            }
             Self::Down(ago) => write!(f, "no answer; declared down {ago} s ago"),
             Self::Left(ago) => write!(f, "left {ago} s ago"),
             Self::Revoked => f.write_str("revoked by the operator"),

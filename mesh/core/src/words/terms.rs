@@ -12,6 +12,7 @@ pub struct Terms {
     pub(super) status: &'static str,
     pub(super) nodes: &'static str,
     pub(super) undrain: &'static str,
+    pub(super) forget: &'static str,
     pub(super) failover: &'static str,
     pub(super) invite: &'static str,
     /// These two are followed by a name and a backtick.
@@ -38,6 +39,7 @@ impl Terms {
         status: "`hedgerow status`",
         nodes: "`hedgerow nodes`",
         undrain: "`hedgerow undrain`",
+        forget: "`hedgerow forget BOARD`",
         failover: "`hedgerow failover`",
         invite: "`hedgerow ticket new`",
         why_of: "`hedgerow why ",
@@ -64,6 +66,7 @@ impl Terms {
         status: "`Mesh::status`",
         nodes: "`Mesh::members`",
         undrain: "`Mesh::undrain`",
+        forget: "`Mesh::forget`",
         failover: "`Service::hand_over`",
         invite: "`Mesh::invite`",
         why_of: "`Mesh::why` for `",

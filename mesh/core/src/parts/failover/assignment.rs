@@ -90,6 +90,8 @@ pub struct Assignment {
     pub(super) former_until: Time,
     /// The revision for which "the standby does not count" is being written to the disk.
     pub(super) switch_kept_for: Option<u64>,
+    /// Whether the row names a forgotten board, so that a claim is due even while the service is stopped.
+    pub(super) names_forgotten: bool,
     /// The newest epoch of this board that is durable here. Nothing starts under an epoch that a power cut
     /// could remove from this board's memory: the board would then promise the service to a former active,
     /// although it has written under the newer epoch itself.
@@ -170,6 +172,7 @@ impl Assignment {
             hand_over_after: now,
             former_until: now,
             switch_kept_for: None,
+            names_forgotten: false,
             kept: None,
             began: None,
             began_kept: None,
@@ -202,7 +205,8 @@ impl Assignment {
         let row = &self.row;
         let is_settled =
             |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
-        ctx.now.since(self.learnt) >= SHED_AFTER
+        let has_waited = !row.retiring && ctx.now.since(self.learnt) >= SHED_AFTER;
+        (has_waited || ctx.is_forgotten(row.standby))
             && row.standby.is_some_and(is_settled)
             && !ctx.wants_standby(row)
     }
@@ -316,7 +320,8 @@ impl Assignment {
 
     pub(super) fn due(&self) -> Time {
         if self.row.retiring && !self.is_saving(self.lease.renew_at) {
-            return if self.row.removing { self.claim_at } else { Time::NEVER };
+            let claims = self.row.removing || self.names_forgotten;
+            return if claims { self.claim_at } else { Time::NEVER };
         }
         let renew =
             if self.needs_lease(self.lease.renew_at) { self.lease.renew_at } else { Time::NEVER };

@@ -76,9 +76,8 @@ impl Failover {
                 Some(Row { fill: None, ..row.clone() })
             }
             Claimed::Filled if row.fill.is_some() => Some(self.judge_filled(ctx, &row)),
-            Claimed::Filled if !ctx.wants_standby(&row) => {
-                Some(Row { standby: None, ready: false, able: None, ..row.clone() })
-            }
+            // The active has given its standby up. That holds even if the reason has gone since.
+            Claimed::Filled => Some(Row { standby: None, ready: false, able: None, ..row.clone() }),
             Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
             // The standby may take over with its newest complete state, ready or not (rule
             // `lost-state-is-told`).
@@ -88,9 +87,7 @@ impl Failover {
                 Some(Row { base, ready: false, ..row.clone() })
             }
             Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, &row),
-            Claimed::NeedStandby | Claimed::NeedAnother | Claimed::Filled | Claimed::Begins(_) => {
-                None
-            }
+            Claimed::NeedStandby | Claimed::NeedAnother | Claimed::Begins(_) => None,
         };
         if let Some(changed) = changed.filter(|changed| *changed != row) {
             let newest = ctx.directory.newest();

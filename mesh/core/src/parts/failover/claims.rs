@@ -65,6 +65,15 @@ impl Failover {
 
     fn claim_of(&self, ctx: &CallContext<'_>, assignment: &Assignment) -> Option<Claimed> {
         let row = &assignment.row;
+        // The successor knows nothing of the grants of the former standby, and may use another preset (rule
+        // `former-standby-ignored`).
+        let has_switched = assignment.is_switching() && !assignment.rests_on_former(ctx.now);
+        if row.retiring && !row.removing && assignment.names_forgotten {
+            return match row.fill {
+                Some(_) => Some(Claimed::AbortFill),
+                None => has_switched.then_some(Claimed::Filled),
+            };
+        }
         if row.retiring {
             // The shim of an earlier process may not have been found yet. After `former_until` its lease is
             // over.
@@ -97,9 +106,7 @@ impl Failover {
             return Some(Claimed::Begins(start));
         }
         if assignment.is_switching() {
-            // The successor knows nothing of the grants of the former standby, and may use another preset (rule
-            // `former-standby-ignored`).
-            return (!assignment.rests_on_former(ctx.now)).then_some(Claimed::Filled);
+            return has_switched.then_some(Claimed::Filled);
         }
         self.claim_about_copies(ctx, assignment)
     }
@@ -181,7 +188,9 @@ impl Failover {
         let row = &assignment.row;
         let sheds = assignment.sheds_standby(ctx);
         let Some(standby) = row.standby.filter(|_| row.fill.is_some() || sheds) else { return };
-        let idle = assignment.handover.is_none() && assignment.should_run();
+        let is_stopped = row.retiring && !assignment.needs_lease(ctx.now);
+        let idle =
+            assignment.handover.is_none() && (assignment.should_run() || sheds && is_stopped);
         if !idle
             || assignment.switching == Some(row.revision)
             || assignment.is_recording_switch(row.revision)
@@ -200,7 +209,9 @@ impl Failover {
         let carried =
             by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
         let blank = assignment.is_blank();
-        if (filled.is_some() && filled >= held || stateless || blank || sheds) && carried {
+        if (filled.is_some() && filled >= held || stateless || blank || sheds)
+            && (carried || is_stopped)
+        {
             let revision = row.revision;
             assignment.switch_kept_for = Some(revision);
             self.tell_copies(instance);

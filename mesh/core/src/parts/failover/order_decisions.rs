@@ -53,6 +53,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Stop(_)
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
+        | Action::Forget { .. }
         | Action::Drain { .. } => false,
     }
 }
@@ -69,7 +70,7 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),
-        Action::Drain { .. } | Action::RecoverMesh { .. } => None,
+        Action::Drain { .. } | Action::Forget { .. } | Action::RecoverMesh { .. } => None,
     }
 }
 

@@ -10,6 +10,7 @@ use core::time::Duration;
 pub use self::queue::ORDER_TIME_MAX;
 use self::queue::{Answer, ORDER_PATIENCE, OnItsWay, Open, Stage};
 pub(super) use self::queue::{Asker, Done, OrderQueue, PASSED_PATIENCE, Passed, Progress};
+use super::forget::{all_can_forget, may_forget};
 use super::order_decisions::{decide_drain, decide_rows, is_passed, who_carries_out};
 use super::preparation::who_prepares;
 use super::run_decisions::{Basis, decide_run, decide_scale};
@@ -23,7 +24,7 @@ use crate::interface::reason::{CommandError, Conflict, Unanswered};
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::Purpose;
 use crate::service::order::{Action, Order, OrderError, SignedOrder};
-use crate::state::change::{Change, Verdict};
+use crate::state::change::{Change, ChangeOf, Verdict};
 use crate::state::noted::noted;
 /// Release 0.1.0 has this limit here.
 #[doc(hidden)]
@@ -82,6 +83,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order) -> Answer {
     let (service, wire) = match &order.action {
         Action::Run(spec) => (&spec.name, spec.wire_version()),
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
+        Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
     let below: Vec<&str> = ctx.members.below(wire).map(|member| &*member.record.name).collect();
@@ -429,6 +431,12 @@ impl Failover {
             }
             return self.pass(ctx, snapshot, asker, &order, signed);
         }
+        if let Action::Forget { node, incarnation } = order.action {
+            if let Err(refusal) = may_forget(ctx, &self.pending(snapshot), node, incarnation) {
+                return tell(ctx, asker, Err(refusal));
+            }
+            self.notices.push(Notice::Forget(Box::new(signed.clone())));
+        }
         let hash = signed.hash();
         let keeps = matches!(order.action, Action::Run(_)) && ctx.specs.get(&hash).is_none();
         if keeps {
@@ -471,6 +479,9 @@ impl Failover {
             })
             .map(Some),
             Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
+            Action::Forget { node, .. } => {
+                Ok(Some(ChangeOf::Drain { node: *node, drained: false }))
+            }
             // The board that carries out such an order gets it from `pass`.
             Action::Move(_)
             | Action::MoveTo { .. }

@@ -104,6 +104,7 @@ impl Failover {
             | Action::Stop(_)
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }
+            | Action::Forget { .. }
             | Action::Drain { .. } => {}
         }
         Progress::Silent

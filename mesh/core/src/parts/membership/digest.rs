@@ -187,6 +187,11 @@ impl Membership {
             Standing::Down => {
                 facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
             }
+            Standing::Left if ctx.members.is_forgotten(node) => {
+                // The board itself refutes this if it lives, whichever version it has.
+                facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
+                facts.push(Fact::Forgotten(Box::new(ctx.members.forgotten()[node].clone())));
+            }
             Standing::Left => {
                 facts
                     .extend(self.leaves.get(node).map(|leave| Fact::Left(Box::new(leave.clone()))));

@@ -47,6 +47,7 @@ impl Membership {
                     }
                 }
                 Fact::Recovered(order) => on_recovered(ctx, &order),
+                Fact::Forgotten(order) => self.on_forgotten(ctx, Some(from), order),
                 Fact::Serving(signed) => self.on_serving(ctx, Some(from), &signed),
             }
         }
@@ -241,6 +242,7 @@ impl Membership {
             return self.tell_of_revocation(ctx, from, &joined);
         }
         let known = before.is_some();
+        let was_forgotten = ctx.members.is_forgotten(&node);
         let was_up = before.is_some_and(|member| member.standing == Standing::Up);
         let moved = before.is_none_or(|Member { record: old, .. }| {
             old.addresses != record.addresses || old.reachability != record.reachability
@@ -272,7 +274,7 @@ impl Membership {
             self.leaves.remove(&node);
             ctx.event(Event::MemberUp { node, name, incarnation });
         }
-        if moved {
+        if moved || was_forgotten {
             self.notices.push(Notice::Remember(Box::new(joined)));
         }
         self.flood(ctx, &fact, from);
@@ -342,6 +344,7 @@ impl Membership {
         if let Revoked::Ticket(_) = revocation.target {
             self.drop_latecomers(ctx, signed);
         }
+        self.undo_revoked_orders(ctx);
         self.notices.push(Notice::Revoked(revocation, Box::new(signed.clone())));
         self.flood(ctx, &Fact::Revoked(Box::new(signed.clone())), from);
     }

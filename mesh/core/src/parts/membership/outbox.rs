@@ -66,7 +66,9 @@ impl Outbox {
             while let Some(fact) = queue.facts.pop_front() {
                 // One table takes up to 128 KiB, so no large fact follows it in the same message.
                 large += match &fact {
-                    Fact::Table(_) | Fact::Chosen(_) | Fact::Recovered(_) => LARGE_MAX,
+                    Fact::Table(_) | Fact::Chosen(_) | Fact::Recovered(_) | Fact::Forgotten(_) => {
+                        LARGE_MAX
+                    }
                     Fact::Joined(_) => 1,
                     _ => 0,
                 };

@@ -1,6 +1,7 @@
 //! The membership of one board alone.
 
 mod digest;
+mod forgotten;
 mod news;
 mod watching;
 

@@ -1,4 +1,5 @@
 mod active;
+mod forgotten;
 mod master;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Tests of operators' orders and of the answers.
 
 mod carried_out;
+mod forget;
 mod judged;
 
 use super::*;

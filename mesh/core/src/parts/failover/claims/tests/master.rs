@@ -218,7 +218,8 @@ fn the_filled_board_becomes_the_standby() {
     assert!(!filled(None, first).0, "the instance never ran, so there is no state to hold");
     let mut none = master(true, |_, _| ());
     let one = none.bench.one;
-    assert_eq!(none.judged(10, one, Claimed::Filled), None);
+    let shed = none.judged(10, one, Claimed::Filled).expect("the active counts on no standby");
+    assert_eq!((shed.standby, shed.ready), (None, false));
 }
 
 #[test]

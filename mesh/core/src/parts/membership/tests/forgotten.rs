@@ -1,0 +1,82 @@
+//! Members that an operator has called gone for good.
+
+use super::*;
+use crate::base::id::Keypair;
+use crate::interface::journal::{Durable, Record};
+use crate::service::order::Action;
+use crate::service::order::samples::{order, order_of, ticket};
+use crate::trust::ticket::{Revoked, Role};
+
+fn forget(node: NodeId, incarnation: Incarnation) -> Fact {
+    Fact::Forgotten(Box::new(order(1, Action::Forget { node, incarnation })))
+}
+
+/// A board that has heard from its second peer that the first one is forgotten.
+fn after_the_order() -> (Bench, NodeId, NodeId) {
+    let mut bench = Bench::new(3);
+    let [one, two, _] = bench.peers[..] else { panic!() };
+    bench.facts(2_000, two, forget(one, FIRST));
+    assert!(bench.around.members.is_forgotten(&one));
+    (bench, one, two)
+}
+
+#[test]
+fn only_an_operator_forgets_a_board_and_only_its_present_incarnation() {
+    let mut bench = Bench::new(3);
+    let [one, two, _] = bench.peers[..] else { panic!() };
+    let action = Action::Forget { node: one, incarnation: FIRST };
+    let by_member = Fact::Forgotten(Box::new(order_of(&ticket(Role::Member), 0, 1, action)));
+    for fact in [by_member, forget(one, Incarnation(2)), forget(bench.me, FIRST)] {
+        bench.facts(2_000, two, fact);
+        assert_eq!((bench.around.members.up().count(), bench.news()), (4, vec![]));
+    }
+}
+
+#[test]
+fn a_forgotten_board_counts_as_left_and_old_news_does_not_bring_it_back() {
+    let (mut bench, one, two) = after_the_order();
+    assert!(bench.news().contains(&(bench.peers[2], forget(one, FIRST))));
+    bench.facts(2_001, two, forget(one, FIRST));
+    bench.facts(2_002, two, Fact::Joined(Box::new(board(1, |_| ()).joined())));
+    assert_eq!(bench.news(), []);
+    let members = &bench.around.members;
+    assert!(members.has_left(&one) && members.listed().all(|(node, _)| *node != one));
+    assert_eq!(members.below(u16::MAX).count(), 3, "no order waits for its update");
+    let told = bench.membership.facts_about(&bench.around.ctx(2_003), &one, true);
+    assert_eq!(told, [Fact::Down { subject: one, incarnation: FIRST }, forget(one, FIRST)]);
+}
+
+#[test]
+fn the_journal_keeps_the_order_until_the_board_returns() {
+    let (mut bench, one, two) = after_the_order();
+    let mut durable = Durable::default();
+    let mut is_kept = |bench: &mut Bench| {
+        for notice in bench.membership.take_notices() {
+            match notice {
+                Notice::Remember(joined) => durable.apply(Record::Member(joined)),
+                Notice::Forgotten(order) => durable.apply(Record::Forgotten(order)),
+                _ => {}
+            }
+        }
+        let mut compacted = Durable::default();
+        durable.records().into_iter().for_each(|record| compacted.apply(record));
+        compacted.forgotten.contains_key(&one)
+    };
+    assert!(is_kept(&mut bench));
+    bench.facts(2_001, two, Fact::Alive(Box::new(later(1, 2).signed().clone())));
+    bench.facts(2_002, two, forget(one, FIRST));
+    assert_eq!(bench.standing(one), Standing::Up);
+    assert!(!bench.around.members.is_forgotten(&one) && !is_kept(&mut bench));
+}
+
+#[test]
+fn the_order_ends_with_its_operator() {
+    let (mut bench, one, two) = after_the_order();
+    let target = Revoked::Node(Keypair::from_seed(&[2; 32]).public());
+    let revocation = Revocation { mesh: bench.around.me.belonging.mesh, target, at: 0 };
+    let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
+    bench.facts(2_001, two, Fact::Revoked(Box::new(signed)));
+    bench.facts(2_002, two, forget(one, FIRST));
+    assert_eq!(bench.standing(one), Standing::Down);
+    assert!(!bench.around.members.is_forgotten(&one));
+}
