@@ -33,6 +33,20 @@ pub(crate) enum Fault {
     StaleTableWins,
     /// A master acts on a table that is only on its own disk.
     ServesBeforeChosen,
+    /// An active runs on the support of one voter (rule `voters-extend-lease`, like all that follow).
+    OneSupporterIsEnough,
+    /// A follower writes a table that takes the service from the board that it supports.
+    WritesWhileSupporting,
+    /// A master proposes a takeover although it has supported the active as a follower.
+    ProposesWhileSupporting,
+    /// A voter that restarts writes any table at once, whatever it has supported before.
+    ForgetsItsSupport,
+    /// A voter supports an active although its written table has moved the service.
+    SupportsAfterMove,
+    /// A voter supports by a table that is not durable yet.
+    SupportsBeforeDurable,
+    /// A voter restarts with an older release while its promise as a supporter binds.
+    DowngradesWhileBound,
 }
 
 impl Fault {
@@ -58,6 +72,12 @@ impl Fault {
             | Self::ForgetsWhatItIssued
             | Self::StaleTableWins
             | Self::ServesBeforeChosen => "takeover",
+            Self::OneSupporterIsEnough
+            | Self::WritesWhileSupporting
+            | Self::ProposesWhileSupporting
+            | Self::SupportsAfterMove => "support",
+            Self::ForgetsItsSupport | Self::DowngradesWhileBound => "supporter-restarts",
+            Self::SupportsBeforeDurable => "support-epochs",
         }
     }
 }

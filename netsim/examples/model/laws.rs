@@ -2,8 +2,8 @@
 
 use stateright::{Model, Property};
 
-use super::rules::{Action, Bounds, Rules};
-use super::state::{State, Worker};
+use super::rules::{Action, Bounds, Leases, Rules};
+use super::state::{MASTERS, State, Worker};
 
 /// The rules for stateright. The masters of a state are sorted, because their order makes no difference.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +73,27 @@ impl Model for Mesh {
             }),
             Property::sometimes("an active gets a new epoch for itself", |_, s: &State| {
                 s.workers[0].runs >= 2 && s.rights[1] == s.rights[2]
+            }),
+            Property::sometimes(
+                "a service outlives its master and standby on support alone",
+                |_, s: &State| {
+                    // No other master can have granted the lease: there was no second election.
+                    let no_master = s.reigns().next().is_none() && s.sent[2].is_none();
+                    s.death == Some(0) && no_master && s.workers[0].runs > 0
+                },
+            ),
+            Property::sometimes("a voter keeps a takeover back", |mesh: &Self, s: &State| {
+                let mut offered = s.sent.iter().flatten();
+                s.workers[0].runs > 0
+                    && offered.any(|table| {
+                        let lacks = |voter: &usize| s.masters[*voter].table < *table;
+                        (0..MASTERS)
+                            .filter(lacks)
+                            .any(|voter| mesh.rules.keeps_back(s, voter, *table))
+                    })
+            }),
+            Property::sometimes("a successor runs on support alone", |mesh: &Self, s: &State| {
+                mesh.rules.bounds.leases == Leases::Support && s.workers[1].runs >= 2
             }),
         ]
     }

@@ -1,21 +1,22 @@
 //! ```text
 //! cargo run --release -p hedgerow-netsim --example model
 //!
-//! election: 3 masters, workers idle, terms <= 3, epochs <= 1, leases of 2 ticks, crashes 1 + 0, …
+//! election: 3 masters, workers idle, terms <= 3, epochs <= 1, grants, L = 2, crashes 1 + 0, …
 //!   910549 unique states, depth 36, 4.2 s, exhausted
 //! leases: …     362792 unique states
 //! answers: …    859760 unique states
 //! restarts: …   773854 unique states
 //! takeover: …  1228086 unique states
-//! together: 4135041 states, …
+//! support: …    373706 unique states  (and four more runs with support)
+//! together: 6320323 states, …
 //!   always     held   a voter votes once in a term
 //!   always     held   at most one container runs      (and two more)
-//!   sometimes  found  a takeover, under a higher epoch  (and eight more)
+//!   sometimes  found  a takeover, under a higher epoch  (and eleven more)
 //! ```
 //!
 //! `--break NAME` leaves out one rule, and prints the shortest path to a broken property. `--break all` does
-//! this for one rule after the other, and fails if a missing rule is not noticed. All runs together take
-//! about 31 s of processor time on two threads. The depths differ a little between runs.
+//! this for one rule after the other, and fails if a missing rule is not noticed. `--large` adds runs
+//! with larger bounds, which take minutes. The depths differ a little between runs.
 //!
 //! This is an abstract model of election, leases and takeover. stateright explores all its states. There are
 //! three boards that vote and may be master, and two workers: one runs a service, and the other is its
@@ -26,7 +27,7 @@
 //! core allows (`promises.rs`). So in true time a promise lasts exactly as long as the lease. The promise
 //! counts from the receipt of the request, and the lease from its sending. Better clocks only make leases
 //! shorter or promises longer, which forbids more. Between two ticks, events may happen in any order. Leases
-//! are two ticks long.
+//! are two ticks long, and one tick in the runs that would be too large otherwise.
 //!
 //! **The network** delivers a sent message at any later moment, once, several times or never. So the model
 //! keeps no messages, only what can still arrive: the newest table of each term, the votes, the announced
@@ -38,13 +39,18 @@
 //! the shim and the container continue until the lease ends. It may also forget the newest row, because no
 //! board waits until that is durable.
 //!
-//! **Five runs** cover different parts, because one run of everything does not end within a minute: elections
+//! **Five runs with grants** cover different parts, because one run of everything does not end within a minute: elections
 //! alone, with time between receipt, disk and answer; the same with one epoch and a crash of a worker; the
 //! same with a change of the epoch and no crash; a change of the epoch with a crash of a worker; two terms
 //! with a change of the epoch and no crash. In the last two runs, an answer arrives in the same tick or the
 //! request was lost, and a vote is durable when it is received. This should hide no broken property, because
 //! the steps in between only bind a grantor and give no board a lease. The first three runs check part of
 //! this argument.
+//!
+//! **Five runs with support** cover rule `voters-extend-lease`. In three of them, only the voters give leases: a
+//! change of the epoch; the same with two terms; the same with a restart of a voter, which may come back with an
+//! older release. The fourth has both kinds of lease. In the fifth, master and standby are one board that dies, and
+//! the service must be able to run on without a stop.
 //!
 //! | rule | core |
 //! |---|---|
@@ -57,19 +63,23 @@
 //! | `start`, `learn`, `crash_worker` | `failover/active.rs` |
 //! | `ask` | `failover/standby.rs` |
 //! | `take`, `again` | `failover/claims.rs` |
+//! | `support`, `keeps_back` | `authority/support.rs` |
+//! | `count_support` | `failover/renewal.rs` |
 //!
 //! **The model allows more than the core**, so a property that holds here also holds there. It has no
 //! pre-vote, no rank, no silence of T + t, no round-trip proof and no heartbeat interval. A master without a
 //! lease may stay master. A new master forgets what it granted in an earlier term. A container that lost its
-//! epoch runs until its lease ends.
+//! epoch runs until its lease ends. A voter supports although it hears a master or an offered table waits, and
+//! support is enough for the first start under an epoch.
 //!
 //! **Not covered**: liveness; states of services (`ready`, lineage, commits), because the service here has
 //! none; replacing a standby (rule `former-standby-ignored`) or a voter (rule `joint-majority`), growth,
-//! planned moves and `Release`, a master that hands its role over, `rm`, `recover --force`; boards that are master and worker at once, and more
-//! than one service; a crash of the master together with a takeover (its silence and its step-down are
-//! covered); more than one crash in a run, more than two terms with workers or three without; presets that
-//! differ; disks that return wrong data. The model is kept equal to the core by hand. It does not notice a
-//! change there. The mutants of the simulator exist for that.
+//! planned moves and `Release`, a master that hands its role over, `rm`, `recover --force`; boards that are
+//! master and worker at once (except for that death), and more than one service; a crash of the master together
+//! with a takeover from an active that has grants (its silence and its step-down are covered); more than one
+//! crash in a run, more than two terms with workers or three without; presets that differ; disks that return
+//! wrong data. The model is kept equal to the core by hand. It does not notice a change there. The mutants of
+//! the simulator exist for that.
 
 mod faults;
 mod laws;
@@ -86,17 +96,33 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use faults::Fault;
 use laws::Mesh;
-use rules::{Bounds, Rules};
+use rules::{Bounds, Leases, Rules};
 use state::State;
 
 /// The runs. Each one explores all states within its bounds.
-const RUNS: [(&str, Bounds); 5] = [
+const RUNS: [(&str, Bounds); 10] = [
     ("election", Bounds { workers: false, terms: 3, epochs: 1, master_crashes: 1, ..DELAYED }),
     ("leases", Bounds { epochs: 1, worker_crashes: 1, ..DELAYED }),
     ("answers", DELAYED),
     ("restarts", Bounds { worker_crashes: 1, ..PROMPT }),
     ("takeover", Bounds { terms: 2, ..PROMPT }),
+    ("support", SUPPORT),
+    ("support-terms", Bounds { terms: 2, ..SHORT_SUPPORT }),
+    ("supporter-restarts", Bounds { master_crashes: 1, ..SHORT_SUPPORT }),
+    ("support-and-grants", Bounds { leases: Leases::Both, ..SHORT_SUPPORT }),
+    ("death", Bounds { leases: Leases::Both, epochs: 1, death: true, ..PROMPT }),
 ];
+/// The runs that `--large` adds.
+const LARGE_RUNS: [(&str, Bounds); 6] = [
+    ("support-answers", Bounds { delays: true, ..SHORT_SUPPORT }),
+    ("supported-restarts", Bounds { leases: Leases::Both, worker_crashes: 1, ..SHORT_SUPPORT }),
+    ("support-epochs", Bounds { epochs: 3, master_crashes: 1, ..SHORT_SUPPORT }),
+    ("long-support-and-grants", Bounds { leases: Leases::Both, ..PROMPT }),
+    ("long-support-terms", Bounds { terms: 2, ..SUPPORT }),
+    ("long-supporter-restarts", Bounds { master_crashes: 1, ..SUPPORT }),
+];
+const SHORT_SUPPORT: Bounds = Bounds { lease: 1, ..SUPPORT };
+const SUPPORT: Bounds = Bounds { leases: Leases::Support, ..PROMPT };
 const DELAYED: Bounds = Bounds { delays: true, ..PROMPT };
 const PROMPT: Bounds = Bounds {
     workers: true,
@@ -106,6 +132,8 @@ const PROMPT: Bounds = Bounds {
     master_crashes: 0,
     worker_crashes: 0,
     delays: false,
+    leases: Leases::Grants,
+    death: false,
 };
 
 /// Checks election, leases and takeover exhaustively within small bounds.
@@ -114,6 +142,9 @@ struct Arguments {
     /// Leaves out one rule, which must be noticed. `all` does this for one rule after the other.
     #[arg(long = "break", value_name = "NAME")]
     fault: Option<String>,
+    /// Adds runs with larger bounds, which take minutes.
+    #[arg(long, conflicts_with = "fault")]
+    large: bool,
 }
 
 /// The result of one run.
@@ -126,8 +157,9 @@ struct Outcome {
 }
 
 fn main() -> ExitCode {
-    match Arguments::parse().fault.as_deref() {
-        None => verify(),
+    let arguments = Arguments::parse();
+    match arguments.fault.as_deref() {
+        None => verify(arguments.large),
         Some("all") => break_all(),
         Some(name) => match Fault::from_str(name, false) {
             Ok(fault) => break_one(fault),
@@ -162,11 +194,11 @@ fn names(expectation: &Expectation) -> BTreeSet<&'static str> {
     all.filter(|property| property.expectation == *expectation).map(|p| p.name).collect()
 }
 
-fn verify() -> ExitCode {
+fn verify(large: bool) -> ExitCode {
     let always = names(&Expectation::Always);
     let mut seen = BTreeSet::new();
     let (mut unique, mut seconds) = (0, 0.0);
-    for (name, bounds) in RUNS {
+    for (name, bounds) in RUNS.into_iter().chain(LARGE_RUNS.into_iter().filter(|_| large)) {
         let mesh = Mesh { rules: Rules { bounds, fault: None } };
         let outcome = explore(mesh);
         let Outcome { unique: states, depth, seconds: took, found } = &outcome;
@@ -195,18 +227,25 @@ fn verify() -> ExitCode {
 }
 
 fn describe(bounds: &Bounds) -> String {
-    let Bounds { workers, terms, epochs, lease, master_crashes, worker_crashes, delays } = bounds;
+    let Bounds { workers, terms, epochs, lease, master_crashes, worker_crashes, delays, .. } =
+        bounds;
+    let leases = match bounds.leases {
+        Leases::Grants => "grants",
+        Leases::Support => "support",
+        Leases::Both => "grants and support",
+    };
+    let death = if bounds.death { ", master and standby may die" } else { "" };
     let workers = if *workers { "2 workers" } else { "workers idle" };
     let delays = if *delays { "answers and disks take time" } else { "answers prompt or lost" };
     format!(
-        "3 masters, {workers}, terms <= {terms}, epochs <= {epochs}, leases of {lease} ticks, \
-         crashes {master_crashes} + {worker_crashes}, {delays}"
+        "3 masters, {workers}, terms <= {terms}, epochs <= {epochs}, {leases}, L = {lease}, \
+         crashes {master_crashes} + {worker_crashes}, {delays}{death}"
     )
 }
 
 /// Explores the run that finds a missing rule, with this rule left out.
 fn broken(fault: Fault) -> Option<(Mesh, Outcome, usize)> {
-    let (_, bounds) = RUNS.into_iter().find(|(name, _)| *name == fault.run())?;
+    let (_, bounds) = RUNS.into_iter().chain(LARGE_RUNS).find(|(name, _)| *name == fault.run())?;
     let mesh = Mesh { rules: Rules { bounds, fault: Some(fault) } };
     let outcome = explore(mesh);
     let always = names(&Expectation::Always);

@@ -1,11 +1,13 @@
 //! The actions of boards. Each rule names the function of the core that it follows.
 
 mod election;
+mod support;
 mod takeover;
 
 use super::faults::Fault;
-use super::state::{MASTERS, Master, State, WORKERS};
+use super::state::{MASTERS, Master, State, Support, WORKERS};
 use election::win;
+use support::fits_death;
 use takeover::{ask, learn};
 
 /// The bounds of one run.
@@ -21,6 +23,19 @@ pub(crate) struct Bounds {
     pub(crate) worker_crashes: u8,
     /// If true, answers and disks take time: ticks and crashes may come between a request and its answer.
     pub(crate) delays: bool,
+    pub(crate) leases: Leases,
+    /// If true, the master and the standby may die together, as one board.
+    pub(crate) death: bool,
+}
+
+/// Where an active gets its leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Leases {
+    /// From its standby and from the master.
+    Grants,
+    /// From a majority of the voters (rule `voters-extend-lease`).
+    Support,
+    Both,
 }
 
 /// One event. Masters and workers are numbered from zero.
@@ -44,12 +59,20 @@ pub(crate) enum Action {
     Commit(usize),
     StepDown(usize),
     CrashMaster(usize),
+    /// The same, and it comes back with an older release.
+    RestartOlder(usize),
+    /// The board of this master is the standby too, and dies for good.
+    Die(usize),
     /// The active's request arrives at its standby, and the grant leaves.
     RenewPair(usize),
     /// The same, with a master as the grantor.
     RenewMaster(usize, usize),
     /// A grant arrives.
     Grant(usize),
+    /// The active's request arrives at a voter, and the support leaves.
+    Support(usize, usize),
+    /// The support of the voters arrives.
+    CountSupport(usize),
     Start(usize),
     /// The standby sends `Take`.
     Ask(usize),
@@ -87,6 +110,8 @@ impl Rules {
 
     /// All events that might happen. [`Rules::after`] decides whether they can.
     pub(crate) fn candidates(&self, actions: &mut Vec<Action>) {
+        let grants = self.bounds.leases != Leases::Support;
+        let support = self.bounds.leases != Leases::Grants;
         actions.push(Action::Tick);
         for one in 0..MASTERS {
             actions.extend((1..=self.bounds.terms).map(|term| Action::Stand(one, term)));
@@ -96,17 +121,23 @@ impl Rules {
             actions.extend((1..=usize::from(self.bounds.terms)).map(|t| Action::Copy(t, one)));
             actions.extend([Action::Persist(one), Action::Win(one), Action::Answer(one)]);
             actions.extend([Action::Commit(one), Action::StepDown(one), Action::CrashMaster(one)]);
+            actions.extend(support.then_some(Action::RestartOlder(one)));
+            actions.extend(self.bounds.death.then_some(Action::Die(one)));
         }
         for worker in (0..WORKERS).filter(|_| self.bounds.workers) {
             for master in 0..MASTERS {
-                actions.push(Action::RenewMaster(worker, master));
+                actions.extend(grants.then_some(Action::RenewMaster(worker, master)));
+                actions.extend(support.then_some(Action::Support(worker, master)));
                 actions.extend([Action::Take(worker, master), Action::Again(worker, master)]);
             }
             for epoch in 1..=self.bounds.epochs {
                 actions.extend([Action::Learn(worker, epoch), Action::CrashAgent(worker, epoch)]);
                 actions.push(Action::CrashWorker(worker, epoch));
             }
-            actions.extend([Action::RenewPair(worker), Action::Grant(worker)]);
+            if grants {
+                actions.extend([Action::RenewPair(worker), Action::Grant(worker)]);
+            }
+            actions.extend((support && self.bounds.delays).then_some(Action::CountSupport(worker)));
             actions.extend([Action::Start(worker), Action::Ask(worker)]);
             if self.lacks(Fault::SilenceIsEnough) {
                 actions.push(Action::Usurp(worker));
@@ -131,9 +162,13 @@ impl Rules {
             Action::Commit(master) => self.commit(&mut next, master)?,
             Action::StepDown(master) => self.resign(&mut next, master)?,
             Action::CrashMaster(master) => self.crash_master(&mut next, master)?,
+            Action::RestartOlder(voter) => self.restart_older(&mut next, voter)?,
+            Action::Die(master) => self.die(&mut next, master)?,
             Action::RenewPair(active) => self.renew_pair(&mut next, active)?,
             Action::RenewMaster(active, master) => self.renew_master(&mut next, active, master)?,
             Action::Grant(worker) => next.workers[worker].take_grant(),
+            Action::Support(active, voter) => self.support(&mut next, active, voter)?,
+            Action::CountSupport(active) => self.count_support(&mut next, active),
             Action::Start(worker) => self.start(&mut next, worker)?,
             Action::Ask(worker) => ask(&mut next, worker)?,
             Action::Take(worker, master) => self.take(&mut next, worker, master)?,
@@ -142,6 +177,9 @@ impl Rules {
             Action::CrashAgent(worker, row) => self.crash_worker(&mut next, worker, row, true)?,
             Action::CrashWorker(worker, row) => self.crash_worker(&mut next, worker, row, false)?,
             Action::Usurp(worker) => self.usurp(&mut next, worker)?,
+        }
+        if state.death.is_some() && !fits_death(state, &next) {
+            return None;
         }
         for reign in next.masters.iter_mut().filter_map(Master::reign_mut) {
             // An answer that does not extend the lease has no effect.
@@ -157,9 +195,15 @@ impl Rules {
     fn tick(&self, next: &mut State) {
         let pass = |left: &mut u8| *left = left.saturating_sub(1);
         let ages = !self.lacks(Fault::LeaseFromReceipt);
+        next.death.iter_mut().for_each(pass);
         for master in &mut next.masters {
             pass(&mut master.promise);
             pass(&mut master.silent);
+            pass(&mut master.support.lease);
+            pass(&mut master.support.promise);
+            if master.support.lease == 0 {
+                master.support = Support::default();
+            }
             if let Some(reign) = master.reign_mut() {
                 pass(&mut reign.lease);
                 pass(&mut reign.owed);

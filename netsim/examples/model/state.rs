@@ -25,6 +25,8 @@ pub(crate) struct State {
     pub(crate) rights: [Option<u8>; EPOCHS_MAX],
     /// Number of masters and workers that may still crash.
     pub(crate) crashes_left: (u8, u8),
+    /// The board that was master and standby is dead: the rest of the longest lease that it may have granted.
+    pub(crate) death: Option<u8>,
     /// A voter has answered two candidates of one term.
     pub(crate) voted_twice: bool,
     /// An epoch was given to, or used by, two boards.
@@ -45,6 +47,27 @@ pub(crate) struct Master {
     pub(crate) silent: u8,
     /// The newest durable table.
     pub(crate) table: Table,
+    pub(crate) support: Support,
+    pub(crate) board: Board,
+}
+
+/// The newest support that a voter gave to an active (rule `voters-extend-lease`).
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct Support {
+    /// The epoch of the request. The promise is to the board that has this epoch.
+    pub(crate) epoch: u8,
+    /// The rest of the time for which the active may count it. A crash of the voter does not change that.
+    pub(crate) lease: u8,
+    pub(crate) promise: u8,
+}
+
+/// What runs on the board of a voter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) enum Board {
+    Current,
+    /// A release that never supports and never keeps a table back.
+    Older,
+    Dead,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -120,7 +143,7 @@ impl Hash for State {
         let sent = self.sent.iter().fold(0, |of, table| of << 16 | Table::packed(*table));
         let rights = self.rights.iter().fold(sent, |of, right| byte(of, right.map_or(9, |w| w)));
         let flags = u8::from(self.voted_twice) | u8::from(self.epoch_shared) << 1;
-        let rest = [self.crashes_left.0, self.crashes_left.1, flags];
+        let rest = [self.crashes_left.0, self.crashes_left.1, flags, self.death.unwrap_or(9)];
         state.write_u128(rest.into_iter().fold(rights, byte));
     }
 }
@@ -137,6 +160,8 @@ impl State {
             promise: 0,
             silent: 0,
             table,
+            support: Support::default(),
+            board: Board::Current,
         };
         let mut rights = [None; EPOCHS_MAX];
         rights[1] = Some(0);
@@ -146,6 +171,7 @@ impl State {
             sent: [None; TERMS_MAX],
             rights,
             crashes_left,
+            death: None,
             voted_twice: false,
             epoch_shared: false,
         }
@@ -225,7 +251,8 @@ impl Master {
             }
         };
         let votes = [voted(self.now), voted(self.disk), voted(self.answered)];
-        let rest = [self.promise, self.silent];
+        let Support { epoch, lease, promise } = self.support;
+        let rest = [self.promise, self.silent, epoch, lease, promise, self.board as u8];
         let fields = role.into_iter().chain(votes.into_iter().flatten()).chain(rest);
         let of = fields.fold(0, |of: u128, field| of << 4 | u128::from(field));
         of << 16 | Table::packed(Some(self.table))

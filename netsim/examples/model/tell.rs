@@ -50,6 +50,10 @@ fn sentence(rules: &Rules, next: &State, action: Action) -> String {
         }
         Action::StepDown(one) => format!("{} steps down", m(one)),
         Action::CrashMaster(one) => format!("{} crashes and restarts", m(one)),
+        Action::RestartOlder(one) => format!("{} restarts with an older release", m(one)),
+        Action::Die(one) => format!("{} and {} are one board, and it dies", m(one), w(1)),
+        Action::Support(one, voter) => format!("{} supports {}, as a voter", m(voter), w(one)),
+        Action::CountSupport(one) => format!("{}: the support of the voters has arrived", w(one)),
         Action::RenewPair(one) => {
             format!("{} promises {} a lease, as its standby", w(1 - one), w(one))
         }

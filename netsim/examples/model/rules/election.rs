@@ -88,11 +88,20 @@ impl Rules {
     /// `take_offered`, `on_table_stored`. The table may come late, in any term that the board still follows.
     pub(super) fn copy(&self, next: &mut State, term: usize, voter: usize) -> Option<()> {
         let table = next.sent[term]?;
+        // A master has looked at its promise before it proposed the table.
+        let follows =
+            next.masters[voter].reign().is_none() || next.masters[voter].now.term != table.term;
+        if follows
+            && self.keeps_back(next, voter, table)
+            && !self.lacks(Fault::WritesWhileSupporting)
+        {
+            return None;
+        }
         let one = &mut next.masters[voter];
         if usize::from(one.now.term) > term || one.table >= table {
             return None;
         }
-        if one.reign().is_none() || one.now.term != table.term {
+        if follows {
             self.follow(one, table.term);
         }
         one.table = table;
@@ -134,6 +143,7 @@ impl Rules {
         let one = &mut next.masters[master];
         one.role = Role::Follower;
         one.now = one.disk;
+        one.support.promise = 0;
         let silence = self.promised(self.bounds.lease);
         one.silent = if self.lacks(Fault::NoRestartSilence) { 0 } else { silence };
         one.promise = one.silent;

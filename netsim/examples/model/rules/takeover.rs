@@ -123,7 +123,7 @@ impl Rules {
 
     /// The chosen table of a master that may decide now (`Authority::reign`), if no change of the epoch is on
     /// its way.
-    fn decides(&self, state: &State, master: usize) -> Option<Table> {
+    pub(super) fn decides(&self, state: &State, master: usize) -> Option<Table> {
         let one = &state.masters[master];
         one.reign().filter(|reign| reign.lease > 0 && reign.settled)?;
         state.sent[usize::from(one.now.term)]
@@ -131,7 +131,9 @@ impl Rules {
 
     /// `propose`: a new version of the table is on its way.
     fn propose(&self, next: &mut State, master: usize, table: Table) -> Option<()> {
-        if table.epoch > self.bounds.epochs {
+        let bound =
+            self.keeps_back(next, master, table) && !self.lacks(Fault::ProposesWhileSupporting);
+        if bound || table.epoch > self.bounds.epochs {
             return None;
         }
         let reign = next.masters[master].reign_mut()?;
