@@ -30,7 +30,7 @@ use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::{Config, MembershipTiming};
 use hedgerow_core::interface::journal::{Durable, Record};
 use hedgerow_core::interface::recording::{self, Head};
-use hedgerow_core::trust::record::{Board, Class, LABELS_MAX, Name};
+use hedgerow_core::trust::record::{Board, LABELS_MAX, Name};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
 use hedgerow_network::publish::Publisher;
@@ -149,24 +149,37 @@ impl Node {
         nat: NatSettings,
         installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let options = Options { hosts: Hosts::new(Overrun::Abort), installed };
-        Self::start_hosting(settings, nat, options, None, Terms::COMMANDS).await
+        Self::start_on(facts::Hardware::default(), settings, nat, installed).await
     }
 
-    /// As [`Node::start`], for a program that hosts services itself. `class` replaces the one of this computer. The log
-    /// gives its advice in `terms`.
+    /// As [`Node::start_with`], for a board whose size is set and not measured.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    #[cfg(feature = "net")]
+    pub async fn start_on(
+        hardware: facts::Hardware,
+        settings: Settings,
+        nat: NatSettings,
+        installed: Option<PathBuf>,
+    ) -> Result<Self, StartError> {
+        let options = Options { hosts: Hosts::new(Overrun::Abort), installed };
+        Self::start_hosting(settings, nat, options, hardware, Terms::COMMANDS).await
+    }
+
+    /// As [`Node::start`], for a program that hosts services itself. The log gives its advice in `terms`.
     pub(crate) async fn start_hosting(
         settings: Settings,
         nat: NatSettings,
         options: Options,
-        class: Option<Class>,
+        hardware: facts::Hardware,
         terms: &'static Terms,
     ) -> Result<Self, StartError> {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_soon(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
         let id = identity.public();
-        let config = config(&settings, identity.clone(), facts::read(&home, class));
+        let config = config(&settings, identity.clone(), facts::read(&home, hardware));
         let (stores, held, dates) = services::open_stores(home.path()).await?;
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
         let head = Head { version, config, seed: *random_seed(), durable, held, now };

@@ -18,12 +18,15 @@ mod containers;
 mod error;
 mod everywhere;
 mod file;
+mod follow;
 mod images;
 mod imports;
 mod left_behind;
 mod leftovers;
 mod lifecycle;
+mod moves;
 mod operator;
+mod placing;
 mod run;
 mod secrets;
 mod syntax;
@@ -36,10 +39,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{InstanceView, StatusView};
+use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::DataTask;
+use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
 
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
@@ -48,6 +52,7 @@ pub use self::error::Error;
 pub use self::file::ServiceFile;
 pub use self::file::image::Keep;
 pub use self::lifecycle::Stopped;
+pub use self::placing::Placing;
 pub use self::run::{ImageService, Run, Source, Started};
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
@@ -76,6 +81,11 @@ pub trait Board: Debug + Send + Sync {
 
     /// Passes an order to the master, and waits for its decision.
     fn submit(&self, order: SignedOrder) -> Answer<'_, ()>;
+
+    /// The moves that would spread the services better, as the master sees it.
+    fn moves(&self) -> Answer<'_, Vec<MoveView>> {
+        Box::pin(async { Err(Error::UpdateFirst { cannot: "plan moves" }) })
+    }
 
     /// The releases and the notes of operators.
     fn updates(&self) -> Answer<'_, hedgerow_updates::Status>;
@@ -161,6 +171,25 @@ impl Orders {
     /// The board does not answer.
     pub async fn find(&self, name: &str) -> Result<Option<InstanceView>> {
         Ok(self.board.instances().await?.into_iter().find(|it| it.instance == name))
+    }
+
+    /// The instances that a name means in an order: all of a service, or one such as `web.2` or `web.0`.
+    ///
+    /// # Errors
+    /// The board does not answer.
+    pub async fn instances_of(&self, name: &str) -> Result<Vec<InstanceView>> {
+        let all = self.board.instances().await?.into_iter();
+        let (whole, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.service() == name);
+        others.retain(|it| format!("{}.{}", it.service(), it.ordinal) == name);
+        Ok(if whole.is_empty() { others } else { whole })
+    }
+
+    /// After an update, the old program may still run here. It would call an order that it cannot read forged.
+    async fn board_speaks(&self, wire: u16, cannot: &'static str) -> Result<()> {
+        if wire > WIRE_VERSION_MIN && self.board.wire_max().await? < wire {
+            return Err(Error::UpdateFirst { cannot });
+        }
+        Ok(())
     }
 
     /// Waits until the instance is as wanted, or until the time is over. Returns the instance and whether it is

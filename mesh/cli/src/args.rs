@@ -10,7 +10,7 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 
 use crate::delta::DeltaCommand;
 use crate::exit::{self, Exit, Failure, Outcome};
-use crate::names::{Label, Lifetime, PresetName, ShortName};
+use crate::names::{ClassName, Label, Lifetime, PresetName, ShortName};
 use crate::states::At;
 
 /// The heading in `--help` of the options that every command has.
@@ -141,12 +141,12 @@ pub(crate) enum Command {
     },
     /// Stop a service. Its state is kept, and `run` starts it again.
     Stop {
-        /// The service.
+        /// The service, or one of its instances, such as web.2.
         name: ShortName,
     },
     /// Stop a service and remove it from the mesh. Its data is set aside.
     Rm {
-        /// The service.
+        /// The service, or one of its instances, such as web.2.
         name: ShortName,
         /// Do not wait for its boards to report that it has stopped: they are gone for good.
         #[arg(long)]
@@ -159,11 +159,34 @@ pub(crate) enum Command {
     /// The service gets its stop signal and its grace period, and the last copy follows. A service that needs longer is killed;
     /// the logs on its former board say so.
     Failover {
-        /// The service.
+        /// The service, or one of its instances, such as web.2. The name of a service means its first instance.
         name: ShortName,
+        /// Move it to this board instead, which gets a copy of its state first.
+        #[arg(long, value_name = "BOARD")]
+        to: Option<String>,
         /// Freeze, copy and kill the service. Data that it has not written to its files is lost.
         #[arg(long)]
         fast: bool,
+    },
+    /// Change the number of replicas or shards of a service.
+    ///
+    /// It waits until the new instances serve, and the others have ended. The instances that stay are not restarted. Shards that
+    /// go keep their data. The next `run` sets the number of its file again.
+    Scale {
+        /// The service, or NAME=COUNT.
+        name: String,
+        /// The number of instances, 1 to 64.
+        #[arg(allow_negative_numbers = true)]
+        count: Option<String>,
+    },
+    /// Spread the services better over the boards, one move after the other.
+    ///
+    /// Each move is a `failover --to`, so it closes the connections of that instance. After a move that fails, the others are
+    /// still tried.
+    Rebalance {
+        /// Only list the moves.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Make a checkpoint of a service now.
     Checkpoint {
@@ -334,6 +357,15 @@ pub(crate) struct UpArgs {
     /// else [default: wan].
     #[arg(long, env = "HEDGEROW_PRESET")]
     pub(crate) preset: Option<PresetName>,
+    /// The class of this board: it runs 1, 2 or 4 heavy services [default: by memory and cores].
+    #[arg(long, env = "HEDGEROW_CLASS", ignore_case = true)]
+    pub(crate) class: Option<ClassName>,
+    /// The memory of this board, such as "2 GiB" [default: measured].
+    #[arg(long, env = "HEDGEROW_MEMORY", value_name = "SIZE")]
+    pub(crate) memory: Option<hedgerow::orders::Bytes>,
+    /// The cores of this board [default: measured].
+    #[arg(long, env = "HEDGEROW_CORES", value_name = "COUNT")]
+    pub(crate) cores: Option<std::num::NonZeroU16>,
     /// Join with the ticket in this file; may be repeated. Without a mesh, the board waits for such a file, for
     /// `init` or for `join`. It removes the file once it is in the mesh.
     #[arg(long = "ticket-file", value_name = "FILE")]
@@ -370,6 +402,9 @@ impl UpArgs {
             ("--no-mdns", typed(self.no_mdns.is_some(), "HEDGEROW_NO_MDNS")),
             ("--label", typed(!self.labels.is_empty(), "HEDGEROW_LABELS")),
             ("--preset", typed(self.preset.is_some(), "HEDGEROW_PRESET")),
+            ("--class", typed(self.class.is_some(), "HEDGEROW_CLASS")),
+            ("--memory", typed(self.memory.is_some(), "HEDGEROW_MEMORY")),
+            ("--cores", typed(self.cores.is_some(), "HEDGEROW_CORES")),
             ("--ticket-file", !self.ticket_files.is_empty()),
             ("--record", self.record.is_some()),
         ];

@@ -108,7 +108,13 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),
         Command::Prune(args) => client(prune::prune(context, args)),
-        Command::Failover { name, fast } => client(service::failover(context, &name, fast)),
+        Command::Failover { name, to, fast } => {
+            client(service::failover(context, &name, to.as_deref(), fast))
+        }
+        Command::Scale { name, count } => {
+            client(service::placement::scale(context, &name, count.as_deref()))
+        }
+        Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
         Command::Checkpoint { name } => client(upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),
         Command::Restore { name, at } => client(states::restore(context, &name, at)),

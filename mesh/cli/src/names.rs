@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use hedgerow_core::base::promises::Preset;
-use hedgerow_core::trust::record::{NAME_BYTES_MAX, Name};
+use hedgerow_core::trust::record::{Class, NAME_BYTES_MAX, Name};
 use serde::Deserialize;
 
 /// A name that is easy to type and to tell apart: letters, digits, `-`, `_` and `.`.
@@ -46,6 +46,28 @@ pub(crate) enum PresetName {
     /// For everything else.
     #[default]
     Wan,
+}
+
+/// The classes of boards. A file may also spell them as `status` and service files do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ClassName {
+    #[serde(alias = "Low")]
+    Low,
+    #[serde(alias = "Med")]
+    Med,
+    #[serde(alias = "Hi")]
+    Hi,
+}
+
+impl From<ClassName> for Class {
+    fn from(name: ClassName) -> Self {
+        match name {
+            ClassName::Low => Self::Low,
+            ClassName::Med => Self::Med,
+            ClassName::Hi => Self::Hi,
+        }
+    }
 }
 
 impl PresetName {

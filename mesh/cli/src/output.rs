@@ -10,7 +10,7 @@ use hedgerow::orders::TicketEntry;
 use hedgerow_core::base::id::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::service::{Logs, Moved, active, copy};
+pub(crate) use self::service::{Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy};
 
 /// `hedgerow version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 
 mod choices;
 pub(crate) mod logs;
+pub(crate) mod placement;
 pub(crate) mod progress;
 pub(crate) mod see;
 
@@ -19,8 +20,8 @@ use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::exit::Outcome;
 use crate::names::ShortName;
-use crate::output::{Done, Moved};
-use crate::text;
+use crate::output::{Done, Moved, Ran};
+use crate::{text, which};
 
 /// Runs the service of a file or an image, and prints its board.
 ///
@@ -43,17 +44,20 @@ pub(crate) async fn run(
     }));
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
     run.set_aside = set_aside;
-    let started = context.orders().run(&run).await;
-    if let Err(Error::NotRunning { instance: Some(instance), .. }) = &started {
-        context.show(&**instance, for_people)?;
-    }
-    match started? {
+    match show_stuck(context, context.orders().run(&run).await)? {
         Started::Running(instance) if instance.is_everywhere() => context.show(&instance, |it| {
             let head =
                 format!("{} runs here, and starts on every other board that fits.", it.instance);
             [vec![text::wrap(&head, 2)], see::reach(it)].concat().join("\n  ")
         }),
-        Started::Running(instance) => context.show(&*instance, for_people),
+        Started::Running(first) => {
+            let all = context.orders().instances_of(&first.instance).await?;
+            let instances = if all.len() > 1 { all } else { Vec::new() };
+            context.show(&Ran { first: *first, instances }, |ran| match ran.instances.is_empty() {
+                true => for_people(&ran.first),
+                false => see::table(&ran.instances),
+            })
+        }
         Started::OnOtherBoards(name) => {
             let sentence =
                 format!("{name} will run on every board that fits, and this board does not.");
@@ -68,6 +72,14 @@ pub(crate) async fn run(
         }
         _ => Ok(()),
     }
+}
+
+/// Prints the instance that has made an order fail.
+fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
+    if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result {
+        context.show(&**instance, for_people)?;
+    }
+    Ok(result?)
 }
 
 /// Stops a service.
@@ -103,13 +115,25 @@ pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> 
     done(context, "removed", &name, &sentence)
 }
 
-/// Moves a service to its standby. Returns when the standby has become the active.
+/// Moves a service to its standby, or to the board `to`. Returns when that board has become the active.
 ///
 /// # Errors
 /// As for [`stop`]; or no standby is ready to take over.
-pub(crate) async fn failover(context: &Context, name: &ShortName, fast: bool) -> Outcome {
+pub(crate) async fn failover(
+    context: &Context,
+    name: &ShortName,
+    to: Option<&str>,
+    fast: bool,
+) -> Outcome {
     let pace = if fast { Pace::Fast } else { Pace::Graceful };
-    let to = context.orders().move_at(pace, &name.to_name()).await?;
+    let to = match to {
+        Some(board) => {
+            let board = which::board(context, board).await?.node;
+            let moved = context.orders().move_to(pace, &name.to_name(), board).await;
+            Some(show_stuck(context, moved)?.active)
+        }
+        None => context.orders().move_at(pace, &name.to_name()).await?,
+    };
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
     context.show(&moved, |moved| {
         let to = moved.to.as_deref().unwrap_or("its standby");

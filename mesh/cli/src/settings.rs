@@ -4,12 +4,12 @@
 //! because a key with a typo would have no effect otherwise.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU16, NonZeroU64};
 use std::path::Path;
 use std::{fs, io};
 
 use hedgerow::net::remote::Access;
-use hedgerow::net::{Home, NatSettings, Settings, write_durably};
+use hedgerow::net::{Hardware, Home, NatSettings, Settings, write_durably};
 use hedgerow::orders::{Bytes, Mistake, decode};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::config::MembershipTiming;
@@ -20,7 +20,7 @@ use serde::Deserialize;
 use crate::args::UpArgs;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
-use crate::names::{PresetName, ShortName};
+use crate::names::{ClassName, PresetName, ShortName};
 
 /// The file's name in the data folder.
 const FILE: &str = "hedgerow.toml";
@@ -67,6 +67,12 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # cards, "wan" for everything else.
 #preset = "wan"
 
+# The size of this board, for the placement of services. Default: measured. The
+# class ("Low", "Med" or "Hi") follows from memory and cores.
+#memory = "2 GiB"
+#cores = 4
+#class = "Med"
+
 # Labels for the placement of services.
 #[labels]
 #site = "barn"
@@ -86,6 +92,9 @@ struct File {
     remote: Option<Access>,
     labels: Option<BTreeMap<ShortName, ShortName>>,
     preset: Option<PresetName>,
+    class: Option<ClassName>,
+    memory: Option<Bytes>,
+    cores: Option<NonZeroU16>,
 }
 
 /// Merges the settings from all sources.
@@ -115,6 +124,22 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
         shim: std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()),
         preset: flags.preset.or(file.preset).unwrap_or_default().preset(),
     })
+}
+
+/// The size of the board, as far as it is set.
+///
+/// # Errors
+/// As [`resolve`].
+pub(crate) fn hardware(home: &Home, flags: &UpArgs) -> Outcome<Hardware> {
+    let (file, mut hardware) = (read(&home.path().join(FILE))?, Hardware::default());
+    hardware.class = flags.class.or(file.class).map(Into::into);
+    hardware.memory_bytes = flags.memory.or(file.memory).map(|bytes| bytes.0);
+    hardware.cores = flags.cores.or(file.cores).map(NonZeroU16::get);
+    if hardware.memory_bytes == Some(0) {
+        let message = "`memory` cannot be 0: give the size of this board, or leave the setting out";
+        return Err(Failure::new(Exit::Config, "config", message));
+    }
+    Ok(hardware)
 }
 
 /// The settings for a board behind a NAT. Only the file has them.

@@ -84,9 +84,11 @@ async fn serve(
     }
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
+    let hardware = settings::hardware(&home, &flags)?;
     let settings = settings::resolve(&home, flags, ticket)?;
     let mut node =
-        Node::start_with(settings, settings::nat(&home)?, Some(launcher::installed())).await?;
+        Node::start_on(hardware, settings, settings::nat(&home)?, Some(launcher::installed()))
+            .await?;
     node.client().allow_remote(settings::remote(&home)?).await;
     let control = Control::start(&home, node.client()).map_err(|error| {
         let fault = || folder::fault("make the socket", &home.socket(), &error);

@@ -41,7 +41,7 @@ pub(crate) const WIRE_HANDS_OVER: u16 = 4;
 /// The first wire version in which an order may take long, and in which a service without data needs a master.
 pub(crate) const WIRE_GRACEFUL: u16 = 4;
 /// The first wire version with [`Support`], replicas, capacity by memory, and moves to a chosen board.
-pub(crate) const WIRE_PLACES: u16 = 4;
+pub const WIRE_PLACES: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

@@ -13,6 +13,7 @@
 //! | GET | `/v1/instances` | every instance of every service |
 //! | GET | `/v1/resolve/{service}` | where a service can be reached |
 //! | GET | `/v1/states/{service}` | the states that boards keep |
+//! | GET | `/v1/moves` | the moves that would spread the services better |
 //! | POST | `/v1/order` | gives an order: the body is an encoded `SignedOrder` |
 //! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
 //! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
@@ -117,6 +118,7 @@ pub(super) fn router(
         .route("/v1/instances", get(instances))
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
+        .route("/v1/moves", get(moves))
         .route(ORDER, post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
         .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
@@ -171,6 +173,13 @@ async fn states(
 ) -> Result<Response, Problem> {
     match ask(&board, Command::States(service_name(&service)?)).await? {
         Reply::States(view) => answer(&view),
+        _ => Err(Problem::bug()),
+    }
+}
+
+async fn moves(State(board): State<Board>) -> Result<Response, Problem> {
+    match ask(&board, Command::PlanMoves).await? {
+        Reply::Moves(moves) => answer(&moves),
         _ => Err(Problem::bug()),
     }
 }

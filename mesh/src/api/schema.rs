@@ -4,7 +4,7 @@
 //! Ids are in their text form (base32, lower case).
 
 pub use hedgerow_core::interface::io::{
-    InstanceView, MasterView, NodeView, ResolvedView, ViewState, WhyView,
+    InstanceView, MasterView, MoveView, NodeView, ResolvedView, ViewState, WhyView,
 };
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};

@@ -14,12 +14,23 @@ use super::home::Home;
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 const RAMFS_MAGIC: u64 = 0x8584_58f6;
 
-/// Reads the facts. A fact that cannot be read keeps its default, which is the most modest value. `class` is the one that the
-/// program wants, if it does not leave that to this computer.
-pub(crate) fn read(home: &Home, class: Option<Class>) -> Board {
-    let memory_bytes = memory_bytes("MemTotal");
+/// The size of a board as its settings give it. What is not given is measured.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Hardware {
+    /// Its class. None: the class follows from memory and cores.
+    pub class: Option<Class>,
+    /// Its memory, bytes.
+    pub memory_bytes: Option<u64>,
+    /// Its cores.
+    pub cores: Option<u16>,
+}
+
+/// Reads the facts. A fact that cannot be read keeps its default, which is the most modest value.
+pub(crate) fn read(home: &Home, given: Hardware) -> Board {
+    let memory_bytes = given.memory_bytes.unwrap_or_else(|| memory_bytes("MemTotal"));
     let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
-    let cores = u16::try_from(cores).unwrap_or(u16::MAX);
+    let cores = given.cores.unwrap_or(u16::try_from(cores).unwrap_or(u16::MAX));
     Board {
         host: Name::capped(rustix::system::uname().nodename().to_str().unwrap_or_default()),
         macs: macs(),
@@ -30,7 +41,7 @@ pub(crate) fn read(home: &Home, class: Option<Class>) -> Board {
         wire: (WIRE_VERSION_MIN, WIRE_VERSION),
         memory_bytes,
         cores,
-        class: class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
+        class: given.class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
         durable: outlives_power_cut(home.path()),
         runtimes: List::capped([
             #[cfg(not(feature = "net"))]

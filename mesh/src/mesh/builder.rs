@@ -20,6 +20,7 @@ use super::{Mesh, MeshError};
 use crate::agent::remote::Access;
 use crate::agent::services::Options;
 use crate::agent::{Node, Settings};
+use crate::board::facts::Hardware;
 use crate::board::home::Home;
 #[cfg(feature = "net")]
 use crate::runtime::hosts::{Hosts, Overrun};
@@ -48,7 +49,7 @@ pub struct Builder {
     nat: NatSettings,
     labels: Vec<(String, String)>,
     preset: Option<Preset>,
-    class: Option<Class>,
+    hardware: Hardware,
     remote: Option<Access>,
     shim: PathBuf,
     #[cfg(feature = "net")]
@@ -168,10 +169,22 @@ impl Builder {
         self
     }
 
-    /// How many services this board runs at once: one with [`Class::Low`], two with [`Class::Med`], four with
+    /// How many heavy services this board runs at once: one with [`Class::Low`], two with [`Class::Med`], four with
     /// [`Class::Hi`]. The default depends on the memory and the cores of the computer.
     pub fn class(mut self, class: Class) -> Self {
-        self.class = Some(class);
+        self.hardware.class = Some(class);
+        self
+    }
+
+    /// The memory of this board, in place of the measured size. The memory of other programs then does not count.
+    pub fn memory(mut self, bytes: u64) -> Self {
+        self.hardware.memory_bytes = Some(bytes);
+        self
+    }
+
+    /// The cores of this board, in place of the measured number.
+    pub fn cores(mut self, count: u16) -> Self {
+        self.hardware.cores = Some(count);
         self
     }
 
@@ -262,7 +275,8 @@ impl Builder {
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
         loop {
             let (options, terms) = (self.services(), Terms::METHODS);
-            match Node::start_hosting(settings.clone(), self.nat, options, self.class, terms).await
+            match Node::start_hosting(settings.clone(), self.nat, options, self.hardware, terms)
+                .await
             {
                 Ok(node) => {
                     // The node has locked the folder, so no other node writes this file.

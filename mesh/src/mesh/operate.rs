@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::{Incarnation, NodeId};
-use hedgerow_core::interface::io::Command;
+use hedgerow_core::interface::io::{Command, MoveView, Reply};
 use hedgerow_core::service::order::SignedOrder;
 use tokio::time::timeout;
 
@@ -66,6 +66,18 @@ impl Mesh {
         };
         let incarnation = Incarnation(known.incarnation);
         self.order(Action::Forget { node: board, incarnation }).await
+    }
+
+    /// The moves that would spread the services better, in their order. Nothing moves: give [`Action::MoveTo`] for each one to
+    /// [`Mesh::order`].
+    ///
+    /// # Errors
+    /// No master answers, or the mesh has older boards.
+    pub async fn plan_moves(&self) -> Result<Vec<MoveView>, MeshError> {
+        match self.client.answer(Command::PlanMoves).await? {
+            Reply::Moves(moves) => Ok(moves),
+            _ => Err(AskError::bug().into()),
+        }
     }
 
     /// Lets this board decide alone, because these boards are **gone for good** and too few others are left. Other boards

@@ -246,6 +246,14 @@ impl Service {
         self.order(Action::Move(self.name.clone())).await
     }
 
+    /// Moves the service to that board, without losing anything. The board gets a copy of the state first.
+    ///
+    /// # Errors
+    /// [`MeshError::NoOperator`], or the order is refused.
+    pub async fn hand_over_to(&self, to: NodeId) -> Result<(), MeshError> {
+        self.order(Action::MoveTo { service: self.name.clone(), to }).await
+    }
+
     /// Stops the service until [`Service::start`]. Its state is kept.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
 
-use super::run::{IMAGES_WAIT, STEADY_LOOKS};
+use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
 use super::{Error, Orders, Progress, Result, ServiceFile, Started, containers};
 use crate::notes::everywhere::EverywhereAction;
 

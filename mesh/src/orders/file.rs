@@ -5,6 +5,7 @@
 
 mod health;
 pub(super) mod image;
+mod placement;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,6 +24,7 @@ use toml::Spanned;
 
 use self::health::HealthTable;
 use self::image::Keep;
+use self::placement::{Keys, ReserveTable};
 use super::Error;
 use super::amount::{Bytes, DrillEvery, Millis};
 use super::choices::UpdateBy;
@@ -65,6 +67,12 @@ struct File {
     group: Account,
     address: Option<Spanned<Addresses>>,
     health: Option<Spanned<HealthTable>>,
+    replicas: Option<Spanned<u64>>,
+    shards: Option<Spanned<u64>>,
+    reserve: Option<ReserveTable>,
+    #[serde(default)]
+    heavy: bool,
+    spare: Option<Spanned<u64>>,
     #[serde(default, rename = "bundle", deserialize_with = "no_bundle")]
     _bundle: (),
 }
@@ -169,6 +177,9 @@ struct Place {
     class: List<Class, 3>,
     #[serde(default)]
     labels: BTreeMap<Name, Name>,
+    near: Option<Spanned<String>>,
+    #[serde(default)]
+    constraints: Vec<Spanned<String>>,
 }
 
 #[derive(Deserialize, Debug, Default)]
@@ -228,13 +239,15 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     if let Some(told) = unknown_port(&file) {
         return Err(at(command, told));
     }
-    let image = file.image.clone();
-    if let Some((span, told)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file)) {
+    let (image, keys) = (file.image.clone(), Keys::of(&file));
+    if let Some((span, told)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file, &keys)) {
         return Err(at(span, told));
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
     let published = file.port.iter().find(|entry| entry.get_ref().publish.is_some());
+    let placement = keys.placement().map_err(|(span, told)| at(span, told))?;
     let spans = Spans {
+        placement: keys,
         name: file.name.span(),
         command,
         state: file.state.as_ref().map(Spanned::span),
@@ -247,6 +260,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
     let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
+    spec.later.placement = placement;
     if let Some(image) = image {
         image::contain(&mut spec, image.get_ref(), &volumes, keep)
             .map_err(|error| at(image.span(), error.to_string()))?;
@@ -287,6 +301,7 @@ struct Spans {
     port: Range<usize>,
     address: Option<Range<usize>>,
     health: Option<Range<usize>>,
+    placement: Keys,
 }
 
 impl Spans {
@@ -306,6 +321,7 @@ impl Spans {
                 self.address.clone().unwrap_or_default()
             }
             SpecError::Health(_) => self.health.clone().unwrap_or_default(),
+            SpecError::Placement(error) => self.placement.span_of(error),
             _ => 0..0,
         }
     }
@@ -393,7 +409,7 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
     }
 }
 
-fn wrong_everywhere(file: &File) -> Option<(Range<usize>, String)> {
+fn wrong_everywhere(file: &File, placement: &Keys) -> Option<(Range<usize>, String)> {
     let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref())?;
     let keys = [
         ("`state`", file.state.is_some()),
@@ -408,7 +424,8 @@ fn wrong_everywhere(file: &File) -> Option<(Range<usize>, String)> {
         ("`address`", file.address.is_some()),
         ("`secrets`", file.secrets.is_some()),
     ];
-    let (key, _) = keys.iter().find(|(_, is_given)| *is_given)?;
+    let key = keys.iter().find(|(_, is_given)| *is_given).map(|(key, _)| (*key).to_owned());
+    let key = key.or_else(|| Some(format!("`{}`", placement.given.needs_master()?)))?;
     Some((
         everywhere.span(),
         format!("a service that runs everywhere has no {key}: remove one of the two keys"),

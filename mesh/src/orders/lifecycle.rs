@@ -1,19 +1,21 @@
-//! `stop`, `rm` and `failover`: orders about a service that exists, and the wait for their effect.
+//! `stop`, `rm` and `scale`: orders about a service that exists, and the wait for their effect.
 
 use std::time::{Duration, Instant};
 
-use hedgerow_core::service::order::{Action, Pace};
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::order::Action;
 use hedgerow_core::trust::record::Name;
+use hedgerow_core::wire::WIRE_PLACES;
 use tokio::time::sleep;
 
-use super::{Error, LOOK_AGAIN, Orders, Progress, Result, everywhere};
+use super::follow::Goal;
+use super::{Error, LOOK_AGAIN, Orders, Progress, Result, everywhere, placing};
 
-/// How long `failover` waits until this board knows the new active.
-const MOVE_WAIT: Duration = Duration::from_secs(3);
 /// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
-/// How long `stop` and `rm` wait while the board of the service is up: more than the longest grace period.
-const GRACE_WAIT: Duration = Duration::from_secs(630);
+/// How long `stop` and `rm` wait while the board of the service is up: more than the longest grace period, and the time for
+/// its clients.
+const GRACE_WAIT: Duration = Duration::from_secs(660);
 /// How long `stop` waits until this board knows of the order.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
@@ -30,7 +32,7 @@ pub enum Stopped {
 }
 
 impl Orders {
-    /// Stops a service. Its state is kept.
+    /// Stops a service, or one instance such as `web.2`. Its state is kept.
     ///
     /// # Errors
     /// There is no such service, this folder has no operator's key, or the master refuses.
@@ -40,13 +42,21 @@ impl Orders {
         }
         self.order(Action::Stop(name.clone())).await?;
         let _step = self.step(Progress::Began(&format!("{name} ends")));
-        self.wait(name, STOP_WAIT, |it| matches!(it.state, "stopping" | "stopped")).await?;
-        let (last, _) = self.wait(name, GRACE_WAIT, |it| it.state != "stopping").await?;
-        let stopped = last.is_some_and(|it| it.state == "stopped");
-        Ok(if stopped { Stopped::Done } else { Stopped::Pending })
+        let begun = Instant::now();
+        loop {
+            let all = self.instances_of(name).await?;
+            if !all.is_empty() && all.iter().all(|it| it.state == "stopped") {
+                return Ok(Stopped::Done);
+            }
+            let is_stopping = all.iter().any(|it| it.state == "stopping");
+            if begun.elapsed() > if is_stopping { GRACE_WAIT } else { STOP_WAIT } {
+                return Ok(Stopped::Pending);
+            }
+            sleep(LOOK_AGAIN).await;
+        }
     }
 
-    /// Stops a service and removes it from the mesh. With `force`, the master does not wait for its boards.
+    /// Stops a service or one instance, and removes it from the mesh. With `force`, the master does not wait for its boards.
     ///
     /// # Errors
     /// As for [`Orders::stop`]; or the service is not gone after some seconds, with the reason.
@@ -55,53 +65,55 @@ impl Orders {
             return Ok(Stopped::Everywhere);
         }
         self.order(Action::Remove { service: name.clone(), force }).await?;
+        self.await_end(name, |_| true).await.map(|()| Stopped::Done)
+    }
+
+    /// Gives a service so many instances, and waits until they serve and the others have ended. Returns its instances. Shards
+    /// that were stopped are among them, because they keep their data.
+    ///
+    /// # Errors
+    /// As for [`Orders::remove`]; or the service cannot have so many instances, or one of them does not run.
+    pub async fn scale(&self, name: &Name, count: u64) -> Result<Vec<InstanceView>> {
+        let count = placing::count(count).map_err(|error| Error::Usage(error.to_string()))?;
+        self.board_speaks(WIRE_PLACES, "scale a service").await?;
+        let before = self.instances_of(name).await?;
+        if before.iter().any(InstanceView::is_everywhere) {
+            return Err(Error::Usage(format!(
+                "{name} runs once on every board that fits: to choose a number, remove it, and run a file with `replicas`"
+            )));
+        }
+        self.order(Action::Scale { service: name.clone(), count }).await?;
+        let _step = self.step(Progress::Began(&format!("{name} is scaled")));
+        self.follow(&Goal::of_scale(name, count, &before)).await?;
+        self.await_surplus(name, count).await?;
+        self.instances_of(name).await
+    }
+
+    /// Waits until the instances from this ordinal on have ended.
+    pub(super) async fn await_surplus(&self, name: &str, count: u16) -> Result<()> {
+        self.await_end(name, |it| it.ordinal >= count && it.state != "stopped").await
+    }
+
+    /// Waits until no instance of this name is left that `must_end`.
+    async fn await_end(&self, name: &str, must_end: impl Fn(&InstanceView) -> bool) -> Result<()> {
         let begun = Instant::now();
         loop {
-            match self.find(name).await? {
-                Some(it) if it.state == "removing" && begun.elapsed() > REMOVE_WAIT => {
-                    let nodes = self.board.status().await?.nodes;
-                    let is_up =
-                        nodes.iter().any(|node| node.name == it.active && node.state == "up");
-                    if !is_up || begun.elapsed() > GRACE_WAIT {
-                        return Err(Error::Removing { name: name.to_string(), why: it.why });
-                    }
+            let Some(it) = self.instances_of(name).await?.into_iter().find(&must_end) else {
+                return Ok(());
+            };
+            self.report(Progress::Instance(&it));
+            // Before that, the order may not have reached this board yet.
+            if begun.elapsed() > REMOVE_WAIT {
+                if !matches!(it.state, "removing" | "stopping") {
+                    return Ok(());
                 }
-                // The order may not have reached this board yet.
-                Some(_) if begun.elapsed() <= REMOVE_WAIT => {}
-                _ => return Ok(Stopped::Done),
+                let nodes = self.board.status().await?.nodes;
+                let is_up = nodes.iter().any(|node| node.name == it.active && node.state == "up");
+                if !is_up || begun.elapsed() > GRACE_WAIT {
+                    return Err(Error::Removing { name: it.instance, why: it.why });
+                }
             }
             sleep(LOOK_AGAIN).await;
         }
-    }
-
-    /// Moves a service to its standby. Returns the name of that board, if this board learns it in time.
-    ///
-    /// # Errors
-    /// As for [`Orders::stop`]; or no standby is ready to take over.
-    pub async fn move_to_standby(&self, name: &Name) -> Result<Option<String>> {
-        self.move_at(Pace::Graceful, name).await
-    }
-
-    /// [`Orders::move_to_standby`] at that pace.
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn move_at(&self, pace: Pace, name: &Name) -> Result<Option<String>> {
-        let before = self.active_of(name).await?;
-        let _step = self.step(Progress::Began(&format!("{name} ends, and moves to its standby")));
-        self.order_at(pace, Action::Move(name.clone())).await?;
-        let begun = Instant::now();
-        let mut to = self.active_of(name).await?;
-        // Another board has decided, so this board may know the result a moment later.
-        while to == before && begun.elapsed() < MOVE_WAIT {
-            sleep(LOOK_AGAIN).await;
-            to = self.active_of(name).await?;
-        }
-        Ok(if to == before { None } else { to })
-    }
-
-    /// The board that runs a service, as this board knows it.
-    async fn active_of(&self, name: &str) -> Result<Option<String>> {
-        Ok(self.find(name).await?.map(|it| it.active))
     }
 }

@@ -1,28 +1,16 @@
 //! `run`: from a file or an image to a service that runs.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use hedgerow_compose::Options;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_core::wire::WIRE_VERSION_MIN;
 
+use super::follow::Goal;
 use super::secrets::Secrets;
 use super::{
     Choices, Error, Orders, Progress, Result, ServiceFile, containers, everywhere, images, trial,
 };
-
-/// How long `run` waits until the service runs. After that it says what the mesh waits for.
-const RUN_WAIT: Duration = Duration::from_secs(5);
-/// How much longer it waits at most for the first health check that the service passes.
-const GRACE_WAIT: Duration = Duration::from_secs(60);
-/// The same for a service whose images may have to be fetched.
-pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
-/// How long `run` lets a container fail. It may need another one that is not up yet.
-const CONTAINER_WAIT: Duration = Duration::from_secs(10);
-/// How many checks in a row must find the service running.
-pub(super) const STEADY_LOOKS: u32 = 10;
 
 /// What to run, and how.
 #[derive(Debug)]
@@ -74,7 +62,7 @@ pub struct ImageService {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Started {
-    /// The service runs. For a service that runs everywhere, this is the instance on this board.
+    /// The service runs. This is its first instance; for a service that runs everywhere, the one on this board.
     Running(Box<InstanceView>),
     /// The service of this name runs everywhere, but this board does not fit.
     OnOtherBoards(String),
@@ -139,70 +127,28 @@ impl Orders {
             }
         }
         let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
-        self.board_can_read(&encrypted).await?;
+        self.board_speaks(encrypted.wire_version(), "read this file").await?;
         let checked = self.check_data(&spec, run).await?;
         checked.finish(self, self.order_and_wait(encrypted).await).await
     }
 
     async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {
-        let health = &spec.later.health;
-        // Its ports are told once it has passed its first health check.
-        let is_checked = health.is_given() && !spec.ports.is_empty();
-        let longest = match spec.later.containers.is_empty() {
-            true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
-            false => IMAGES_WAIT,
-        };
-        let (name, digest) = (spec.name.to_string(), spec.digest());
+        let name = spec.name.to_string();
         everywhere::refuse_conflicts(self, &spec, false).await?;
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
         trial::order(self, spec.clone()).await?;
         self.note_outline(&spec);
         drop(preparing);
-        let (begun, mut looks, mut fails_since) = (Instant::now(), 0, None);
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
-        let instance = self.wait(&name, longest, |it| {
-            self.report(Progress::Instance(it));
-            let is_ordered = it.spec.is_none_or(|it| it == digest);
-            let runs = it.state == "running" && it.current && is_ordered;
-            let runs = runs && !(is_checked && it.endpoints.is_empty());
-            // A service that ends at once does not count as running.
-            looks = if runs && !it.failing { looks + 1 } else { 0 };
-            let has_failed = it.failing
-                && match it.state {
-                    "running" => {
-                        is_ordered
-                            && fails_since.get_or_insert_with(Instant::now).elapsed()
-                                > CONTAINER_WAIT
-                    }
-                    _ => begun.elapsed() > RUN_WAIT,
-                };
-            looks >= STEADY_LOOKS || has_failed
-        });
-        match instance.await? {
-            (Some(instance), true) if !instance.failing => Ok(Started::Running(Box::new(instance))),
-            (Some(instance), true) if instance.state == "running" => {
-                let message = format!("{name} runs, but not as ordered: {}", instance.why);
-                Err(Error::NotRunning { message, instance: Some(Box::new(instance)) })
+        let Some(first) = self.follow(&Goal::of_run(&spec)).await?.into_iter().next() else {
+            return Ok(Started::Pending(name));
+        };
+        match self.await_surplus(&name, spec.later.placement.instances()).await {
+            Err(error @ Error::Removing { .. }) => {
+                self.report(Progress::Warning(&error.to_string()))
             }
-            (Some(instance), _) => {
-                let message = format!(
-                    "the order for {name} was accepted, but the service does not run as ordered after {} s; \
-                     `{} ps` shows its state",
-                    begun.elapsed().as_secs(),
-                    self.program
-                );
-                Err(Error::NotRunning { message, instance: Some(Box::new(instance)) })
-            }
-            (None, _) => Ok(Started::Pending(name)),
+            ended => ended?,
         }
-    }
-
-    /// After an update, the old program may still run here. It would call an order that it cannot read forged.
-    async fn board_can_read(&self, spec: &ServiceSpec) -> Result<()> {
-        let needed = spec.wire_version();
-        if needed > WIRE_VERSION_MIN && self.board.wire_max().await? < needed {
-            return Err(Error::UpdateFirst { cannot: "read this file" });
-        }
-        Ok(())
+        Ok(Started::Running(Box::new(first)))
     }
 }

@@ -6,7 +6,7 @@ use hedgerow_core::service::order::{Action, Update};
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
-use super::run::{IMAGES_WAIT, STEADY_LOOKS};
+use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
 use super::{Error, Orders, Result};
 
 /// How long the order waits for a standby that is being filled.

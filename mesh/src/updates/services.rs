@@ -46,6 +46,7 @@ impl Services {
         let fits = |spec: &ServiceSpec| {
             (spec.classes.is_empty() || spec.classes.contains(&me.board.class))
                 && spec.labels.iter().all(|it| me.labels.contains(it))
+                && spec.later.placement.constraints.iter().all(|it| it.holds_for(me))
         };
         let ordered = self.decrees.iter().filter_map(|(name, decree)| {
             let action = EverywhereAction::of(decree).inspect_err(|why| {

@@ -10,7 +10,7 @@ use hedgerow::net::updates::Request;
 use hedgerow::orders::{Answer, Board, Error, Operator};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{InstanceView, ReplyError, StatusView};
+use hedgerow_core::interface::io::{InstanceView, MoveView, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::{DataTask, Task};
@@ -61,6 +61,10 @@ impl Board for Client {
                 .map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
             Ok(self.post_long("/v1/order", body).await?)
         })
+    }
+
+    fn moves(&self) -> Answer<'_, Vec<MoveView>> {
+        async { Ok(self.get("/v1/moves").await?) }.boxed()
     }
 
     fn updates(&self) -> Answer<'_, hedgerow_updates::Status> {

@@ -1,6 +1,6 @@
 //! The parts of the output about services.
 
-use hedgerow::control::schema::InstanceView;
+use hedgerow::control::schema::{InstanceView, MoveView};
 use hedgerow_core::service::drill::Drill;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,51 @@ pub(crate) struct Moved {
     pub(crate) object: String,
     /// The name of the board that now runs it, if this board already knows it.
     pub(crate) to: Option<String>,
+}
+
+/// `hedgerow run`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Ran {
+    /// The first instance.
+    #[serde(flatten)]
+    pub(crate) first: InstanceView,
+    /// All instances, if there are several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) instances: Vec<InstanceView>,
+}
+
+/// `hedgerow scale`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Scaled {
+    /// `scaled`.
+    pub(crate) done: String,
+    /// The service.
+    pub(crate) object: String,
+    /// How many instances run.
+    pub(crate) count: u64,
+    /// These, and the shards that are stopped.
+    pub(crate) instances: Vec<InstanceView>,
+}
+
+/// `hedgerow rebalance`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Rebalanced {
+    /// Whether the moves were only listed.
+    pub(crate) dry_run: bool,
+    /// The moves, in their order.
+    pub(crate) moves: Vec<PlannedMove>,
+}
+
+/// One move of `hedgerow rebalance`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct PlannedMove {
+    /// What the master proposed.
+    #[serde(flatten)]
+    pub(crate) planned: MoveView,
+    /// Whether the instance runs on the other board.
+    pub(crate) moved: bool,
+    /// Why the move has failed.
+    pub(crate) error: Option<String>,
 }
 
 /// `hedgerow logs`.

@@ -84,7 +84,7 @@ pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
 }
 
 /// Endpoints and reasons can be long. So they share the last column, which is wrapped.
-fn table(instances: &[InstanceView]) -> String {
+pub(super) fn table(instances: &[InstanceView]) -> String {
     let mut table =
         Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
     for instance in instances {

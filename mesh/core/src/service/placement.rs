@@ -76,7 +76,7 @@ enum Attribute {
 
 impl Constraint {
     /// Whether this board meets the condition. As in Docker, the case of letters does not count.
-    pub(crate) fn holds_for(&self, board: &NodeRecord) -> bool {
+    pub fn holds_for(&self, board: &NodeRecord) -> bool {
         let is = |value: &str| value.eq_ignore_ascii_case(&self.value);
         let matches = match &self.attribute {
             Attribute::Label(key) => board.labels.iter().any(|it| it.0 == *key && is(&it.1)),

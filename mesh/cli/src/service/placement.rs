@@ -1,0 +1,97 @@
+//! `scale` and `rebalance`.
+
+use hedgerow::control::schema::MoveView;
+use hedgerow::orders::Pace;
+use hedgerow_core::trust::record::Name;
+
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::names::ShortName;
+use crate::output::{PlannedMove, Rebalanced, Scaled};
+use crate::text::{Table, wrap};
+
+/// Gives a service so many instances. `name` may be `NAME=COUNT`.
+///
+/// # Errors
+/// The count is wrong, the master refuses, or an instance does not run.
+pub(crate) async fn scale(context: &Context, name: &str, count: Option<&str>) -> Outcome {
+    let (name, count) =
+        name_and_count(name, count).map_err(|why| Failure::new(Exit::Usage, "usage", why))?;
+    let instances = context.orders().scale(&name.to_name(), count).await;
+    let instances = super::show_stuck(context, instances)?;
+    let scaled = Scaled { done: "scaled".to_owned(), object: name.to_string(), count, instances };
+    context.show(&scaled, |scaled| {
+        let has = if count == 1 { "1 instance".to_owned() } else { format!("{count} instances") };
+        let kept = match scaled.instances.iter().any(|it| u64::from(it.ordinal) >= count) {
+            true => " The other shards are stopped, and keep their data.",
+            false => "",
+        };
+        let head =
+            format!("{name} runs with {has}, until a `run` sets the number of its file.{kept}");
+        format!("{}\n{}", wrap(&head, 2), super::see::table(&scaled.instances))
+    })
+}
+
+fn name_and_count(name: &str, count: Option<&str>) -> Result<(ShortName, u64), String> {
+    let (name, count) = match (name.split_once('='), count) {
+        (Some(both), None) => both,
+        (None, Some(count)) => (name, count),
+        _ => return Err("write `scale NAME COUNT` or `scale NAME=COUNT`".to_owned()),
+    };
+    let wrong = |_| format!("`{count}` is no number of instances: write for instance 3");
+    Ok((name.parse()?, count.parse().map_err(wrong)?))
+}
+
+/// Lists the moves that would spread the services better, and carries them out one by one.
+///
+/// # Errors
+/// No master answers, this folder has no operator's key, or a move has failed. The other moves are tried all the same.
+pub(crate) async fn rebalance(context: &Context, dry_run: bool) -> Outcome {
+    let orders = context.orders();
+    let plan = orders.plan_moves().await?;
+    if !dry_run && !plan.is_empty() {
+        orders.operator().await?;
+        if !context.json {
+            crate::context::print(&table(&plan))?;
+        }
+    }
+    let mut moves = Vec::new();
+    for (number, planned) in plan.iter().enumerate() {
+        let mut step = PlannedMove { planned: planned.clone(), moved: false, error: None };
+        if !dry_run {
+            let MoveView { instance, to, node, .. } = planned;
+            let moved = orders.move_to(Pace::Graceful, &Name::capped(instance), *node).await;
+            (step.moved, step.error) = (moved.is_ok(), moved.err().map(|it| it.to_string()));
+            let told = step.error.clone().unwrap_or_else(|| format!("{instance} runs on {to}"));
+            context.note(&format!("{} of {}: {told}.", number + 1, plan.len()));
+        }
+        moves.push(step);
+    }
+    let failed = moves.iter().filter(|it| it.error.is_some());
+    let failed: Vec<&str> = failed.map(|it| &*it.planned.instance).collect();
+    let (failed, moved) = (failed.join(", "), moves.iter().filter(|it| it.moved).count());
+    context.show(&Rebalanced { dry_run, moves }, |_| match plan.len() {
+        0 => "No move would spread the services better.".to_owned(),
+        _ if dry_run => {
+            let next = format!("Nothing has moved: `{}` does that.", context.command("rebalance"));
+            table(&plan) + &wrap(&next, 2)
+        }
+        all => format!("Moved: {moved} of {all}."),
+    })?;
+    if failed.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "these moves have failed: {failed}. `{}` shows where the services are",
+        context.command("ps")
+    );
+    Err(Failure::new(Exit::Failed, "not-carried-out", message))
+}
+
+fn table(plan: &[MoveView]) -> String {
+    let mut table = Table::new(&["INSTANCE", "FROM", "TO", "WHY"]);
+    for it in plan {
+        table.row([&it.instance, &it.from, &it.to, &it.why].map(String::clone).to_vec());
+    }
+    table.render()
+}

@@ -1,0 +1,163 @@
+//! Waits until all instances of a service serve: after `run`, during a rolling update, and after `scale`.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
+use hedgerow_core::service::spec::ServiceSpec;
+use tokio::time::sleep;
+
+use super::{Error, LOOK_AGAIN, Orders, Progress, Result};
+
+/// How long `run` waits until the service runs. After that it says what the mesh waits for.
+const RUN_WAIT: Duration = Duration::from_secs(5);
+/// How much longer it waits at most for the first health check that the service passes.
+const GRACE_WAIT: Duration = Duration::from_secs(60);
+/// The same for a service whose images may have to be fetched.
+pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
+/// How much longer one of several instances may take. The one before it must serve for some seconds, and it finishes its
+/// own clients before it stops.
+const TURN_WAIT: Duration = CLIENTS_TIME_MAX.saturating_add(Duration::from_secs(30));
+/// How long `run` lets a container fail. It may need another one that is not up yet.
+const CONTAINER_WAIT: Duration = Duration::from_secs(10);
+/// How many checks in a row must find the service running.
+pub(super) const STEADY_LOOKS: u32 = 10;
+
+/// The service as an accepted order wants it.
+pub(super) struct Goal {
+    service: String,
+    count: u16,
+    /// None: any version.
+    version: Option<Digest16>,
+    /// Whether an instance serves only when it has told its ports. It does that after its first health check.
+    needs_endpoints: bool,
+    /// The time for each instance.
+    patience: Duration,
+}
+
+impl Goal {
+    pub(super) fn of_run(spec: &ServiceSpec) -> Self {
+        let health = &spec.later.health;
+        Self {
+            service: spec.name.to_string(),
+            count: spec.later.placement.instances(),
+            version: Some(spec.digest()),
+            needs_endpoints: health.is_given() && !spec.ports.is_empty(),
+            patience: match spec.later.containers.is_empty() {
+                true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
+                false => IMAGES_WAIT,
+            },
+        }
+    }
+
+    /// The specification is not known here, so the instances `before` the order tell what to expect.
+    pub(super) fn of_scale(service: &str, count: u16, before: &[InstanceView]) -> Self {
+        let needs_endpoints = before.iter().any(|it| !it.endpoints.is_empty());
+        let service = service.to_owned();
+        Self { service, count, version: None, needs_endpoints, patience: IMAGES_WAIT }
+    }
+
+    fn is_ordered(&self, instance: &InstanceView) -> bool {
+        self.version.zip(instance.spec).is_none_or(|(wanted, is)| wanted == is)
+    }
+
+    fn is_met_by(&self, it: &InstanceView) -> bool {
+        let is_reachable = !(self.needs_endpoints && it.endpoints.is_empty());
+        it.state == "running" && it.current && !it.failing && self.is_ordered(it) && is_reachable
+    }
+
+    /// The lowest ordinal that does not serve as ordered. `count` if all do.
+    fn next(&self, all: &[InstanceView]) -> u16 {
+        let serves = |n: &u16| all.iter().any(|it| it.ordinal == *n && self.is_met_by(it));
+        (0..self.count).find(|ordinal| !serves(ordinal)).unwrap_or(self.count)
+    }
+
+    /// The instances after `stuck` that a new version has not reached.
+    fn behind<'a>(&self, all: &'a [InstanceView], stuck: &InstanceView) -> Vec<&'a str> {
+        let later = all.iter().filter(|it| (stuck.ordinal + 1..self.count).contains(&it.ordinal));
+        let is_old = |it: &&InstanceView| match it.spec.zip(self.version) {
+            Some((is, wanted)) => is != wanted,
+            None => !it.current && !it.failing,
+        };
+        later.filter(|it| it.state == "running").filter(is_old).map(|it| &*it.instance).collect()
+    }
+}
+
+impl Orders {
+    /// Waits until each wanted instance serves, and returns them. Empty: this board has not heard of the service.
+    ///
+    /// # Errors
+    /// An instance fails, or does not serve in time.
+    pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
+        let begun = Instant::now();
+        let (mut reached, mut reached_at, mut looks, mut fails_since) = (0, begun, 0, None);
+        let mut is_update = false;
+        loop {
+            let mut all = self.board.instances().await?;
+            all.retain(|it| it.service() == goal.service);
+            let patience = goal.patience + if all.len() > 1 { TURN_WAIT } else { Duration::ZERO };
+            all.retain(|it| it.ordinal < goal.count);
+            let next = goal.next(&all);
+            // A service that ends at once does not count as running.
+            looks = if next == goal.count { looks + 1 } else { 0 };
+            if looks >= STEADY_LOOKS {
+                return Ok(all);
+            }
+            if next > reached && next < goal.count {
+                if is_update {
+                    let (name, count) = (&goal.service, goal.count);
+                    let note =
+                        format!("{next} of {count} instances of {name} run the new version.");
+                    self.report(Progress::Note(&note));
+                }
+                (reached, reached_at, fails_since) = (next, Instant::now(), None);
+            }
+            let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
+            if let Some(it) = awaited {
+                self.report(Progress::Instance(it));
+                is_update |= !goal.behind(&all, it).is_empty();
+            }
+            let has_failed = awaited.is_some_and(|it| {
+                let most = if it.state == "running" { CONTAINER_WAIT } else { RUN_WAIT };
+                let fails = it.failing && goal.is_ordered(it);
+                fails && fails_since.get_or_insert_with(Instant::now).elapsed() > most
+            });
+            if has_failed || looks == 0 && reached_at.elapsed() > patience {
+                let Some(stuck) = awaited else { return Ok(Vec::new()) };
+                return Err(self.not_running(goal, (&all, stuck), begun, is_update));
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    fn not_running(
+        &self,
+        goal: &Goal,
+        (all, stuck): (&[InstanceView], &InstanceView),
+        begun: Instant,
+        is_update: bool,
+    ) -> Error {
+        let (name, program, seconds) = (&goal.service, &self.program, begun.elapsed().as_secs());
+        let which = if goal.count > 1 { &stuck.instance } else { "the service" };
+        let message = if is_update {
+            let old = match &goal.behind(all, stuck)[..] {
+                [] => "No instance runs the old version".to_owned(),
+                [one] => format!("{one} still runs the old version"),
+                many => format!("{} still run the old version", many.join(", ")),
+            };
+            format!(
+                "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
+                 goes on by itself if {which} recovers. To go back, give the old file to `{program} run`"
+            )
+        } else if stuck.state == "running" && stuck.failing {
+            format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
+        } else {
+            format!(
+                "the order for {name} was accepted, but {which} does not run as ordered after {seconds} s; \
+                 `{program} ps` shows its state"
+            )
+        };
+        Error::NotRunning { message, instance: Some(Box::new(stuck.clone())) }
+    }
+}
