@@ -10,7 +10,9 @@ use hedgerow::orders::TicketEntry;
 use hedgerow_core::base::id::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::service::{Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy};
+pub(crate) use self::service::{
+    Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, wants_no_standby,
+};
 
 /// `hedgerow version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -42,6 +42,7 @@ pub(crate) async fn run(
         (service.env, service.command) = (env, command);
         Source::Image(service)
     }));
+    run.placing = choices.placing();
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
     run.set_aside = set_aside;
     match show_stuck(context, context.orders().run(&run).await)? {

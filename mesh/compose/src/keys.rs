@@ -51,6 +51,7 @@ pub(crate) const SERVICE: Keys = Keys {
         "links",
         "logging",
         "mem_limit",
+        "mem_reservation",
         "network_mode",
         "networks",
         "pids_limit",
@@ -96,7 +97,6 @@ pub(crate) const SERVICE: Keys = Keys {
         ("ipc", OWN_NAMESPACES),
         ("isolation", "it is for Windows"),
         ("mac_address", "the board gives the container an address"),
-        ("mem_reservation", "use `mem_limit`"),
         ("mem_swappiness", "use `mem_limit`"),
         ("memswap_limit", "use `mem_limit`"),
         ("oom_kill_disable", "use `mem_limit`"),
@@ -126,10 +126,17 @@ pub(crate) const HEALTH: Keys = Keys {
 
 /// Those of `deploy`.
 pub(crate) const DEPLOY: Keys = Keys {
-    known: &["labels", "mode", "replicas", "resources", "restart_policy", "update_config"],
+    known: &[
+        "labels",
+        "mode",
+        "placement",
+        "replicas",
+        "resources",
+        "restart_policy",
+        "update_config",
+    ],
     no_effect: &[
         ("endpoint_mode", "it is for Docker Swarm"),
-        ("placement", "the mesh chooses the board"),
         ("rollback_config", "it is for Docker Swarm"),
     ],
 };

@@ -10,6 +10,7 @@ mod keys;
 mod limits;
 mod mounts;
 mod names;
+mod placement;
 mod ports;
 mod service;
 mod units;
@@ -24,6 +25,7 @@ use std::path::{Path, PathBuf};
 use budget::Budget;
 pub use error::{ComposeError, Place};
 use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers, Mount};
+use hedgerow_core::service::placement::Placement;
 use mounts::Paths;
 use variables::Variables;
 use volumes::{Volumes, is_plain};
@@ -43,6 +45,8 @@ pub struct Compose {
     pub ports: Vec<Port>,
     /// What the volumes contain before the first start.
     pub imports: Vec<Import>,
+    /// The replicas, the constraints and the reserved memory. Boards of release 0.3.0 can read only the default.
+    pub placement: Placement,
     /// One sentence for each key that has no effect, with its line.
     pub warnings: Vec<String>,
 }
@@ -150,22 +154,21 @@ pub fn read_again(
     }
     let containers = Containers { containers, ..Containers::default() };
     check_order(&services, &containers)?;
-    let name = variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty());
-    let is_named = name.is_some() || file.get("name").is_some();
-    let name = match (name, file.get("name")) {
-        (Some(name), _) => name,
-        (None, Some(name)) => name.text()?.to_owned(),
-        (None, None) => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-    };
-    let name = service_name(&name);
-    Ok(Compose {
-        name,
-        is_named,
-        containers,
-        ports,
-        imports: volumes.imports(),
-        warnings: warnings.0,
-    })
+    let placement = placement::read(&services, &containers, &mut warnings)?;
+    let given = given_name(&file, &variables)?;
+    let is_named = given.is_some();
+    let of_folder = || folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = service_name(&given.unwrap_or_else(of_folder));
+    let (imports, warnings) = (volumes.imports(), warnings.0);
+    Ok(Compose { name, is_named, containers, ports, imports, placement, warnings })
+}
+
+/// The name of the project, if a variable or the file gives one.
+fn given_name(file: &Node, variables: &Variables<'_>) -> Result<Option<String>, ComposeError> {
+    match variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty()) {
+        None => file.get("name").map(|name| name.text().map(str::to_owned)).transpose(),
+        name => Ok(name),
+    }
 }
 
 /// The services that run, with the keys of those that they extend.

@@ -30,12 +30,6 @@ fn deploy<'a>(
     service: &'a Node,
     warnings: &mut Warnings,
 ) -> Result<Option<&'a Node>, ComposeError> {
-    let replicas = service.get("deploy").and_then(|deploy| deploy.get("replicas"));
-    if let Some(count) = replicas.or_else(|| service.get("scale"))
-        && count.number::<u32>()? != 1
-    {
-        warnings.add(&count.at, "each service of the file runs once, not several times");
-    }
     let Some(deploy) = service.get("deploy") else { return Ok(None) };
     DEPLOY.check(deploy, warnings)?;
     let Some(resources) = deploy.get("resources") else { return Ok(None) };

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::amount::DrillEvery;
 use super::file::image::Keep;
-use super::{Error, Result};
+use super::{Error, Placing, Result};
 
 /// Settings that replace those of the file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +39,16 @@ impl Choices {
     }
 
     /// Each of these options needs a state or a standby.
-    pub(super) fn refuse_for_everywhere(&self, imports: &[String]) -> Result<()> {
+    pub(super) fn refuse_for_everywhere(
+        &self,
+        imports: &[String],
+        placing: &Placing,
+    ) -> Result<()> {
+        if let Some(option) = placing.needs_master() {
+            return Err(Error::Usage(format!(
+                "a service that runs everywhere is on each board that fits: leave --{option} out"
+            )));
+        }
         let options = [
             ("--keep", self.keep.is_some()),
             ("--memory", self.memory),

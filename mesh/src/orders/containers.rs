@@ -7,6 +7,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerPort, Containers, Image, VOLUMES,
 };
+use hedgerow_core::service::placement::Placement;
 use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec,
     Word,
@@ -48,7 +49,16 @@ pub(super) async fn from_compose(
     let folder = path.parent().unwrap_or(Path::new(""));
     images::find(orders, &mut compose.containers, folder).await?;
     imports::add(orders, &mut compose.containers, &compose.imports, given).await?;
-    specification(&compose.name, &compose.containers, &numbers)
+    let mut spec = specification(&compose.name, &compose.containers, &numbers)?;
+    if compose.placement != Placement::default() && !orders.all_can_place().await? {
+        orders.report(Progress::Warning(
+            "replicas, constraints and reserved memory have no effect while the mesh has boards of an older release: update \
+             them, and run this file again",
+        ));
+    } else {
+        spec.later.placement = compose.placement;
+    }
+    Ok(spec)
 }
 
 /// The service of one image, as the options of `run` describe it.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::Text;
-use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::io::{InstanceView, ReplyError};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
@@ -42,6 +42,13 @@ pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Starte
         all.logins.clear();
         spec.later.containers =
             Text::capped(&all.to_json().map_err(|error| Error::Failed(error.to_string()))?);
+    }
+    // No master checks this order, and an older board would run the service whatever the constraints say.
+    if !spec.later.placement.constraints.is_empty() && !orders.all_can_place().await? {
+        let message = "the mesh has boards of an older release, which would ignore the constraints: update them first, or \
+                       use `place.labels`";
+        let (code, message) = ("update-first".to_owned(), message.to_owned());
+        return Err(Error::Refused(ReplyError { code, message }));
     }
     refuse_conflicts(orders, &spec, true).await?;
     let (name, digest) = (spec.name.to_string(), spec.digest());

@@ -60,7 +60,8 @@ impl Orders {
         if spec.state.is_none() {
             return Ok(checked);
         }
-        let Some(view) = self.find(&spec.name).await? else {
+        // The master refuses a name that an instance of another service has.
+        let Some(view) = self.find(&spec.name).await?.filter(|it| it.ordinal == 0) else {
             checked.former = self.stop_former(spec, run).await?;
             return Ok(checked);
         };
@@ -79,7 +80,17 @@ impl Orders {
             )));
             return Ok(checked);
         };
-        match self.left_behind(&present, spec).await {
+        let mut parts = self.left_behind(&present, spec).await;
+        // Each shard has data of its own.
+        for shard in self.instances_of(&spec.name).await?.into_iter().skip(1) {
+            if parts.is_empty()
+                && !matches!(shard.state, "removing" | "unknown")
+                && let Some(present) = self.present(shard).await?
+            {
+                parts = self.left_behind(&present, spec).await;
+            }
+        }
+        match parts {
             parts if parts.is_empty() => Ok(checked),
             parts => Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") }),
         }
@@ -225,7 +236,7 @@ impl Orders {
         if run.is_release || is_meant || !containers::is_compose(file) {
             return Ok(None);
         }
-        for view in self.board.instances().await? {
+        for view in self.board.instances().await?.into_iter().filter(|it| it.ordinal == 0) {
             let Some(former) = self.former(view, spec, file).await? else { continue };
             let volumes = volumes_of(&former.containers);
             let files = self.files(&former, &volumes.iter().collect::<Vec<_>>()).await;

@@ -9,7 +9,8 @@ use hedgerow_core::service::spec::ServiceSpec;
 use super::follow::Goal;
 use super::secrets::Secrets;
 use super::{
-    Choices, Error, Orders, Progress, Result, ServiceFile, containers, everywhere, images, trial,
+    Choices, Error, Orders, Placing, Progress, Result, ServiceFile, containers, everywhere, images,
+    trial,
 };
 
 /// What to run, and how.
@@ -20,6 +21,8 @@ pub struct Run {
     pub source: Source,
     /// Settings that replace those of the description.
     pub choices: Choices,
+    /// The same for its placement.
+    pub placing: Placing,
     /// `VOLUME=PATH`: the folders with which new volumes begin.
     pub imports: Vec<String>,
     /// What to do with paths outside of the folder of a compose file.
@@ -76,6 +79,7 @@ impl Run {
         Self {
             source,
             choices: Choices::default(),
+            placing: Placing::default(),
             imports: Vec::new(),
             compose: Options::default(),
             set_aside: false,
@@ -107,17 +111,17 @@ impl Orders {
             Source::File(path) => {
                 let read = ServiceFile::read(path)?;
                 if read.is_everywhere {
-                    choices.refuse_for_everywhere(imports)?;
+                    choices.refuse_for_everywhere(imports, &run.placing)?;
                 }
                 let spec = containers::with_images(self, read.spec, path, imports).await?;
                 if read.is_everywhere {
-                    return everywhere::run(self, spec).await;
+                    return everywhere::run(self, self.place(spec, run).await?).await;
                 }
                 (secrets, file) = (read.secrets, Some(&**path));
                 spec
             }
         };
-        let mut spec = choices.apply(spec)?;
+        let mut spec = self.place(choices.apply(spec)?, run).await?;
         if let Some(plain) = containers::without_no_copy(&spec) {
             // The volumes of a service that runs so have begun already, and a restart would change nothing.
             let digest = secrets.encrypt(self, plain.clone(), file).await?.digest();
@@ -135,15 +139,22 @@ impl Orders {
     async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {
         let name = spec.name.to_string();
         everywhere::refuse_conflicts(self, &spec, false).await?;
+        let (count, before) = (spec.later.placement.instances(), self.instances_of(&name).await?);
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
         trial::order(self, spec.clone()).await?;
         self.note_outline(&spec);
         drop(preparing);
+        let going = before.iter().filter(|it| it.ordinal >= count && it.state == "running");
+        if let going @ 1.. = going.count() {
+            self.report(Progress::Note(&format!(
+                "The order sets the number of instances of {name} to {count}, so the others end ({going})."
+            )));
+        }
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
         let Some(first) = self.follow(&Goal::of_run(&spec)).await?.into_iter().next() else {
             return Ok(Started::Pending(name));
         };
-        match self.await_surplus(&name, spec.later.placement.instances()).await {
+        match self.await_surplus(&name, count).await {
             Err(error @ Error::Removing { .. }) => {
                 self.report(Progress::Warning(&error.to_string()))
             }

@@ -26,7 +26,7 @@ impl Job<'_> {
         self.order("its service file", async move |orders| orders.describe(&file, &to).await)
     }
 
-    /// Does what `hedgerow run --update move --set-aside FILE` does.
+    /// Does what `hedgerow run --update move --set-aside FILE` does. Several instances get the release one by one.
     pub(super) fn run_service(&self, file: PathBuf) -> Result<(), StepError> {
         let mut run = Run::new(Source::File(file));
         run.choices.update = Some(UpdateBy::Move);
@@ -84,7 +84,11 @@ impl Job<'_> {
                 Ok(Ok(())) => return Ok(()),
                 // The cause must be in the result: after the rollback, `ps` shows the old version.
                 Ok(Err(orders::Error::NotRunning { instance: Some(instance), .. })) => {
-                    return Err(StepError::NotRunning { why: instance.why });
+                    let why = match instance.ordinal {
+                        0 => instance.why,
+                        _ => format!("{}: {}", instance.instance, instance.why),
+                    };
+                    return Err(StepError::NotRunning { why });
                 }
                 Ok(Err(error)) => return Err(StepError::Order { what, error: Box::new(error) }),
                 Err(RecvTimeoutError::Timeout) => {}

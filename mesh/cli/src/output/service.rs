@@ -79,6 +79,11 @@ pub(crate) fn active(instance: &InstanceView) -> &str {
     if instance.active.is_empty() { "-" } else { &instance.active }
 }
 
+/// Whether its file says `spare = 0`. Every other instance that runs without a standby has a reason for that.
+pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
+    it.state == "running" && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
+}
+
 /// Whether the standby could take over, and the age of its state: `ready, 0.4 s old`. Empty without a
 /// standby.
 pub(crate) fn copy(instance: &InstanceView) -> String {

@@ -2,11 +2,16 @@
 
 use hedgerow::control::schema::{InstanceView, NodeView, Status, ViewState};
 
-use crate::output::{active, copy};
+use crate::output::{active, copy, wants_no_standby};
 use crate::text::{Table, WIDTH, ago, wrap};
 
 /// The indentation of the lines about services.
 const WORKLOADS_INDENT: usize = 11;
+
+/// With more instances, `status` counts those that are well, and lists only the others.
+const WORKLOADS_LISTED_MAX: usize = 8;
+/// How many copies `status` lists.
+const DELTAS_LISTED_MAX: usize = 4;
 
 /// How many letters of an id tell members with the same name apart.
 const ID_SHOWN: usize = 6;
@@ -55,19 +60,34 @@ pub(super) fn status(status: &Status) -> String {
             node.why.clone(),
         ]);
     }
-    text + &table.render() + &workloads(&status.workloads) + &deltas(status)
+    text + &table.render() + &workloads(&status.workloads) + &deltas(status) + &survival(status)
+}
+
+/// Whether the mesh survives the next death.
+fn survival(status: &Status) -> String {
+    match status.survives {
+        None => String::new(),
+        Some(true) => section("FAILOVER", [status.survives_why.clone()]),
+        Some(false) => section("WARNING", [status.survives_why.clone()]),
+    }
+}
+
+/// Wrapped lines, with the heading beside the first one.
+fn section(mut heading: &str, lines: impl IntoIterator<Item = String>) -> String {
+    lines.into_iter().fold(String::new(), |text, line| {
+        let line = wrap(&format!("{:WORKLOADS_INDENT$}{line}", ""), WORKLOADS_INDENT);
+        let heading = std::mem::take(&mut heading);
+        text + &format!("{heading:<WORKLOADS_INDENT$}{}\n", line.trim_start())
+    })
 }
 
 /// The effort for each copy that this board feeds, and its reason.
 fn deltas(status: &Status) -> String {
-    let lines = status.deltas.iter().enumerate().map(|(row, view)| {
-        let heading = if row == 0 { "DELTAS" } else { "" };
-        let text =
-            format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why);
-        let line = wrap(&format!("{:WORKLOADS_INDENT$}{text}", ""), WORKLOADS_INDENT);
-        format!("{heading:<WORKLOADS_INDENT$}{}\n", line.trim_start())
+    let lines = status.deltas.iter().take(DELTAS_LISTED_MAX).map(|view| {
+        format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why)
     });
-    lines.collect()
+    let more = status.deltas.len().saturating_sub(DELTAS_LISTED_MAX);
+    section("DELTAS", lines.chain((more > 0).then(|| format!("{more} more; `-o json` has all"))))
 }
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command
@@ -80,30 +100,33 @@ fn told_apart(node: &NodeView, all: &[NodeView]) -> String {
     format!("{} {id}", node.name)
 }
 
-/// One line for each instance, and what is wrong with it.
+/// One line for each instance, and what is wrong with it. If there are many, those that are well share one line.
 fn workloads(instances: &[InstanceView]) -> String {
-    instances.iter().enumerate().fold(String::new(), |mut text, (row, instance)| {
-        let heading = if row == 0 { "WORKLOADS" } else { "" };
-        let standby = instance.standby.as_deref().unwrap_or("none");
-        let copy = match copy(instance) {
-            copy if copy.is_empty() => copy,
-            copy => format!(" ({copy})"),
-        };
-        let mut line = format!(
-            "{:WORKLOADS_INDENT$}{} {}, active {}, standby {standby}{copy}, epoch {}",
-            "",
-            instance.instance,
-            instance.state,
-            active(instance),
-            instance.epoch
-        );
-        if !instance.why.is_empty() {
-            line += &format!("; {}", instance.why);
-        }
-        let line = wrap(&line, WORKLOADS_INDENT);
-        text.push_str(&format!("{heading:<WORKLOADS_INDENT$}{}\n", line.trim_start()));
-        text
-    })
+    let is_counted = |it: &&InstanceView| {
+        let is_well =
+            it.state == "running" && it.why.is_empty() && (it.ready || it.standby.is_none());
+        is_well && instances.len() > WORKLOADS_LISTED_MAX
+    };
+    let (well, listed): (Vec<_>, Vec<_>) = instances.iter().partition(is_counted);
+    let (well, all) = (well.len(), instances.len());
+    let sum = (well > 0)
+        .then(|| format!("{well} of {all} instances run as ordered; `hedgerow ps` lists all"));
+    section("WORKLOADS", sum.into_iter().chain(listed.into_iter().map(workload)))
+}
+
+fn workload(it: &InstanceView) -> String {
+    let standby = it.standby.as_deref().unwrap_or("none");
+    let copy = match copy(it) {
+        _ if wants_no_standby(it) => " (spare = 0)".to_owned(),
+        copy if copy.is_empty() => copy,
+        copy => format!(" ({copy})"),
+    };
+    let why = if it.why.is_empty() { String::new() } else { format!("; {}", it.why) };
+    let InstanceView { instance, state, epoch, .. } = it;
+    format!(
+        "{instance} {state}, active {}, standby {standby}{copy}, epoch {epoch}{why}",
+        active(it)
+    )
 }
 
 /// One line for each member, with its id and its addresses.
@@ -161,6 +184,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn of_many_instances_only_those_with_a_fault_are_listed() {
+        let instance = |number| InstanceView {
+            instance: format!("app-{number}"),
+            state: if number == 7 { "down" } else { "running" },
+            standby: Some("pi-2".to_owned()),
+            ready: true,
+            ..InstanceView::default()
+        };
+        let text = workloads(&(0..24).map(instance).collect::<Vec<_>>());
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[0].starts_with("WORKLOADS  23 of 24 instances run"), "{text}");
+        assert!(lines.len() == 2 && lines[1].contains("app-7 down"), "{text}");
+    }
 
     #[test]
     fn members_with_the_same_name_are_told_apart() {

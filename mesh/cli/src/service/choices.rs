@@ -1,6 +1,6 @@
 //! The options of `run` for settings that a compose file has no keys for.
 
-use hedgerow::orders::{self, DrillEvery};
+use hedgerow::orders::{self, Bytes, DrillEvery};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Choices {
@@ -16,6 +16,37 @@ pub(crate) struct Choices {
     /// How a running service gets the changed file.
     #[arg(long, value_enum)]
     update: Option<UpdateBy>,
+    /// Run so many instances of a service without data.
+    #[arg(long, value_name = "COUNT", conflicts_with = "shards")]
+    replicas: Option<u64>,
+    /// Run so many instances, each with a state of its own.
+    #[arg(long, value_name = "COUNT")]
+    shards: Option<u64>,
+    /// The memory that boards keep for each instance, such as "128 MiB".
+    #[arg(long, value_name = "SIZE")]
+    reserve: Option<Bytes>,
+    /// Each instance takes one of the 1, 2 or 4 slots of a board.
+    #[arg(long)]
+    heavy: bool,
+    /// For how many deaths boards keep capacity, 0 to 8. With 0, the service gets no standby.
+    #[arg(long, value_name = "COUNT")]
+    spare: Option<u64>,
+    /// The service beside which this one should run.
+    #[arg(long, value_name = "SERVICE")]
+    near: Option<String>,
+    /// A condition for its boards, such as "node.hostname != pi-3"; may be repeated.
+    #[arg(long = "constraint", value_name = "CONDITION")]
+    constraints: Vec<String>,
+}
+
+impl Choices {
+    pub(super) fn placing(&self) -> orders::Placing {
+        let mut placing = orders::Placing::default();
+        (placing.replicas, placing.shards) = (self.replicas, self.shards);
+        (placing.reserve, placing.heavy, placing.spare) = (self.reserve, self.heavy, self.spare);
+        (placing.near, placing.constraints) = (self.near.clone(), self.constraints.clone());
+        placing
+    }
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]

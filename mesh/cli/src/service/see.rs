@@ -6,7 +6,7 @@ use crate::client::segment;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::output::{active, copy};
+use crate::output::{active, copy, wants_no_standby};
 use crate::text::{Table, wrap};
 
 /// Lists every instance.
@@ -89,7 +89,9 @@ pub(super) fn table(instances: &[InstanceView]) -> String {
         Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
     for instance in instances {
         let mut last = instance.endpoints.clone();
-        last.extend(reach(instance));
+        // All instances of a service are reached in the same way.
+        last.extend(reach(instance).into_iter().filter(|_| instance.ordinal == 0));
+        last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
         last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
         last.extend((!instance.why.is_empty()).then(|| instance.why.clone()));
         // After a forced recovery, epochs are long numbers.

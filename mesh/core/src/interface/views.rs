@@ -48,6 +48,9 @@ pub struct StatusView<W = String> {
     /// The members that run an older version, and what they leave open. Empty if there are none.
     #[serde(default)]
     pub outdated: W,
+    /// The newest wire version that all members speak. 0: the node that answers is too old to tell.
+    #[serde(default)]
+    pub wire: u16,
     /// How often the mesh was recovered by force.
     #[serde(default)]
     pub recoveries: u32,
@@ -411,6 +414,7 @@ impl<W> StatusView<W> {
             down,
             left,
             outdated: say(self.outdated),
+            wire: self.wire,
             recoveries: self.recoveries,
             master: self.master.map(|master| master.map(say)),
             waits_for: say(self.waits_for),

@@ -15,6 +15,7 @@ use crate::state::table::Row;
 use crate::trust::ticket::Revoked;
 use crate::wire::gossip::Standing;
 use crate::wire::hello::Refusal;
+use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
 /// The news that a board missed arrives within this time, if it can be had at all.
 const DOUBT_SHOWN: Duration = Duration::from_secs(60);
@@ -38,6 +39,9 @@ impl Node {
             down: count("down"),
             left: count("left"),
             outdated: self.outdated().map_or(Reason::Nothing, Reason::from),
+            wire: (WIRE_VERSION_MIN..WIRE_VERSION)
+                .find(|wire| self.members.below(wire + 1).next().is_some())
+                .unwrap_or(WIRE_VERSION),
             recoveries: self
                 .authority
                 .table()
