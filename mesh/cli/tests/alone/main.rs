@@ -7,6 +7,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod capacity;
 mod checkpoints;
 mod demo;
 mod embedded;
