@@ -97,6 +97,7 @@ pub struct Authority {
     /// From then on, the next heartbeat of that master is overdue.
     master_due: Time,
     supported: support::Supported,
+    holders: support::Holders,
     /// After a restart: the end of the longest promise that this node may have forgotten.
     silent_until: Time,
     /// True after a forced recovery, until something is decided: a newer table of the old generation still
@@ -156,6 +157,7 @@ impl Authority {
             vote: stored.vote,
             stored,
             durable: table.version,
+            holders: support::Holders::of(&table),
             table,
             offered: None,
             wanted: BTreeMap::new(),
@@ -313,6 +315,7 @@ impl Authority {
 
     fn persist_table(&mut self, ctx: &mut CallContext<'_>) {
         self.persisting_since.get_or_insert(ctx.now);
+        self.holders.follow(&self.table);
         ctx.set_own_voters(&self.table.voters);
         let record = Record::Table(Box::new(self.table.clone()));
         ctx.persist(record, Purpose::Authority(DurableVote::Table(self.table.version)));

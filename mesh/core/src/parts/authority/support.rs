@@ -14,11 +14,40 @@ use crate::base::machine::Time;
 use crate::base::promises::Promise;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
-use crate::state::table::{Row, Table};
+use crate::state::table::{Row, Table, Version};
 use crate::wire::failover::{Support, WantSupport};
 
 /// The promises of this voter. Each is to the active that its table names, so there is at most one for each row.
 pub(super) type Supported = BTreeMap<Instance, Promise>;
+
+/// The voters and the actives of the newest written table, as a hash, and the version from which on they are the same.
+#[derive(Debug)]
+pub(super) struct Holders {
+    hash: blake3::Hash,
+    since: Version,
+}
+
+impl Holders {
+    pub(super) fn of(table: &Table) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        for voter in table.voters.iter().chain(table.incoming.iter().flatten()) {
+            hasher.update(&voter.0);
+        }
+        for row in &table.rows {
+            hasher.update(row.service.as_bytes()).update(&row.ordinal.to_le_bytes());
+            hasher.update(&row.active.0).update(&row.epoch.0.to_le_bytes());
+        }
+        Self { hash: hasher.finalize(), since: table.version }
+    }
+
+    /// This table is being written.
+    pub(super) fn follow(&mut self, table: &Table) {
+        let next = Self::of(table);
+        if next.hash != self.hash {
+            *self = next;
+        }
+    }
+}
 
 impl Authority {
     /// An active asks for support. Returns the answer, if there is one.
@@ -34,7 +63,9 @@ impl Authority {
         let is_active = row.active == from && row.epoch == epoch && !row.lost;
         // A table that waits for the promises to end must not wait for ever. If its master has died, nothing waits.
         let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
-        if !votes || !is_active || is_awaited || self.has_master(ctx.now) {
+        // After a power cut, this voter knows only from its disk which tables it must keep back.
+        let is_durable = self.durable >= self.holders.since;
+        if !votes || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
             return None;
         }
         // The silence after a restart lasts only as long as the longest lease that is durable.
@@ -64,8 +95,11 @@ impl Authority {
 
     /// Whether a promise forbids that this row of the written table becomes `next`.
     pub(super) fn must_keep(&self, row: &Row, next: Option<&Row>, now: Time) -> bool {
-        let stays =
-            |next: &Row| next.active == row.active || next.given_up_by() == Some(row.active);
+        // A late table of an old term may have an earlier epoch.
+        let stays = |next: &Row| match next.active == row.active {
+            true => next.epoch >= row.epoch,
+            false => next.epoch > row.epoch && next.given_up_by() == Some(row.active),
+        };
         let binds = || self.supported.get(&row.instance()).is_some_and(|it| it.binds(now));
         !next.is_some_and(stays) && (now < self.silent_until || binds())
     }

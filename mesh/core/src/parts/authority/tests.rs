@@ -3,6 +3,7 @@
 mod candidate;
 mod master;
 mod recovery;
+mod support;
 mod voter;
 
 use super::*;

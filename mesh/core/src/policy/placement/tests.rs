@@ -1,8 +1,11 @@
 use super::*;
 use crate::base::bounded::{List, Text};
 use crate::parts::call_context::samples::Surroundings;
+use crate::policy::rebalance::{self, Why};
 use crate::service::containers::{Container, Containers};
-use crate::service::order::samples::spec;
+use crate::service::order::Action;
+use crate::service::order::samples::{order, spec};
+use crate::service::placement::{Constraint, Placement};
 use crate::state::table::samples::row;
 use crate::trust::record::{Board, Fidelity};
 
@@ -49,4 +52,129 @@ fn memory_goes_only_to_boards_that_can_restore_it() {
         let reasons = others.unwrap_err().reasons;
         assert!(reasons.contains("1 unable to keep") && reasons.contains("2 with another"));
     }
+}
+
+/// Boards with 256 MiB for the system and 1,024 MiB for services, and the services that are placed on them.
+struct Site {
+    around: Surroundings,
+    boards: Vec<NodeId>,
+    rows: Vec<Row>,
+}
+
+impl Site {
+    fn new(classes: &[Class]) -> Self {
+        let mut around = Surroundings::new();
+        let board = |(number, class): (u8, &Class)| {
+            around.member(number, |config| {
+                (config.board.class, config.board.memory_bytes) = (*class, 1280 << 20)
+            })
+        };
+        let boards = (1..).zip(classes).map(board).collect();
+        around.knows(1, Vec::new());
+        Self { around, boards, rows: Vec::new() }
+    }
+
+    fn placer(&self) -> Placer<'_> {
+        let Surroundings { members, specs, directory, .. } = &self.around;
+        let mut placer = Placer::of(members, specs, directory).unwrap();
+        self.rows.iter().for_each(|row| placer.put(row.clone()));
+        placer
+    }
+
+    /// Places a service, apart from these boards.
+    fn run(
+        &mut self,
+        without: &[NodeId],
+        wish: impl FnOnce(&mut Placement),
+    ) -> Result<Row, NoRoom> {
+        let mut spec =
+            ServiceSpec { name: Text::capped(&format!("s{}", self.rows.len())), ..spec() };
+        wish(&mut spec.later.placement);
+        let signed = order(self.rows.len() as u64, Action::Run(Box::new(spec.clone())));
+        let mut row = Row {
+            spec: self.around.specs.put(signed).unwrap(),
+            ..row(&spec.name, self.boards[0], None)
+        };
+        let (mut placer, without) = (self.placer(), without.iter().copied().collect());
+        placer.keep_spare_for(&spec);
+        row.active = placer.active((&row.instance(), &spec), &without, Spare::Kept)?;
+        row.standby = placer.standby((&row, &spec), &without).ok();
+        self.rows.push(row.clone());
+        Ok(row)
+    }
+}
+
+#[test]
+fn actives_cannot_take_the_memory_that_is_kept_for_takeovers() {
+    let fill = |spare| {
+        let mut site = Site::new(&[Class::Med; 3]);
+        let wish = |it: &mut Placement| (it.reserve_bytes, it.spare) = (160 << 20, Some(spare));
+        let refusal = (0..20).find_map(|_| site.run(&[], wish).err()).unwrap();
+        (site.rows.iter().filter(|row| row.standby.is_some()).count(), refusal.reasons)
+    };
+    let (protected, reasons) = fill(1);
+    assert_eq!(protected, 12, "each board runs four, and would take two over");
+    assert!(
+        reasons.starts_with("3 full (it needs 160 MiB, and n1 has 64 MiB free beside 320 MiB"),
+        "{reasons}"
+    );
+    assert_eq!(fill(2).0, 9);
+}
+
+#[test]
+fn heavy_services_go_to_strong_boards_and_follow_the_index() {
+    let mut site = Site::new(&[Class::Low, Class::Hi, Class::Med]);
+    let placed: Vec<Row> =
+        core::iter::from_fn(|| site.run(&[], |it| it.is_heavy = true).ok()).collect();
+    let [low, hi, med] = site.boards[..] else { unreachable!() };
+    let boards: Vec<_> = placed.iter().map(|row| (row.active, row.standby)).collect();
+    assert_eq!(boards, [(hi, Some(med)), (hi, Some(med)), (hi, Some(low)), (hi, None)]);
+    assert!(site.run(&[], |_| ()).is_ok(), "a light service needs no slot");
+}
+
+#[test]
+fn a_service_follows_the_one_that_it_should_be_near() {
+    let mut site = Site::new(&[Class::Med; 3]);
+    let first = site.run(&[], |_| ()).unwrap();
+    assert_eq!(site.run(&[], |it| it.near = Text::capped("s0")).unwrap().active, first.active);
+    assert_ne!(site.run(&[], |_| ()).unwrap().active, first.active);
+}
+
+#[test]
+fn constraints_are_those_of_docker_swarm() {
+    let mut site = Site::new(&[Class::Med; 3]);
+    let only = |text: &str| List::capped([text.parse::<Constraint>().unwrap()]);
+    let row = site.run(&[], |it| it.constraints = only("node.hostname==N2")).unwrap();
+    assert_eq!((row.active, row.standby), (site.boards[1], None));
+    assert!(site.run(&[], |it| it.constraints = only("node.labels.disk != ssd")).is_ok());
+    let refusal =
+        site.run(&[], |it| it.constraints = only(" node.labels.disk == ssd")).unwrap_err();
+    assert_eq!(refusal.reasons, "3 without `node.labels.disk == ssd`");
+    for wrong in [
+        "",
+        "node.hostname",
+        "node.hostname ==",
+        "node.labels. == a",
+        "disk == ssd",
+        "node.id === a",
+    ] {
+        assert!(wrong.parse::<Constraint>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn an_empty_board_is_no_reason_for_a_repair_but_for_a_rebalance() {
+    let mut site = Site::new(&[Class::Med; 3]);
+    let late = site.boards[2];
+    (0..9).for_each(|_| drop(site.run(&[late], |_| ()).unwrap()));
+    let nobody = |_: &Row| Some(BTreeSet::new());
+    assert_eq!(rebalance::repair(site.placer(), &nobody), None);
+    let moves = rebalance::plan(site.placer(), &nobody);
+    assert!(moves.len() == 3 && moves.iter().all(|it| it.to == late), "{moves:?}");
+
+    site.rows.push(Row { ordinal: 1, ..site.rows[0].clone() });
+    assert_eq!(
+        rebalance::repair(site.placer(), &nobody).map(|it| (it.to, it.why)),
+        Some((late, Why::Siblings))
+    );
 }
