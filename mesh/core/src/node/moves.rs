@@ -12,6 +12,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, MoveView, Reply};
 use crate::interface::reason::CommandError;
 use crate::policy::rebalance::Move;
+use crate::state::table::Version;
 use crate::wire::WIRE_PLACES;
 use crate::wire::failover::{AskMoves, Moves};
 
@@ -19,6 +20,8 @@ use crate::wire::failover::{AskMoves, Moves};
 const PATIENCE: Duration = Duration::from_secs(8);
 /// The master is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A master makes a new plan for the same table only after this time, whoever asks.
+const PLAN_KEPT_FOR: Duration = Duration::from_secs(2);
 /// Questions of operators that are open at the same time.
 const OPEN_MAX: usize = 16;
 
@@ -27,6 +30,8 @@ const OPEN_MAX: usize = 16;
 pub(super) struct Planning {
     open: BTreeMap<OpId, Time>,
     ask_at: Time,
+    /// As master: the last plan, the version of the table that it is for, and when it was made.
+    made: Option<(Vec<Move>, Version, Time)>,
 }
 
 impl Node {
@@ -78,15 +83,22 @@ impl Node {
         if snapshot.reign.is_none() {
             return;
         }
-        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
-        let moves = Moves {
-            question: asked.question,
-            moves: List::capped(failover.plan_moves(&ctx, &snapshot)),
-        };
-        if from == ctx.me.id() {
+        let version = self.directory.version();
+        let kept = self
+            .planning
+            .made
+            .take()
+            .filter(|(_, of, at)| *of == version && now < *at + PLAN_KEPT_FOR);
+        let made = kept.unwrap_or_else(|| {
+            let (Parts { failover, .. }, ctx) = self.ctx(now, out);
+            (failover.plan_moves(&ctx, &snapshot), version, now)
+        });
+        let moves = Moves { question: asked.question, moves: List::capped(made.0.clone()) };
+        self.planning.made = Some(made);
+        if from == self.me.id() {
             self.on_moves(now, from, moves, out);
         } else {
-            ctx.send(from, moves);
+            self.ctx(now, out).1.send(from, moves);
         }
     }
 

@@ -23,8 +23,6 @@ pub(crate) struct Load {
     pub(crate) instances: u64,
     pub(crate) heavy: u64,
     pub(crate) memory_mib: u64,
-    /// The part of that memory that `reserve` asks for.
-    reserved_mib: u64,
 }
 
 impl Load {
@@ -34,19 +32,13 @@ impl Load {
             instances: with(self.instances, other.instances),
             heavy: with(self.heavy, other.heavy),
             memory_mib: with(self.memory_mib, other.memory_mib),
-            reserved_mib: with(self.reserved_mib, other.reserved_mib),
         }
     }
 }
 
 impl From<Need> for Load {
     fn from(need: Need) -> Self {
-        Self {
-            instances: 1,
-            heavy: need.is_heavy.into(),
-            memory_mib: need.memory_mib().into(),
-            reserved_mib: need.reserved_mib.into(),
-        }
+        Self { instances: 1, heavy: need.is_heavy.into(), memory_mib: need.memory_mib().into() }
     }
 }
 
@@ -101,11 +93,9 @@ impl Capacity {
 
     /// What the board lacks for this load, and how much of it.
     pub(crate) fn lacks(self, load: Load) -> Option<(Resource, u64)> {
-        // No measurement keeps a board from running as many instances as its index says.
-        let memory = if load.instances <= self.slots { load.reserved_mib } else { load.memory_mib };
         let figures = [
             (Resource::Slots, load.heavy.saturating_sub(self.slots)),
-            (Resource::Memory, memory.saturating_sub(self.memory_mib)),
+            (Resource::Memory, load.memory_mib.saturating_sub(self.memory_mib)),
             (Resource::Instances, load.instances.saturating_sub(BOARD_INSTANCES_MAX)),
         ];
         figures.into_iter().find(|(_, missing)| *missing > 0)
@@ -169,6 +159,12 @@ impl Loads {
         self.inherited.get(board).into_iter().flatten().map(|(active, load)| (*active, *load))
     }
 
+    /// What a board would run after the death of another one.
+    pub(crate) fn after_death(&self, board: &NodeId, dead: &NodeId) -> Load {
+        let inherited = self.inherited.get(board).and_then(|by_active| by_active.get(dead));
+        self.own(board) + inherited.copied().unwrap_or_default()
+    }
+
     /// What a board keeps free for takeovers, if it also stood by for `more` on that active.
     pub(crate) fn kept(&self, board: &NodeId, more: Option<(NodeId, Load)>) -> Load {
         let mut by_active: BTreeMap<NodeId, Load> = self.inherited(board).collect();
@@ -186,7 +182,6 @@ impl Loads {
             instances: highest(|load| load.instances),
             heavy: highest(|load| load.heavy),
             memory_mib: highest(|load| load.memory_mib),
-            reserved_mib: highest(|load| load.reserved_mib),
         }
     }
 }

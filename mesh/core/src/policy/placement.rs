@@ -166,15 +166,8 @@ impl<'a> Placer<'a> {
         };
         let chosen =
             choice.best(silent, |node, member| choice.full_for_active(node, member, spare), rank);
-        // A service that asks for nothing runs on any board that is below its index, even if a standby there loses its place.
-        let is_modest = choice.need.reserved_mib == 0 && !choice.need.is_heavy;
         chosen.or_else(|no_room| {
-            let is_busy = |(node, member): &(&NodeId, &Member)| {
-                !is_modest || self.loads.own(node).instances >= Capacity::of(&member.record).slots
-            };
-            let busy = self.members.up().filter(is_busy).map(|(node, _)| *node);
-            let without = silent.iter().copied().chain(busy).collect();
-            choice.best(&without, |_, _| None, rank).map_err(|_| no_room)
+            choice.best_below_index(silent, |node| self.loads.own(node), rank).ok_or(no_room)
         })
     }
 
@@ -192,20 +185,24 @@ impl<'a> Placer<'a> {
         choice.skipped = [Some(row.active), row.standby, row.fill].into_iter().flatten().collect();
         let avoids_master = !voters_support(self.members, self.table, &row.active);
         let rank = |node: &NodeId, member: &Member| {
-            let inherited = || self.loads.inherited(node);
-            let from_active =
-                inherited().filter(|(active, _)| *active == row.active).map(|it| it.1);
-            let rank = choice.rank(node, member, self.loads.own(node) + from_active.sum());
+            let rank = choice.rank(node, member, self.loads.after_death(node, &row.active));
             let is_master = *node == self.master;
             let path = (
                 rank.is_metered,
                 is_master && avoids_master,
                 is_relayed(self.members, [&row.active, node]),
             );
-            let standing_by = inherited().map(|(_, load)| load.instances).sum::<u64>();
+            let standing_by =
+                self.loads.inherited(node).map(|(_, load)| load.instances).sum::<u64>();
             (path, rank, standing_by, is_master, tie(&instance, node))
         };
-        choice.best(silent, |node, member| choice.full_for_standby(node, member, row.active), rank)
+        let chosen = choice.best(
+            silent,
+            |node, member| choice.full_for_standby(node, member, row.active),
+            rank,
+        );
+        let load = |node: &NodeId| self.loads.after_death(node, &row.active);
+        chosen.or_else(|no_room| choice.best_below_index(silent, load, rank).ok_or(no_room))
     }
 
     /// Checks whether one board could run an instance.
@@ -252,20 +249,20 @@ impl<'a> Placer<'a> {
         let Some(capacity) = self.members.get(standby).map(|it| Capacity::of(&it.record)) else {
             return false;
         };
-        let lacks = |placer: &Self, active| {
-            let from_active =
-                placer.loads.inherited(standby).filter(|(node, _)| Some(*node) == active);
-            let inherited = if active.is_some() {
-                from_active.map(|it| it.1).sum()
-            } else {
-                placer.loads.kept(standby, None)
-            };
-            capacity.lacks(placer.loads.own(standby) + inherited)
+        let lacks = |placer: &Self| {
+            capacity.lacks(placer.loads.own(standby) + placer.loads.kept(standby, None))
         };
-        let before = lacks(self, None);
-        before.is_some()
-            && (lacks(self, Some(row.active)).is_some()
-                || self.without(&row.instance(), |it| lacks(it, None)) != before)
+        let (before, is_cause) =
+            (lacks(self), capacity.lacks(self.loads.after_death(standby, &row.active)).is_some());
+        before.is_some() && (is_cause || self.without(&row.instance(), lacks) != before)
+    }
+
+    /// Whether a board has the capacity to stand by for `row`, which is taken out.
+    pub(crate) fn can_stand_by(&self, (row, spec): (&Row, &ServiceSpec), node: &NodeId) -> bool {
+        let choice = Choice::new(self, &row.instance(), spec);
+        self.members
+            .get(node)
+            .is_some_and(|member| choice.full_for_standby(node, member, row.active).is_none())
     }
 
     /// How good a board is for an instance that is taken out, as if the instance ran there.
@@ -378,6 +375,22 @@ impl<'a> Choice<'a> {
         let loads = &self.placer.loads;
         let kept = loads.kept(node, Some((active, self.need.into())));
         full(member, loads.own(node) + kept, kept - self.need.into())
+    }
+
+    /// The last resort for a service that asks for nothing: any board that would run no more instances than its class has slots.
+    /// So no measurement keeps a small board from all work.
+    fn best_below_index<R: Ord>(
+        &self,
+        silent: &BTreeSet<NodeId>,
+        load: impl Fn(&NodeId) -> Load,
+        rank: impl Fn(&NodeId, &Member) -> R,
+    ) -> Option<NodeId> {
+        let is_modest = self.need.reserved_mib == 0 && !self.need.is_heavy;
+        let busy = |node: &NodeId, member: &Member| {
+            let is_below = load(node).instances < Capacity::of(&member.record).slots;
+            (!is_below).then(|| Refusal::Unfit(String::new()))
+        };
+        is_modest.then(|| self.best(silent, busy, rank).ok()).flatten()
     }
 
     /// The board with the lowest rank among those that fit.

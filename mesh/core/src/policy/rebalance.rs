@@ -16,6 +16,8 @@ use crate::state::table::Row;
 
 /// The most moves of one plan.
 pub(crate) const MOVES_MAX: usize = 256;
+/// One search compares at most so many pairs of instance and board, since the master must not miss a heartbeat.
+const COMPARISONS_MAX: usize = 20_000;
 
 /// An instance, and a better board for it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -63,11 +65,12 @@ pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<M
     let mut rows: Vec<_> = placer.rows().filter(|(row, _)| broken(row)).cloned().collect();
     // The largest instance first: that needs the fewest moves.
     rows.sort_by_key(|(_, need)| core::cmp::Reverse((need.is_heavy, need.memory_mib())));
+    rows.truncate(rows_max(&placer));
     let mut moves = rows.iter().filter_map(|(row, _)| better_board(&mut placer, row, excluded));
     moves.find(|found| found.why <= Why::Siblings)
 }
 
-/// All moves that are worth making, in their order. No instance moves twice.
+/// The moves that are worth making, in their order. No instance moves twice. In a large mesh, only the fullest boards are looked at.
 pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> {
     let specs = placer.specs;
     let near = |row: &Row| {
@@ -75,8 +78,11 @@ pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> 
     };
     let mut rows: Vec<Row> = placer.rows().map(|(row, _)| row.clone()).collect();
     let followed: BTreeSet<&str> = rows.iter().filter_map(near).collect();
+    let used = |row: &Row| core::cmp::Reverse(placer.loads().own(&row.active).memory_mib);
+    rows.sort_by_cached_key(|row| (breaks_rule(&placer, row).is_none(), used(row)));
+    rows.truncate(rows_max(&placer));
     // A service that follows another one comes after it.
-    rows.sort_by_key(|row| (near(row).is_some(), breaks_rule(&placer, row).is_none()));
+    rows.sort_by_key(|row| near(row).is_some());
     let mut moves = Vec::new();
     for row in rows {
         let is_worth = |found: &Move| found.why != Why::Share || !followed.contains(&*row.service);
@@ -89,6 +95,10 @@ pub(crate) fn plan(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Vec<Move> 
         }
     }
     moves
+}
+
+fn rows_max(placer: &Placer<'_>) -> usize {
+    COMPARISONS_MAX.div_ceil(placer.members.len().max(1))
 }
 
 fn breaks_rule(placer: &Placer<'_>, row: &Row) -> Option<Why> {

@@ -70,7 +70,7 @@ impl Explain for CommandError {
             Self::StillNeeded(board, name) => write!(
                 f,
                 "`{name}` depends on {board}, and runs on no other board. Wait if {ps} shows a standby that \
-                 can take over. If not, start it from an older state with `{hedgerow} recover {name} --from \
+                 can take over; a stopped service or shard must be started for that. If not, start it from an older state with `{hedgerow} recover {name} --from \
                  BOARD --force`, or remove it with `{hedgerow} rm {name} --force`"
             ),
             Self::TooManyDrained => {

@@ -205,7 +205,10 @@ impl Assignment {
         let row = &self.row;
         let is_settled =
             |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
-        let has_waited = !row.retiring && ctx.now.since(self.learnt) >= SHED_AFTER;
+        // An instance that does not run well here goes back to that standby.
+        let since = self.learnt.max(self.runs_since);
+        let has_waited =
+            !row.retiring && self.run == Run::Running && ctx.now.since(since) >= SHED_AFTER;
         (has_waited || ctx.is_forgotten(row.standby))
             && row.standby.is_some_and(is_settled)
             && !ctx.wants_standby(row)

@@ -243,6 +243,7 @@ impl Failover {
         if snapshot.reign.is_none() {
             // A new reign begins with a new table, which sets `appoint_at`. An interrupted reign goes on
             // without a new table.
+            self.repairs = Default::default();
             let interrupted = snapshot.master == Some(ctx.me.id());
             self.appoint_at = if interrupted { ctx.now + APPOINT_INTERVAL } else { Time::NEVER };
             return;

@@ -303,7 +303,7 @@ impl Failover {
     pub(super) fn order_queue_follows_table(&mut self, ctx: &mut CallContext<'_>) {
         for (id, passed) in self.order_queue.passed() {
             match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
-                Some(row) if row.epoch == passed.epoch => {}
+                Some(row) if row.epoch == passed.epoch => self.order_queue.note_row(id, row),
                 Some(row) if passed.is_done(row) => self.order_queue.close(ctx, id, Ok(())),
                 _ => {
                     let error = CommandError::Conflict(Conflict::Moved);

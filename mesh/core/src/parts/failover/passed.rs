@@ -16,7 +16,7 @@ use crate::wire::failover::{Claimed, Pass};
 
 impl Failover {
     /// Handles an order that the master passes to this board. This board checks the operator again, so an
-    /// attacker who controls the master cannot move anything. The order must come from a voter, and counts for
+    /// attacker who controls the master cannot restore or recover anything. The order must come from a voter, and counts for
     /// one epoch (rule `passed-once`).
     pub(crate) fn on_pass(
         &mut self,

@@ -12,6 +12,7 @@ use core::time::Duration;
 
 use super::keys::KEY_PATIENCE;
 use super::orders::{Asker, Progress, tell, tell_progress};
+use super::standby_choice::placer;
 use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::bounded::Text;
@@ -169,7 +170,7 @@ pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &Change
     let (Action::Run(spec), Some(newest)) = (&order.action, ctx.directory.newest()) else {
         return Vec::new();
     };
-    let is_trial = needs_move(ctx, order, change);
+    let (is_trial, placer) = (needs_move(ctx, order, change), placer(ctx, &[]));
     // The program of a hosted service brings its new version along.
     let is_due = !newest.table.orders.contains(&noted(order)) && !spec.is_hosted();
     let board = |old: &Row| {
@@ -180,7 +181,9 @@ pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &Change
         let stays = old.ordinal < spec.later.placement.instances();
         let board = if is_trial { old.standby? } else { old.active };
         let can_answer = ctx.members.is_up(&board) && ctx.speaks(&board, WIRE_GRACEFUL);
-        (is_due && may_run && is_new && stays && can_answer).then_some(board)
+        // The instance will leave a board that does not meet its new conditions.
+        let is_fit = placer.as_ref().is_none_or(|placer| placer.is_fit(spec, &board));
+        (is_due && may_run && is_new && stays && can_answer && is_fit).then_some(board)
     };
     newest.table.rows_of(&spec.name).iter().filter_map(board).collect()
 }

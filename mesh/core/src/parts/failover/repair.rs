@@ -9,6 +9,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use super::rolling::serves;
 use super::standby_choice::placer;
 use super::{AuthoritySnapshot, Failover, PassOverReason};
 use crate::base::id::NodeId;
@@ -35,6 +36,13 @@ const HANDOVER_MAX: Duration = Duration::from_secs(120);
 pub(super) struct Repairs {
     under_way: Option<Repair>,
     look_at: Time,
+}
+
+impl Repairs {
+    /// Whether an instance of that service is being moved.
+    pub(super) fn moves(&self, service: &str) -> bool {
+        self.under_way.as_ref().is_some_and(|it| *it.shift.instance.service == *service)
+    }
 }
 
 #[derive(Debug)]
@@ -67,17 +75,20 @@ impl Failover {
         if row.standby == Some(to) && row.able == Some(false) {
             return Err(CommandError::StandbyUnable(board, instance.to_string()));
         }
+        *was_named |= names(row, to);
+        let is_standby = row.standby == Some(to);
+        // The active gives a fill up when a standby becomes ready.
+        let is_filling =
+            !row.ready && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
+        let is_checking = is_standby && row.able.is_none();
         if row.fill.is_some()
-            || row.standby == Some(to)
+            || is_filling
+            || is_checking
             || snapshot.changing.contains_key(&instance)
         {
-            *was_named |= [row.standby, row.fill].contains(&Some(to));
-            return Ok(row.fill.is_none()
-                && row.standby == Some(to)
-                && row.ready
-                && row.able == Some(true));
+            return Ok(false);
         }
-        if *was_named {
+        if *was_named && !is_standby {
             return Err(cannot("that board lacks the program, or cannot store the state"));
         }
         let spec = ctx.specs.get(&row.spec).ok_or(CommandError::Busy)?;
@@ -87,8 +98,10 @@ impl Failover {
         checked.map_err(|it| {
             cannot(&format!("that board is {}", it.reasons.trim_start_matches("1 ")))
         })?;
-        self.name_standby(ctx, row, to);
-        Ok(false)
+        if !is_standby {
+            self.name_standby(ctx, row, to);
+        }
+        Ok(is_standby)
     }
 
     /// As master: goes on with the repair under way, or looks for a broken rule.
@@ -114,6 +127,13 @@ impl Failover {
             return self.pass_over_longer(ctx, &row, to, PassOverReason::Failed);
         }
         if is_ready == Ok(true) {
+            // The copy may have taken long, and the rule may hold again.
+            if self
+                .find_repair(ctx, snapshot)
+                .is_none_or(|it| it.shift.instance != repair.shift.instance)
+            {
+                return;
+            }
             repair.until = repair.until.min(ctx.now + HANDOVER_MAX);
             if row.active == ctx.me.id() {
                 self.on_shift(ctx, snapshot, row.active, &repair.shift);
@@ -132,7 +152,7 @@ impl Failover {
                 ctx.members.up().map(|(node, _)| *node).filter(|node| !is_steady(ctx, node));
             let mut excluded = self.no_targets(ctx, snapshot, row)?;
             excluded.extend(fresh);
-            ctx.speaks(&row.active, WIRE_PLACES).then_some(excluded)
+            (ctx.speaks(&row.active, WIRE_PLACES) && can_be_spared(ctx, row)).then_some(excluded)
         };
         let Move { instance, to, .. } = rebalance::repair(placer, &excluded)?;
         let epoch = ctx.directory.newest()?.table.row(&instance)?.epoch;
@@ -182,6 +202,19 @@ impl Failover {
             let _ = self.begin_handover(ctx, &shift.instance, Pace::Graceful);
         }
     }
+}
+
+/// Whether the row names that board as its standby, or to become that.
+pub(super) fn names(row: &Row, board: NodeId) -> bool {
+    [row.standby, row.fill].contains(&Some(board))
+}
+
+/// Whether an instance may stop for a move: it does not serve, or all other instances of its service do.
+fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
+    let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&row.service));
+    let mut live =
+        rows.into_iter().flatten().filter(|it| !it.retiring && ctx.members.is_up(&it.active));
+    serves(ctx, row).is_none() || live.all(|other| serves(ctx, other).is_some())
 }
 
 fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {

@@ -27,7 +27,12 @@ impl Failover {
         for rows in newest.table.rows.chunk_by(|one, two| one.service == two.service) {
             let order = rows[0].spec;
             let live = || rows.iter().filter(|row| !row.retiring);
-            let Some(next) = live().find(|row| row.spec != order) else { continue };
+            // An instance that does not serve anyway comes first.
+            let next =
+                live().filter(|row| row.spec != order).min_by_key(|row| serves(ctx, row).is_some());
+            let Some(next) = next.filter(|next| !self.repairs.moves(&next.service)) else {
+                continue;
+            };
             // A board that is down says nothing about the version.
             let updated = live().filter(|row| row.spec == order && ctx.members.is_up(&row.active));
             let is_proven = |row: &Row| {
@@ -48,7 +53,7 @@ impl Failover {
 }
 
 /// The report of the active, if clients can reach the instance in the version of its row.
-fn serves<'a>(ctx: &'a CallContext<'_>, row: &Row) -> Option<&'a Serving> {
+pub(super) fn serves<'a>(ctx: &'a CallContext<'_>, row: &Row) -> Option<&'a Serving> {
     let has_ports = ctx.specs.get(&row.spec).is_some_and(|spec| !spec.ports.is_empty());
     ctx.directory.serving(&row.instance()).filter(|it| {
         let is_reachable = !has_ports || !it.endpoints.is_empty();

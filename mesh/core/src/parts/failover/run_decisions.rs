@@ -1,8 +1,10 @@
 //! How an order to run or to scale a service changes its rows. Each replica or shard is an ordinary row.
 
+use core::fmt::Display;
 use core::net::IpAddr;
 use std::collections::BTreeSet;
 
+use super::rolling::serves;
 use super::search::Search;
 use super::standby_choice::placer;
 use crate::base::id::{Epoch, NodeId};
@@ -10,7 +12,7 @@ use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::policy::placement::{NoRoom, Placer, Spare, keeps_memory};
 use crate::service::order::Instance;
-use crate::service::placement::Need;
+use crate::service::placement::{Need, PlacementError};
 use crate::service::spec::ServiceSpec;
 use crate::state::change::{ChangeOf, RowChange};
 use crate::state::specs::SpecHash;
@@ -89,8 +91,23 @@ pub(super) fn decide_scale(
     }
     let order = first.spec;
     let spec = ctx.specs.get(&order).ok_or(CommandError::Busy)?.clone();
-    spec.check_count(count)
-        .map_err(|why| CommandError::Refused(format!("`{name}` stays as it is: {why}")))?;
+    let refused =
+        |why: &dyn Display| CommandError::Refused(format!("`{name}` stays as it is: {why}"));
+    spec.check_count(count).map_err(|why| refused(&why))?;
+    let serving = serves(ctx, first);
+    if serving.is_none() && rows.iter().any(|row| !row.retiring && row.spec != order) {
+        return Err(refused(&"its new version does not serve yet. Wait, or run a file that works"));
+    }
+    // Only the active knows whether an image asks for a volume. A file with `replicas` says that each may have its own.
+    let has_volume = spec.state.is_some() && serving.is_some_and(|it| !it.later.without_data);
+    if has_volume
+        && count > 1
+        && rows.len() == 1
+        && spec.later.placement.count <= 1
+        && !spec.later.placement.is_sharded
+    {
+        return Err(refused(&PlacementError::ReplicasWithData));
+    }
     resize(ctx, basis, Wanted { spec: &spec, order, count })
 }
 
@@ -113,6 +130,7 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
         }
         basis.pending.push(Row { spec: wanted.order, ..changed });
     }
+    basis.search.needs(usize::from(wanted.count).saturating_sub(rows.len()));
     let mut added = Vec::new();
     for ordinal in
         (0..wanted.count).filter(|ordinal| rows.iter().all(|row| row.ordinal != *ordinal))

@@ -12,7 +12,7 @@ use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::policy::placement::NoRoom;
 
-/// Boards that are tried in one round.
+/// Boards that are tried in one round, if one board is needed.
 const AT_ONCE: usize = 4;
 /// After so many rounds, only boards with a link count. All rounds together are shorter than an order's
 /// patience.
@@ -23,6 +23,8 @@ const ROUND: Duration = Duration::from_secs(2);
 /// The progress of one search.
 #[derive(Default, Debug)]
 pub(super) struct Search {
+    /// How many boards are needed beyond the first one.
+    further: usize,
     rounds: u32,
     until: Time,
     /// The boards that this search tries to reach, and until when.
@@ -30,6 +32,11 @@ pub(super) struct Search {
 }
 
 impl Search {
+    /// The order places so many instances.
+    pub(super) fn needs(&mut self, boards: usize) {
+        self.further = boards.saturating_sub(1);
+    }
+
     /// Returns the best board that was reached. `best` returns the best board that is not in the given set.
     /// The result is `None` while boards are being tried: then call this again a little later.
     ///
@@ -48,7 +55,7 @@ impl Search {
         if ctx.now >= self.until {
             self.rounds += 1;
             self.until = ctx.now + ROUND;
-            for _ in 0..AT_ONCE {
+            for _ in 0..AT_ONCE + self.further {
                 let Ok(next) = best(ctx, &without) else { break };
                 if !is_there(ctx, &next) {
                     ctx.links.want_until(next, self.until, ctx.now);

@@ -188,9 +188,13 @@ impl Failover {
                 continue;
             }
             let without = self.to_skip(ctx, snapshot, row, &fit);
-            if let Some(node) =
-                without.and_then(|without| choose_without(ctx, &mut placer, &without, row))
-            {
+            let chosen =
+                without.and_then(|without| choose_without(ctx, &mut placer, &without, row));
+            // A board of the last resort would be replaced again.
+            let has_capacity = |node: &NodeId| {
+                placer.without(&row.instance(), |it| it.can_stand_by((row, spec), node))
+            };
+            if let Some(node) = chosen.filter(has_capacity) {
                 self.name_standby(ctx, row, node);
                 return;
             }

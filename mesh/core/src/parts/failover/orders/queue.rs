@@ -9,6 +9,7 @@ use crate::base::machine::Time;
 use crate::interface::reason::{CommandError, Conflict, Unanswered};
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::order_decisions::service_of;
+use crate::parts::failover::repair::names;
 use crate::parts::failover::search::Search;
 use crate::service::order::{Action, Instance, Order, SignedOrder};
 use crate::state::noted::{Noted, noted};
@@ -187,6 +188,15 @@ impl OrderQueue {
             _ => None,
         };
         self.open.iter().filter_map(passed).collect()
+    }
+
+    /// Notes whether the row names the target of a move. A board without the program is named only for a moment.
+    pub(super) fn note_row(&mut self, id: u64, row: &Row) {
+        if let Some(Stage::WithBoard(way)) = self.open.get_mut(&id).map(|open| &mut open.stage)
+            && let Done::MovedTo(to) = way.passed.done
+        {
+            way.was_named |= names(row, to);
+        }
     }
 
     /// Whether another board carries out an order.
