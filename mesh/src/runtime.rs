@@ -6,6 +6,7 @@
 
 mod backend;
 mod checks;
+mod clients;
 #[cfg(feature = "containers")]
 mod containers;
 pub(crate) mod data;
@@ -26,6 +27,7 @@ mod ownership;
 mod processes;
 mod shims;
 mod state;
+pub(crate) mod usage;
 mod versions;
 mod worker;
 mod workers;
@@ -34,8 +36,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Begin, CommitOutcome, Report};
@@ -64,6 +68,7 @@ use self::hosts::Hosts;
 pub(crate) use self::no_containers::Images;
 use self::shims::{Shims, ports_of};
 use self::state::State;
+use self::usage::Meter;
 use self::versions::Versions;
 use self::workers::Order;
 pub(crate) use self::workers::Workers;
@@ -176,6 +181,11 @@ impl Workloads {
         self.workers.clone()
     }
 
+    /// Measures the memory of the instances.
+    pub(crate) fn meter(&self) -> Meter {
+        Meter::new(self.workers(), self.backends.shims.launcher.clone())
+    }
+
     /// The images of this board.
     pub(crate) fn images(&self) -> Option<Arc<Images>> {
         self.backends.images.clone()
@@ -207,11 +217,16 @@ impl Workloads {
                 if workers.report(&key, Report::Found(found)) {
                     let _ = handle.status();
                     let backend = self.backends.of_shim(&what);
-                    workers.spawn((key, epoch), true, move |thread| {
+                    let shim = handle.shim_pid();
+                    workers.spawn((key.clone(), epoch), true, move |thread| {
                         let exit = backend.adopt(thread, &what, *handle);
                         links::ended(&what.folder);
                         Ok(exit)
                     });
+                    // The first measurement must not take the instance for another program.
+                    if let Some(worker) = workers.launched(&key) {
+                        worker.shared.shim.store(shim, Ordering::Relaxed);
+                    }
                 }
             }
             process::Found::Unclear { error, .. } => tracing::warn!(%error, "an unclear shim"),
@@ -289,7 +304,11 @@ impl Workloads {
         spec: Option<ServiceSpec>,
         swarm: &Swarm,
     ) -> Result<(Arc<dyn Backend>, Job), StartError> {
-        let (spec, folder) = (Box::new(spec.ok_or(StartError::NoKey)?), self.folder(instance));
+        let (mut spec, folder) = (Box::new(spec.ok_or(StartError::NoKey)?), self.folder(instance));
+        if instance.ordinal > 0 {
+            // An address can be on one board only.
+            spec.later.addresses = List::new();
+        }
         Ok((
             self.backends.of(&spec)?,
             Job { instance: instance.clone(), spec, folder, swarm: swarm.clone() },

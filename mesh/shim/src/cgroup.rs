@@ -10,6 +10,8 @@
 //! removes all groups of a scope when its last process has ended. Without a scope, the group of the service is below
 //! the one of the agent.
 
+mod memory;
+
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -106,16 +108,18 @@ impl Cgroup {
 
     /// Lets killed containers die. CRIU freezes them with cgroup v1 if the board has it, and that freezer holds `SIGKILL` back.
     pub(crate) fn thaw_containers(&self) {
-        if !Path::new(FREEZER).exists() {
-            return;
-        }
-        let top = if self.path.starts_with(FREEZER) { Some(FREEZER.into()) } else { mount() };
-        let Some(own) = top.and_then(|top| self.path.strip_prefix(top).ok()) else { return };
-        let groups = fs::read_dir(Path::new(FREEZER).join(own));
+        let Some(groups) = self.in_version_1(FREEZER).map(fs::read_dir) else { return };
         for group in groups.into_iter().flatten().flatten() {
             // The entry may be a file, or the group may be gone.
             let _ = fs::write(group.path().join("freezer.state"), "THAWED");
         }
+    }
+
+    /// The group with the same name in a controller of version 1, if the board has that controller. runc makes it.
+    fn in_version_1(&self, controller: &str) -> Option<PathBuf> {
+        let controller = Some(Path::new(controller)).filter(|it| it.exists())?;
+        let top = if self.path.starts_with(FREEZER) { FREEZER.into() } else { mount()? };
+        Some(controller.join(self.path.strip_prefix(top).ok()?))
     }
 
     fn signal_all(&self) {

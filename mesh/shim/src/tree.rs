@@ -34,7 +34,16 @@ impl Process {
 
 /// Everything below `root`, without `root` itself, parents before children.
 pub fn below(root: Pid) -> io::Result<Vec<Process>> {
+    Ok(below_in(&snapshot()?, root))
+}
+
+/// [`below`] for each of the roots, with one walk for all.
+pub fn below_each(roots: &[Pid]) -> io::Result<Vec<Vec<Process>>> {
     let all = snapshot()?;
+    Ok(roots.iter().map(|root| below_in(&all, *root)).collect())
+}
+
+fn below_in(all: &[Process], root: Pid) -> Vec<Process> {
     let mut found: Vec<Process> = Vec::new();
     let mut parents = vec![root.as_raw_nonzero().get()];
     while let Some(parent) = parents.pop() {
@@ -43,7 +52,7 @@ pub fn below(root: Pid) -> io::Result<Vec<Process>> {
             found.push(*process);
         }
     }
-    Ok(found)
+    found
 }
 
 /// The nearest process above `pid` that has this name. The chain ends at a process that cannot be seen.

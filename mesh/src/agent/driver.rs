@@ -96,6 +96,7 @@ impl Driver {
         let timer = clock::Timer::new().map_err(RunError::Timer)?;
         let mut timer = readable(timer).map_err(RunError::Timer)?;
         let mut look = tokio::time::interval(LOOK_INTERVAL);
+        self.state.backlog.extend(self.services.first_input());
         self.tell_addresses(Interfaces::read().await);
         loop {
             self.settle();

@@ -10,6 +10,7 @@ use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, NotFetched, PublishedView, Report};
 use hedgerow_core::node::Node;
 use hedgerow_core::state::holdings::Held;
+use hedgerow_core::trust::record::Board;
 use hedgerow_network::publish::Places;
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use tokio::sync::watch;
@@ -40,8 +41,13 @@ impl Services {
         _: Keypair,
         _: Stores,
         _: watch::Receiver<Places>,
+        _: &Board,
     ) -> Result<Self, StartError> {
         Ok(Self)
+    }
+
+    pub(super) fn first_input(&self) -> Option<Input> {
+        None
     }
 
     pub(super) fn handle(&self) -> Handle {

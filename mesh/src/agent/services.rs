@@ -18,6 +18,7 @@ use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::node::Node;
 use hedgerow_core::state::holdings::Held;
+use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Names};
 use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
@@ -30,10 +31,12 @@ use self::settings::Wishes;
 use self::sweep::Sweeper;
 use super::Settings;
 use super::error::StartError;
+use crate::board::facts::memory_bytes;
 use crate::board::home::HomeLock;
 use crate::copies::Copies;
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::runtime::hosts::Hosts;
+use crate::runtime::usage::Metering;
 use crate::runtime::{Reported, Start, Workloads};
 use crate::updates::{self, Program, Updates};
 
@@ -61,6 +64,9 @@ pub(super) struct Services {
     updates: Updates,
     sweeper: Sweeper,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
+    metering: Metering,
+    /// The memory of other programs at the start, if this board tells it.
+    other_memory: Option<u64>,
     _names: Option<Names>,
 }
 
@@ -81,6 +87,7 @@ impl Services {
         identity: Keypair,
         stores: Stores,
         places: watch::Receiver<Places>,
+        board: &Board,
     ) -> Result<Self, StartError> {
         let (workloads, reported) =
             Workloads::open(&settings.shim, home, identity.public(), stores.clone(), hosts)?;
@@ -92,7 +99,31 @@ impl Services {
         let (copies, copied) = Copies::new(stores);
         let names =
             settings.mdns.then(|| names::start(publish::hosts_of(&settings.listen), places));
-        Ok(Self { workloads, reported, copies, copied, updates, sweeper, looks, _names: names })
+        // An operator who sets `memory` has allowed for other programs. The boards of a test must not depend on its computer.
+        let with_others = board.memory_bytes == memory_bytes("MemTotal")
+            && !settings.listen.iter().any(|address| address.starts_with("/memory/"));
+        let mut meter = workloads.meter();
+        let other_memory = with_others.then(|| meter.others()).flatten();
+        let metering = meter
+            .start(with_others)
+            .map_err(|source| StartError::System { what: "a thread", source })?;
+        Ok(Self {
+            workloads,
+            reported,
+            copies,
+            copied,
+            updates,
+            sweeper,
+            looks,
+            metering,
+            other_memory,
+            _names: names,
+        })
+    }
+
+    /// An input that the node must get before it starts.
+    pub(super) fn first_input(&self) -> Option<Input> {
+        self.other_memory.map(Input::OtherMemory)
     }
 
     pub(super) fn handle(&self) -> Handle {
@@ -122,6 +153,7 @@ impl Services {
             Some(outcome) = self.copied.recv() => News::Input(outcome),
             Some(call) = self.updates.call() => News::Updates(call),
             Some(look) = self.looks.1.recv() => News::Look(look),
+            Some(bytes) = self.metering.others.recv() => News::Input(Input::OtherMemory(bytes)),
             else => std::future::pending().await,
         }
     }
@@ -188,6 +220,9 @@ impl Services {
             Effect::KeepAside { instance, epoch } => {
                 let folder = self.workloads.folder(&instance);
                 self.copies.keep_aside(&instance, folder, epoch);
+            }
+            Effect::Stop { instance, kill: false } if node.finishes_clients(&instance) => {
+                self.workloads.stop_after_clients(&instance);
             }
             Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
             Effect::Capture { instance, id, freeze, unless } => {

@@ -68,10 +68,14 @@ fn containers_keep(home: &Home) -> Fidelity {
 
 /// A line of `/proc/meminfo`, such as `MemTotal`.
 pub(crate) fn memory_bytes(name: &str) -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    bytes_in(&fs::read_to_string("/proc/meminfo").unwrap_or_default(), name).unwrap_or_default()
+}
+
+/// The figure of a line such as `MemTotal: 1024 kB` in a file of `/proc`.
+pub(crate) fn bytes_in(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or_default() * 1024
+    kib.map(|kib| kib * 1024)
 }
 
 fn boot_id() -> [u8; 16] {

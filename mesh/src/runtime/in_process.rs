@@ -81,6 +81,7 @@ impl Backend for InProcess {
         let live = Live::start(service, start, &self.tasks);
         hosts.note(&live);
         let _first = thread.shared.pause.set(live.clone());
+        let _first = thread.shared.ports.set(ports.clone());
         thread.launch()();
         let when_ready = report_start(thread, run.epoch, ports, says_ready);
         let keeper = keep_addresses(thread, &job.spec, &live);
@@ -223,7 +224,7 @@ impl Watch<'_> {
             match order {
                 // Captures ask a hosted service directly.
                 Order::Freeze(answer) => drop(answer.try_send(Err(FreezeError::NoProcess))),
-                Order::Thaw => self.live.go_on(),
+                Order::Thaw | Order::Finish => self.live.go_on(),
                 Order::Stop => {
                     self.live.go_on();
                     ending.end(now + grace, Exit::Stopped);

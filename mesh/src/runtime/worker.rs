@@ -117,7 +117,7 @@ impl Thread {
                 Order::Freeze(answer) => {
                     let _ = answer.try_send(Err(FreezeError::BeingStarted));
                 }
-                Order::Thaw | Order::Commit { .. } => {}
+                Order::Thaw | Order::Finish | Order::Commit { .. } => {}
             }
         }
         stopped
@@ -136,6 +136,7 @@ impl Thread {
         let checks = Checks::start(tasks, &health, target, stands_still.clone(), self.wake.clone());
         let stop_grace = stop_grace.max(STOP_GRACE);
         let mut asked = Asked { checks, stands_still, stop_grace, ..Asked::default() };
+        let _first = self.shared.ports.set(ports.clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         // The answer says what this service can reach. If there is none, the shim is gone.
         let _ = handle.connection().send(Request::Status);
@@ -208,6 +209,12 @@ impl Thread {
                 },
                 Order::Thaw => {
                     asked.goes_on();
+                    connection.send(Request::Thaw)?;
+                }
+                Order::Finish => {
+                    asked.goes_on();
+                    // A check would count as a client, and a failed one would kill the service.
+                    asked.checks = None;
                     connection.send(Request::Thaw)?;
                 }
                 Order::Stop => {

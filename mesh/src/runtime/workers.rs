@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use super::backend::NotRun;
 use super::freezer::{OneFreezer, Pause};
+use super::shims::Ports;
 use super::worker::Thread;
 use super::{Reported, locked_out};
 use crate::board::home::SERVICES;
@@ -41,6 +42,7 @@ pub(crate) struct Workers {
 #[derive(Clone, Debug)]
 pub(super) struct Worker {
     run_id: u32,
+    epoch: Epoch,
     orders: sync::SyncSender<Order>,
     pub(super) shared: Arc<Shared>,
     wake: Arc<OwnedFd>,
@@ -65,6 +67,8 @@ pub(super) struct Shared {
     pub(super) remark: Mutex<Option<String>>,
     /// The process id of the shim. 0: there is none yet.
     pub(super) shim: AtomicU32,
+    /// The ports of this board at which clients reach the service.
+    pub(super) ports: OnceLock<Ports>,
 }
 
 impl Shared {
@@ -83,6 +87,8 @@ pub(super) enum Order {
     Freeze(sync::SyncSender<Stands>),
     /// Let the service go on.
     Thaw,
+    /// The service finishes its clients, and `Stop` follows. Let it go on, and end its health checks.
+    Finish,
     /// Ask the service to end, and kill it if it does not.
     Stop,
     /// Kill the service.
@@ -120,7 +126,7 @@ impl Workers {
         let (orders, queue) = sync::sync_channel(ORDERS_MAX);
         let run_id = self.run_ids.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::new(Shared { launched: launched.into(), ..Shared::default() });
-        let worker = Worker { run_id, orders, shared: shared.clone(), wake: wake.clone() };
+        let worker = Worker { run_id, epoch, orders, shared: shared.clone(), wake: wake.clone() };
         let thread = Thread {
             instance: instance.clone(),
             epoch,
@@ -228,6 +234,12 @@ impl Workers {
     /// The shim of an instance that runs.
     pub(super) fn shim(&self, instance: &Instance) -> Option<Pid> {
         self.all().get(instance)?.shared.shim()
+    }
+
+    /// All instances that run under a shim.
+    pub(super) fn shims(&self) -> Vec<(Instance, Epoch, Pid)> {
+        let all = self.all();
+        all.iter().filter_map(|(of, it)| Some((of.clone(), it.epoch, it.shared.shim()?))).collect()
     }
 
     /// The thread of an instance that may be running.

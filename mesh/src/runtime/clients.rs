@@ -1,0 +1,54 @@
+//! An instance that goes finishes its clients before it gets its stop signal.
+//!
+//! Each client has a TCP connection to a port of this board, on which a process, a hosted service or the supervisor of containers
+//! listens. A thread of its own watches those ports. So the thread of the instance extends the lease and obeys a kill as ever.
+
+use std::sync::Arc;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
+
+use super::workers::Order;
+use super::{Workloads, listeners};
+
+/// Until all boards have heard that the instance goes, they may send it new clients.
+const NEWS_SPREADS: Duration = Duration::from_secs(1);
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+impl Workloads {
+    /// Stops an instance when it has no client, or after [`CLIENTS_TIME_MAX`]. There is no report if it does not run.
+    pub(crate) fn stop_after_clients(&self, instance: &Instance) {
+        let Some(worker) = self.workers.launched(instance) else {
+            return self.stop(instance, false);
+        };
+        self.workers.goes_on(instance);
+        worker.tell(Order::Finish);
+        let (workers, of, began) = (self.workers(), instance.clone(), Instant::now());
+        let wait = move || {
+            sleep(NEWS_SPREADS);
+            let ports = worker.shared.ports.get().into_iter().flatten();
+            let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
+            // The instance may end and start again meanwhile.
+            let runs =
+                || workers.launched(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
+            while runs() && listeners::has_clients(&ports) {
+                if began.elapsed() + LOOK_AGAIN >= CLIENTS_TIME_MAX {
+                    tracing::info!(
+                        "service {of} still has clients after {CLIENTS_TIME_MAX:?}, and is stopped"
+                    );
+                    break;
+                }
+                sleep(LOOK_AGAIN);
+            }
+            if runs() {
+                workers.goes_on(&of);
+                worker.tell(Order::Stop);
+            }
+        };
+        if thread::Builder::new().name("hedgerow-clients".to_owned()).spawn(wait).is_err() {
+            self.stop(instance, false);
+        }
+    }
+}
