@@ -21,6 +21,7 @@ mod doctor;
 mod exit;
 mod folder;
 mod init;
+mod instances;
 mod join;
 mod kv;
 mod launcher;

@@ -1,5 +1,6 @@
 //! `prune`: lists what no service needs on the boards, asks, and removes it.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
 use futures::{StreamExt as _, stream};
@@ -12,7 +13,7 @@ use serde::Serialize;
 use crate::context::{Context, print};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::{Lifetime, ShortName};
-use crate::{text, which};
+use crate::{instances, text, which};
 
 /// How many boards are asked at the same time.
 const BOARDS_AT_ONCE: usize = 8;
@@ -47,6 +48,10 @@ struct Pruned {
     bytes: u64,
     /// The boards that were not asked, or did not answer.
     skipped: Vec<Skipped>,
+    /// The further instances of the named service that have data. Such a name may also be that of another service, so the user
+    /// must give it.
+    #[serde(skip)]
+    further: BTreeSet<String>,
 }
 
 #[derive(Serialize)]
@@ -69,7 +74,10 @@ struct Skipped {
 ///
 /// # Errors
 /// The named board does not answer, the user was not asked, or something cannot be removed.
-pub(crate) async fn prune(context: &Context, args: PruneArgs) -> Outcome {
+pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
+    if let Some(name) = &mut args.name {
+        *name = instances::shown(context, name).await;
+    }
     let orders = context.orders();
     let boards: Vec<NodeView> = match &args.board {
         Some(board) => vec![which::board(context, board).await?],
@@ -124,10 +132,14 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
         (asked, board, if is_asked { Some(orders.leftovers(board).await) } else { None })
     });
     let mut answers = answers.buffered(BOARDS_AT_ONCE);
-    let (mut items, mut skipped) = (Vec::new(), Vec::new());
+    let (mut items, mut skipped, mut further) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let is_further = |name: &String| {
+        args.name.as_ref().is_some_and(|service| instances::is_further(name, &service.to_string()))
+    };
     while let Some((asked, NodeView { name, me, .. }, answer)) = answers.next().await {
         let why = match answer {
             Some(Ok(all)) => {
+                further.extend(all.iter().filter_map(|it| it.service.clone()).filter(is_further));
                 let chosen = all.into_iter().filter(is_chosen);
                 items.extend(chosen.map(|left| Item { board: name.clone(), left, asked }));
                 continue;
@@ -141,7 +153,7 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
         };
         skipped.push(Skipped { board: name.clone(), why });
     }
-    Ok(Pruned { done: "listed", bytes: bytes_of(&items), items, skipped })
+    Ok(Pruned { done: "listed", bytes: bytes_of(&items), items, skipped, further })
 }
 
 fn agrees(context: &Context) -> Outcome<bool> {
@@ -182,6 +194,13 @@ fn for_people(found: &Pruned) -> String {
         true => "There is nothing to remove.".to_owned(),
         false => format!("Together {}.", HumanBytes(found.bytes)),
     });
+    if !found.further.is_empty() {
+        let names = Vec::from_iter(found.further.iter().cloned()).join(", ");
+        lines.push(text::wrap(
+            &format!("Without the data of {names}: give such a name, or none."),
+            2,
+        ));
+    }
     let skipped = found.skipped.iter().map(|it| format!("Without {}: {}.", it.board, it.why));
     lines.extend(skipped.map(|line| text::wrap(&line, 2)));
     lines.join("\n")

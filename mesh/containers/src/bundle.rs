@@ -17,6 +17,9 @@ use super::plan::Planned;
 use super::seccomp;
 use super::user::User;
 
+/// The variable with the number of the instance.
+const ORDINAL: &str = "HEDGEROW_ORDINAL";
+
 /// What a container is given beside its own settings.
 pub(super) struct Surroundings<'a> {
     /// The mounted root.
@@ -229,6 +232,8 @@ pub(super) fn environment(planned: &Planned, user: &User) -> Vec<String> {
     let image = planned.image.env.iter().filter_map(|pair| pair.split_once('='));
     all.extend(image.map(|(name, value)| (name.to_owned(), value.to_owned())));
     all.extend(planned.container.env.clone());
+    // The shim gives it to the supervisor.
+    all.extend(std::env::var(ORDINAL).ok().map(|number| (ORDINAL.to_owned(), number)));
     all.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 

@@ -20,7 +20,7 @@ const FILE: &str = "plan.json";
 /// The containers, in the order in which they start.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// The name of the service.
+    /// The name of the instance, such as `web` or `web.2`.
     pub service: String,
     /// The containers of the service.
     pub containers: Vec<Planned>,

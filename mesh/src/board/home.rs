@@ -22,6 +22,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::id::{Keypair, NodeId};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::placement::COUNT_MAX;
 pub(crate) use hedgerow_sys::files::IMAGES;
 use hedgerow_sys::files::{sync_folder, write_durably};
 use hedgerow_sys::random_seed;
@@ -209,10 +211,17 @@ impl Home {
         self.path.join("tickets.log")
     }
 
-    /// The folder of this board's store for a service. A running node has it in use: see
-    /// `hedgerow_replication::Store::open_to_read`.
+    /// The folder of this board's store for a service, or for a further instance such as `web.2`. A running node has it in use:
+    /// see `hedgerow_replication::Store::open_to_read`.
     pub fn store_of(&self, service: &str) -> PathBuf {
-        self.path.join(COPIES).join(format!("{service}.0"))
+        let own = self.path.join(COPIES).join(format!("{service}.0"));
+        let further = further_instance(service).map(|instance| self.store(&instance));
+        further.filter(|further| further.exists() && !own.exists()).unwrap_or(own)
+    }
+
+    /// The folder of this board's store for an instance.
+    pub(crate) fn store(&self, instance: &Instance) -> PathBuf {
+        self.path.join(COPIES).join(format!("{}.{}", instance.service, instance.ordinal))
     }
 
     /// Makes sure that no other node runs here, and that the folder is writable.
@@ -364,6 +373,11 @@ fn unwrap_key(bytes: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     let mut seed = Zeroizing::new([0; 32]);
     seed.copy_from_slice(&content[8..]);
     Some(seed)
+}
+
+/// The replica or shard that is shown by this name, such as `web.2`. A service may have the same name, but not at the same time.
+pub(crate) fn further_instance(name: &str) -> Option<Instance> {
+    Instance::with_ordinal(name).filter(|it| (1..COUNT_MAX).contains(&it.ordinal))
 }
 
 #[cfg(test)]

@@ -60,6 +60,7 @@ impl Orders {
         if spec.state.is_none() {
             return Ok(checked);
         }
+        self.tell_who_imports(spec);
         // The master refuses a name that an instance of another service has.
         let Some(view) = self.find(&spec.name).await?.filter(|it| it.ordinal == 0) else {
             checked.former = self.stop_former(spec, run).await?;
@@ -93,6 +94,15 @@ impl Orders {
         match parts {
             parts if parts.is_empty() => Ok(checked),
             parts => Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") }),
+        }
+    }
+
+    fn tell_who_imports(&self, spec: &ServiceSpec) {
+        let all = spec.containers().filter(|_| spec.later.placement.is_sharded).unwrap_or_default();
+        for volume in all.seeds.keys().filter(|volume| all.can_write(volume)) {
+            self.report(Progress::Note(&format!(
+                "Only the first shard gets the imported data of the volume {volume}. If all need these files, mount them read-only."
+            )));
         }
     }
 
@@ -211,7 +221,7 @@ impl Orders {
             parts.push(format!(
                 "To rename a volume with its data, stop the service, and run the file on {} with `--set-aside --import \
                  NEW=DATA_FOLDER/services/{}/volumes/OLD`",
-                present.view.active, spec.name
+                present.view.active, present.view.instance
             ));
         }
         let Some(files) = files else {

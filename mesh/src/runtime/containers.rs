@@ -17,6 +17,7 @@ use hedgerow_containers::plan::Plan;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Containers, Source, stop_grace};
+use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::cgroup;
@@ -49,7 +50,7 @@ impl Backend for Oci {
     }
 
     fn prepare(&self, job: &Job, old: &ServiceSpec) -> Result<(), StartError> {
-        let new = Containers::parse(&job.spec.later.containers).map_err(OciError::from)?;
+        let new = containers_of(job)?;
         Ok(self.images.fetch_imports(&new, old.containers().as_ref(), &job.swarm)?)
     }
 
@@ -68,7 +69,7 @@ impl Backend for Oci {
         state.prepare(job, None, thread.launch())?;
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
-        let plan = || self.images.command(&job.spec, &job.folder, &job.swarm, has_data);
+        let plan = || self.images.command(job, has_data);
         let what = self.shims.describe(job, run, plan()?)?;
         loop {
             fallback::note_start(&job.folder, run);
@@ -133,7 +134,7 @@ impl Backend for Oci {
 impl Oci {
     /// The containers of a service, if this board has the devices, the paths and the CRIU that they need.
     fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
-        let all = Containers::parse(&job.spec.later.containers)?;
+        let all = containers_of(job)?;
         disks::check(&job.folder, &all.containers)?;
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
@@ -153,6 +154,16 @@ impl Oci {
         }
         Ok(all)
     }
+}
+
+/// The containers of an instance. Imported data goes to the first instance only: a further shard begins empty.
+fn containers_of(job: &Job) -> Result<Containers, OciError> {
+    let mut all = Containers::parse(&job.spec.later.containers)?;
+    if (1..COUNT_MAX).contains(&job.instance.ordinal) {
+        let seeds = std::mem::take(&mut all.seeds).into_iter();
+        all.seeds = seeds.filter(|(volume, _)| !all.can_write(volume)).collect();
+    }
+    Ok(all)
 }
 
 fn exit_of(failure: Failure) -> Exit {

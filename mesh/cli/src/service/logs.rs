@@ -8,20 +8,21 @@ use std::{fs, io};
 
 use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::log_files;
-use hedgerow_core::interface::io::ResolvedView;
+use hedgerow_core::interface::io::{InstanceView, ResolvedView};
 use hedgerow_core::trust::remote::Task;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::output::Logs;
-use crate::{folder, remote, text, which};
+use crate::{folder, instances, remote, text, which};
 
 /// Shows the output of a service on the given board, or else on the board that runs it.
 ///
 /// # Errors
 /// The service is unknown, or its files cannot be read or fetched.
 pub(crate) async fn logs(context: &Context, name: &ShortName, board: Option<&str>) -> Outcome {
+    let name = &instances::shown(context, name).await;
     let instance = name.to_string();
     let files = log_files(&context.home, &instance);
     let newest = files.last().cloned().unwrap_or_default();
@@ -72,6 +73,11 @@ async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Optio
         let message = format!("no service has the name `{name}`; `hedgerow ps` lists the services");
         return Err(Failure::new(Exit::NotFound, "not-found", message));
     };
+    let is_further = |it: &&InstanceView| it.ordinal > 0 && it.service() == name;
+    if let Some(further) = status.workloads.iter().find(is_further).filter(|_| !context.json) {
+        let command = context.command(&format!("logs {}", further.instance));
+        context.note(&format!("Each instance has a log of its own: see also `{command}`."));
+    }
     // Boards may have the same name. Only a service that runs tells the id of its board.
     let board = match context.client().get::<ResolvedView>(&format!("/v1/resolve/{name}")).await {
         Ok(resolved) if resolved.ordinal == instance.ordinal => resolved.node.to_string(),

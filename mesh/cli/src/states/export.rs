@@ -22,7 +22,7 @@ use super::{At, archive, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::{folder, text};
+use crate::{folder, instances, text};
 
 /// `hedgerow export`.
 #[derive(Serialize)]
@@ -50,6 +50,7 @@ pub(crate) async fn export(
     wanted: Option<At>,
     file: PathBuf,
 ) -> Outcome {
+    let name = &instances::shown(context, name).await;
     let place = Home::at(&context.home).store_of(&name.to_string());
     let store = match Store::open_to_read(&place) {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {

@@ -12,7 +12,7 @@ use super::{At, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::text;
+use crate::{instances, text};
 
 /// The service does not move for a state that is newer by so many seconds only.
 const NOT_WORTH_A_MOVE: u64 = 60;
@@ -35,6 +35,7 @@ struct Restored {
 /// # Errors
 /// There is no such service or state, this folder has no operator's key, or the master refuses.
 pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> Outcome {
+    let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
     let (id, found) = match wanted {
         // The board that runs the service says what is wrong if it does not have this state.

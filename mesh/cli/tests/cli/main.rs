@@ -42,6 +42,7 @@ mod publish;
 mod reach;
 mod releases;
 mod remote;
+mod replicas;
 mod rolling;
 mod rollout;
 mod secrets;

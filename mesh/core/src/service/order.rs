@@ -295,7 +295,7 @@ pub struct Instance {
 
 impl Instance {
     /// The instance that a name such as `web.2` means, unless a service has that name.
-    pub(crate) fn with_ordinal(name: &str) -> Option<Self> {
+    pub fn with_ordinal(name: &str) -> Option<Self> {
         let (service, digits) = name.rsplit_once('.')?;
         let ordinal = digits.parse::<u16>().ok().filter(|it| it.to_string() == digits)?;
         Some(Self { service: service.try_into().ok()?, ordinal })

@@ -8,18 +8,21 @@ use hedgerow_shim::instance::Files;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
 use super::{Channel, Frame};
+use crate::board::home::further_instance;
 use crate::runtime::everywhere::Ordinal;
 
 /// A shim keeps three older files.
 const OLDER_LOGS_MAX: u32 = 9;
 
-/// The files in a data folder that may hold output of a service, oldest first.
+/// The files in a data folder that may hold output of a service or of an instance such as `web.2`, oldest first.
 pub fn log_files(home: &Path, service: &str) -> Vec<PathBuf> {
     let folder = |ordinal: u16| home.join("run").join(format!("{service}.{ordinal}"));
     // A service that runs everywhere has two instances, which take turns.
     let written = |it: &PathBuf| it.join(Files::LOG).metadata().and_then(|it| it.modified()).ok();
     let ordinals = Ordinal::ALL.map(Ordinal::number).into_iter().chain([0]);
-    let folder = ordinals.map(folder).max_by_key(written).unwrap_or_default();
+    let further = further_instance(service).map(|_| home.join("run").join(service));
+    let folder =
+        further.into_iter().chain(ordinals.map(folder)).max_by_key(written).unwrap_or_default();
     let older = (1..=OLDER_LOGS_MAX).rev().map(|number| format!("{}.{number}", Files::LOG));
     older.chain([Files::LOG.to_owned()]).map(|name| folder.join(name)).collect()
 }

@@ -48,11 +48,12 @@ impl Client {
     }
 
     async fn look_at(&self, service: Name, paths: Vec<String>) -> Result<ServiceData, Gone> {
-        let folder = self.home.join(SERVICES).join(&*service);
-        let instance = Instance { service, ordinal: 0 };
-        let known =
-            self.look(move |_, node| node.ordered(&instance).map(|(it, at)| (it.clone(), at)));
-        let known = known.await?;
+        let found = self.look(move |_, node| {
+            let instance = node.directory().instance_named(&service);
+            (instance.to_string(), node.ordered(&instance).map(|(it, at)| (it.clone(), at)))
+        });
+        let (name, known) = found.await?;
+        let folder = self.home.join(SERVICES).join(name);
         on_thread(move || ServiceData::look(&folder, known, &paths)).await
     }
 
@@ -152,7 +153,7 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
     let mut chosen = aside::entries(home);
     chosen.retain(|entry| ids.contains(&entry.id));
     let on_store = |service: &str, job: fn(&mut StoreWorker) -> Option<String>| {
-        let instance = Instance { service: Name::capped(service), ordinal: 0 };
+        let instance = sweep?.owner(service)?;
         let done = sweep?.stores.of(&instance).and_then(|queue| queue.wait(job));
         done.unwrap_or_else(|error| Some(error.to_string()))
     };

@@ -114,8 +114,9 @@ fn reach(view: &InstanceView) -> Vec<String> {
 fn failed_drill(view: &InstanceView) -> Option<String> {
     let fault = &view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?.fault;
     let (name, standby) = (&view.instance, view.standby.as_ref()?);
+    let end = if view.ordinal == 0 { ".0" } else { "" };
     Some(format!(
-        "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}.0 in the data folder there",
+        "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}{end} in the data folder there",
         clean(fault)
     ))
 }

@@ -16,7 +16,7 @@ use hedgerow_core::state::table::{Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
 
-use crate::board::home::{COPIES, SERVICES};
+use crate::board::home::{COPIES, SERVICES, further_instance};
 use crate::copies::aside::Aside;
 use crate::copies::folder::left::{Superseded, adopt_earlier};
 use crate::copies::folder::{FolderError, Mark};
@@ -39,7 +39,7 @@ pub(super) struct Sweep {
     pub(super) home: PathBuf,
     pub(super) stores: StoreWorkers,
     workers: Workers,
-    /// The epoch of each service.
+    /// The epoch of each instance.
     pub(super) epochs: BTreeMap<Instance, Epoch>,
     last: Epoch,
     is_due: Arc<AtomicBool>,
@@ -50,7 +50,7 @@ impl Sweeper {
         Self { home: home.to_owned(), stores, workers, seen: None, is_due: Arc::default() }
     }
 
-    /// Sweeps at the first table, and when a service was removed.
+    /// Sweeps at the first table, and when an instance was removed.
     pub(super) fn watch(&mut self, node: &Node) {
         let Some(table) = table_of(node) else { return };
         if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
@@ -152,7 +152,9 @@ impl Sweep {
             };
             adopt_earlier(&folder);
             if let Ok(stores) = &stores {
-                let _ = Aside::of(&folder).adopt(stores, &format!("{instance}.0~"));
+                for Instance { service, ordinal } in shown_as(&instance.to_string()) {
+                    let _ = Aside::of(&folder).adopt(stores, &format!("{service}.{ordinal}~"));
+                }
             }
             if is_due && !self.set_aside(&instance, epoch) {
                 self.is_due.store(true, Ordering::Relaxed);
@@ -178,21 +180,37 @@ impl Sweep {
         self.stores.of(instance).and_then(|queue| queue.wait(job)).unwrap_or(false)
     }
 
-    /// The services that have a folder or a damaged store here.
+    /// The instances that have a folder or a damaged store here.
     pub(super) fn folders(&self) -> Vec<Instance> {
         let names = |folder| {
             let names = Folder::open(self.home.join(folder)).and_then(|folder| folder.list());
             names.into_iter().flatten().filter_map(|name| name.ok()?.into_string().ok())
         };
-        let damaged = names(COPIES).filter_map(|it| Some(it.split_once(".0~")?.0.to_owned()));
-        let names = names(SERVICES).chain(damaged).filter(|name| is_service_name(name));
-        let names = names.filter_map(|name| Name::try_from(&*name).ok());
-        names.map(|service| Instance { service, ordinal: 0 }).collect()
+        let damaged = names(COPIES).filter_map(|it| Instance::with_ordinal(it.split_once('~')?.0));
+        let names = names(SERVICES).chain(damaged.map(|instance| instance.to_string()));
+        names.filter_map(|name| self.owner(&name)).collect()
+    }
+
+    /// The instance to which the folder with this name belongs. `web.2` may be a service or an instance of `web`, and the table
+    /// has at most one of them. If it has neither, the one that this board has dealt with is meant.
+    pub(super) fn owner(&self, name: &str) -> Option<Instance> {
+        shown_as(name).max_by_key(|it| {
+            let has_siblings = self.epochs.keys().any(|known| known.service == it.service);
+            let has_store = self.stores.known(it).is_some();
+            (self.epochs.contains_key(it), self.workers.has(it), has_store, has_siblings)
+        })
     }
 
     pub(super) fn folder(&self, instance: &Instance) -> PathBuf {
         self.home.join(SERVICES).join(instance.to_string())
     }
+}
+
+/// The instances that are shown by this name. The service with that name comes last.
+fn shown_as(name: &str) -> impl Iterator<Item = Instance> + use<> {
+    let service = Name::try_from(name).ok().filter(|name| is_service_name(name));
+    let further = further_instance(name).filter(|_| service.is_some());
+    further.into_iter().chain(service.map(|service| Instance { service, ordinal: 0 }))
 }
 
 fn table_of(node: &Node) -> Option<&Table> {

@@ -181,9 +181,10 @@ impl StoreWorker {
             newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()));
         let Err(error) = unpacked else { return Ok(()) };
         tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
-        let (store, name) = (self.folder().to_owned(), self.instance.service.clone());
+        let store = self.folder().to_owned();
+        let name = store.file_name().unwrap_or_default().display();
         let about =
-            format!("the store of the removed service: as copies/{name}.0, `export` reads it");
+            format!("the store of the removed service: as copies/{name}, `export` reads it");
         self.store = None;
         take(&Aside::of(&self.service), &store, Why::new("removed", about)).map_err(failed(&store))
     }

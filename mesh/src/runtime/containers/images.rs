@@ -15,7 +15,6 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::{
     self, ContainerHealth, Containers, Logins, Seed, VOLUMES,
 };
-use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::{
     Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Packed, Progress, Store,
 };
@@ -30,6 +29,7 @@ use super::parts::fetch::{Seeker, Wanted};
 use super::parts::{self, Found};
 use crate::board::home::IMAGES;
 use crate::copies::messages::WireError;
+use crate::runtime::backend::Job;
 use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
@@ -168,18 +168,13 @@ impl Images {
     ///
     /// # Errors
     /// This board cannot run them, for users.
-    pub(super) fn command(
-        &self,
-        spec: &ServiceSpec,
-        folder: &Path,
-        swarm: &Swarm,
-        has_data: bool,
-    ) -> Result<Vec<String>, OciError> {
-        let containers = Containers::parse(&spec.later.containers)?;
+    pub(super) fn command(&self, job: &Job, has_data: bool) -> Result<Vec<String>, OciError> {
+        let Job { instance, folder, swarm, .. } = job;
+        let containers = super::containers_of(job)?;
         let images = self.get(&containers, swarm)?;
         let store = self.store()?;
         let plan = Plan {
-            service: spec.name.to_string(),
+            service: instance.to_string(),
             containers: planned(&containers, &images),
             files: containers.files.clone(),
             memory: containers.memory,

@@ -39,8 +39,7 @@ impl Room {
         let [upper, work] = ["upper", "work"].map(|name| room.0.join(name));
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
-            let (store, top) =
-                (Home::at(home).store_of(&job.instance.to_string()), Folder::open(&upper)?);
+            let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
             if !copy_newest(&store, &top.make_folders(&**state, 0o755)?, &upper.join(&**state))? {
                 return Ok(None);
             }
