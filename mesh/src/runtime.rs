@@ -224,7 +224,7 @@ impl Workloads {
                         Ok(exit)
                     });
                     // The first measurement must not take the instance for another program.
-                    if let Some(worker) = workers.launched(&key) {
+                    if let Some(worker) = workers.of(&key) {
                         worker.shared.shim.store(shim, Ordering::Relaxed);
                     }
                 }

@@ -20,7 +20,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 impl Workloads {
     /// Stops an instance when it has no client, or after [`CLIENTS_TIME_MAX`]. There is no report if it does not run.
     pub(crate) fn stop_after_clients(&self, instance: &Instance) {
-        let Some(worker) = self.workers.launched(instance) else {
+        let Some(worker) = self.workers.of(instance) else {
             return self.stop(instance, false);
         };
         self.workers.goes_on(instance);
@@ -31,8 +31,7 @@ impl Workloads {
             let ports = worker.shared.ports.get().into_iter().flatten();
             let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
             // The instance may end and start again meanwhile.
-            let runs =
-                || workers.launched(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
+            let runs = || workers.of(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
             while runs() && listeners::has_clients(&ports) {
                 if began.elapsed() + LOOK_AGAIN >= CLIENTS_TIME_MAX {
                     tracing::info!(

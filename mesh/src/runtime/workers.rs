@@ -173,8 +173,7 @@ impl Workers {
 
     /// Gives an order to an instance. Returns false if it does not run.
     pub(super) fn tell(&self, instance: &Instance, order: Order) -> bool {
-        let worker = self.all().get(instance).cloned();
-        worker.is_some_and(|worker| worker.tell(order))
+        self.of(instance).is_some_and(|worker| worker.tell(order))
     }
 
     /// The services that can reach the keys of this board, each with the reason and what to do.
@@ -240,6 +239,11 @@ impl Workers {
     pub(super) fn shims(&self) -> Vec<(Instance, Epoch, Pid)> {
         let all = self.all();
         all.iter().filter_map(|(of, it)| Some((of.clone(), it.epoch, it.shared.shim()?))).collect()
+    }
+
+    /// The thread of an instance.
+    pub(super) fn of(&self, instance: &Instance) -> Option<Worker> {
+        self.all().get(instance).cloned()
     }
 
     /// The thread of an instance that may be running.

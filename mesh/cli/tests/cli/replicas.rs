@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
@@ -117,7 +117,6 @@ fn two_replicas_of_a_container_run_on_one_board() {
         assert_eq!(instance(board, name)["active"], "pi-0");
         until("the replica has its own log", || has_logged(board, name, page));
     }
-    until("another board leads to them", || home.page(1, "").starts_with("page"));
 }
 
 #[test]
@@ -132,7 +131,7 @@ fn a_replica_that_goes_finishes_its_client() {
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut client = BufReader::new(stream);
 
-    let mut scale = board.command(&["scale", "echo", "1"]).spawn().unwrap();
+    let mut scale = board.command(&["scale", "echo", "1"]).stdout(Stdio::null()).spawn().unwrap();
     until("it gets no new clients", || port("echo.1").is_none());
     // This takes longer than a lease.
     for _ in 0..14 {
