@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use hedgerow_compose::{Compose, Options};
 use hedgerow_core::service::containers::Source;
+use hedgerow_core::service::placement::Placement;
 
 /// Reads this compose file in a folder of its own.
 fn read(name: &str, content: impl AsRef<[u8]>) -> Result<Compose, String> {
@@ -112,7 +113,16 @@ fn a_key_without_effect_is_named() {
         ("build: .", "4:12: `build` has no effect: build `nginx` first"),
         ("init: true", "4:11: `init` has no effect"),
         ("logging: {driver: syslog}", "4:23: `driver` has no effect"),
-        ("scale: 3", "4:12: each service of the file runs once"),
+        ("scale: 0", "4:12: the container runs once, not 0 times. To leave it out"),
+        ("scale: 65", "4:12: the container runs once, not 65 times. A service has 1 to 64"),
+        ("scale: 3\nvolumes: ['data:/x']", "4:12: the container runs once, not 3 times. Replicas"),
+        ("deploy: {mode: global}", "4:20: `global` has no effect"),
+        ("mem_reservation: much", "4:22: no memory is reserved"),
+        ("deploy: {placement: {preferences: []}}", "4:26: `preferences` has no effect"),
+        (
+            "deploy: {placement: {constraints: [node.role==manager]}}",
+            "4:40: this constraint has no",
+        ),
         ("volumes: [/var/run/docker.sock:/x]", "4:15: the container sees the containers of docker"),
         ("network_mode: host\nports: [80]", "5:12: `ports` has no effect with"),
     ] {
@@ -125,6 +135,7 @@ fn a_key_without_effect_is_named() {
             )
         };
         assert!(warning.contains(&format!("compose.yaml:{expected}")), "{lines}\n{warning}");
+        assert_eq!(compose.placement, Placement::default(), "{lines}");
     }
     for silent in ["labels: [a=b]", "x-note: 1", "logging: {driver: local}", "init: false"] {
         assert_eq!(read("silent", service(silent)).unwrap().warnings, [""; 0], "{silent}");
@@ -143,6 +154,29 @@ fn limits_of_deploy_come_before_those_of_the_service() {
     assert_eq!(limits(plain), (1 << 20, 1500, 0));
     let deploy = "deploy: {resources: {limits: {cpus: '0.25', pids: 9}}}";
     assert_eq!(limits(&format!("{plain}\n{deploy}")), (1 << 20, 250, 9));
+}
+
+#[test]
+fn the_containers_of_a_file_are_placed_together() {
+    let count = |lines: &str| read("replicas", service(lines)).unwrap().placement.count;
+    assert_eq!(count("scale: 2\ndeploy: {replicas: 3}\nvolumes: ['data:/x:ro']"), 3);
+    assert_eq!((count("scale: 2"), count("deploy: {replicas: 1}")), (2, 0));
+    let text = "services:
+      web:
+        image: nginx
+        mem_reservation: 16m
+        deploy: {replicas: 2, placement: {constraints: [node.hostname != pi-3]}}
+      db:
+        image: redis
+        mem_reservation: 1g
+        deploy:
+          resources: {reservations: {memory: 64M}}
+          placement: {constraints: [node.hostname!=pi-3, node.labels.disk == ssd]}";
+    let Compose { placement, warnings, .. } = read("together", text).unwrap();
+    assert_eq!((placement.count, placement.reserve_bytes), (0, 80 << 20));
+    let constraints: Vec<_> = placement.constraints.iter().map(ToString::to_string).collect();
+    assert_eq!(constraints, ["node.hostname != pi-3", "node.labels.disk == ssd"]);
+    assert!(warnings[0].contains("move this one to a file of its own"), "{warnings:?}");
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod operators;
 mod output;
 mod owner;
 mod paths;
+mod placement;
 mod publish;
 mod reach;
 mod releases;

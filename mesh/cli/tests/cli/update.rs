@@ -9,6 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::board::{Board, until};
 use crate::harness::machine::skip;
+use crate::health::file;
+use crate::images::{own_network, save_image_with};
 use crate::writers::Writers;
 
 /// The commits of the releases.
@@ -129,6 +131,59 @@ fn boards_of_0_1_and_of_today_join_each_other_and_carry_on_for_each_other() {
 #[test]
 fn boards_of_0_3_and_of_today_join_each_other_and_carry_on_for_each_other() {
     carry_on_for_each_other(RELEASE_0_3);
+}
+
+#[test]
+fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
+    let Some(released) = released(RELEASE_0_3) else { return };
+    let Some(_network) = own_network() else { return };
+    let (mut old, mut new) = (Board::new(), Board::new());
+    old.program = released;
+    old.json(&["init", "home"]);
+    start(&mut old, 0);
+    new.joins(
+        &old.json(&["ticket", "new", "--role", "operator"])["ticket"]
+            .as_str()
+            .map(str::to_owned)
+            .unwrap(),
+    );
+    start(&mut new, 1);
+    until("both are up", || {
+        new.status().is_some_and(|it| it["up"] == 2 && !it["master"].is_null())
+    });
+
+    let folder = new.home.parent().unwrap();
+    save_image_with(folder, &folder.join("app.tar"), "exec busybox sleep 1000");
+    let compose = folder.join("compose.yaml").display().to_string();
+    let keys = "mem_reservation: 32m, stop_grace_period: 1ms, deploy: { replicas: 3, placement: { constraints: [node.hostname == far] } }";
+    fs::write(&compose, format!("name: app\nservices: {{ app: {{ image: ./app.tar, {keys} }} }}"))
+        .unwrap();
+    let ran = new.ask(&["run", &compose]);
+    assert!(
+        ran.json()["state"] == "running" && ran.err.contains("boards of an older release"),
+        "{ran:?}"
+    );
+    assert_eq!(old.json(&["run", &compose])["state"], "running");
+    assert_eq!(new.ps().as_array().unwrap().len(), 1);
+
+    let run = |keys: &str| {
+        new.ask(&["run", &file(&new, &format!("name = 'a'\ncommand = ['sleep', '1000']\n{keys}"))])
+    };
+    for keys in ["replicas = 2", "everywhere = true\nplace.constraints = ['node.id != a']"] {
+        run(keys).failure(1, "update-first");
+    }
+    run("replicas = 1").json();
+    for words in [&["scale", "a", "2"][..], &["failover", "a", "--to", "pi-0"], &["rebalance"]] {
+        let refused = new.ask(words).failure(1, "update-first");
+        assert!(refused.contains("pi-0"), "{refused}");
+    }
+    old.program = today().into();
+    assert!(
+        old.ask(&["scale", "a=2"]).failure(1, "update-first").contains("restart `hedgerow up`")
+    );
+    for name in ["a", "app"] {
+        new.json(&["rm", name]);
+    }
 }
 
 fn carry_on_for_each_other(commit: &str) {

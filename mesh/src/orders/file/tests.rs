@@ -53,6 +53,44 @@ fn the_file_of_the_design_is_understood() {
 }
 
 #[test]
+fn the_keys_of_placement_are_understood() {
+    let keys = "replicas = 3\nreserve = { memory = '128 MiB' }\nheavy = true\nspare = 0\n\
+                place = { near = 'db', constraints = ['node.hostname != pi-3'] }";
+    let it = parsed(&with(keys)).unwrap().later.placement;
+    assert_eq!((it.count, it.is_sharded, it.reserve_bytes), (3, false, 128 << 20));
+    assert_eq!((it.is_heavy, it.spare, &*it.near), (true, Some(0), "db"));
+    assert_eq!(it.constraints[0].to_string(), "node.hostname != pi-3");
+    let it = parsed(&with("shards = 2\nstate = 'data'")).unwrap().later.placement;
+    assert_eq!((it.count, it.is_sharded), (2, true));
+    let defaults = parsed(&with("replicas = 1\nheavy = false\nspare = 1")).unwrap();
+    assert_eq!(defaults, parsed(&with("")).unwrap(), "older boards can read it");
+    assert!(parsed(&with("everywhere = true\nplace.constraints = ['node.id != a']")).is_ok());
+}
+
+#[test]
+fn a_mistake_in_the_placement_is_told_with_its_place() {
+    let nine = format!("place.constraints = [{}]", "'node.id != a',".repeat(9));
+    for (keys, told) in [
+        ("replicas = 0", "3:12: a service has 1 to 64 instances, not 0"),
+        ("replicas = 70000", "3:12: a service has 1 to 64 instances, not 70000"),
+        ("replicas = 2\nshards = 2", "4:10: `replicas` and `shards` exclude each other"),
+        ("replicas = 2\nstate = 'data'", "3:12: the service has data"),
+        ("replicas = 2\nupdate = 'move'", "3:12: update = \"move\" is for a service with one"),
+        ("shards = 2", "3:10: `shards` needs `state`"),
+        ("spare = 9", "3:9: `spare` is 0 to 8, not 9"),
+        ("spare = 0\nupdate = 'move'", "3:9: update = \"move\" needs a standby"),
+        ("reserve = { memory = '1 MB' }", "3:22: `1 MB` is no size"),
+        ("place.near = 'a'", "3:14: `place.near` is the name of another service"),
+        ("place.constraints = ['node.id != a', 'barn']", "3:38: `barn` is no constraint"),
+        (&nine, "3:142: a service has 8 constraints at most, not 9"),
+        ("everywhere = true\nheavy = true", "3:14: a service that runs everywhere has no `heavy`"),
+    ] {
+        let complaint = complaint(&with(keys));
+        assert!(complaint.starts_with(told), "{keys}: {complaint}");
+    }
+}
+
+#[test]
 fn each_mistake_is_told_with_its_place_and_what_to_write() {
     for (text, told) in [
         (with("onisolation = \"fence\""), "3:1: unknown field `onisolation`"),
