@@ -34,10 +34,12 @@ pub(super) struct Goal {
     needs_endpoints: bool,
     /// The time for each instance.
     patience: Duration,
+    /// Whether several instances ran before the order, so that it may be a rolling update.
+    may_roll: bool,
 }
 
 impl Goal {
-    pub(super) fn of_run(spec: &ServiceSpec) -> Self {
+    pub(super) fn of_run(spec: &ServiceSpec, before: &[InstanceView]) -> Self {
         let health = &spec.later.health;
         Self {
             service: spec.name.to_string(),
@@ -48,6 +50,7 @@ impl Goal {
                 true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
                 false => IMAGES_WAIT,
             },
+            may_roll: before.iter().any(|it| it.ordinal > 0 && it.state == "running"),
         }
     }
 
@@ -55,7 +58,14 @@ impl Goal {
     pub(super) fn of_scale(service: &str, count: u16, before: &[InstanceView]) -> Self {
         let needs_endpoints = before.iter().any(|it| !it.endpoints.is_empty());
         let service = service.to_owned();
-        Self { service, count, version: None, needs_endpoints, patience: IMAGES_WAIT }
+        Self {
+            service,
+            count,
+            version: None,
+            needs_endpoints,
+            patience: IMAGES_WAIT,
+            may_roll: false,
+        }
     }
 
     fn is_ordered(&self, instance: &InstanceView) -> bool {
@@ -116,7 +126,7 @@ impl Orders {
             let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
             if let Some(it) = awaited {
                 self.report(Progress::Instance(it));
-                is_update |= !goal.behind(&all, it).is_empty();
+                is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
             let has_failed = awaited.is_some_and(|it| {
                 let most = if it.state == "running" { CONTAINER_WAIT } else { RUN_WAIT };

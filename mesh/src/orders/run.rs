@@ -151,7 +151,8 @@ impl Orders {
             )));
         }
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
-        let Some(first) = self.follow(&Goal::of_run(&spec)).await?.into_iter().next() else {
+        let Some(first) = self.follow(&Goal::of_run(&spec, &before)).await?.into_iter().next()
+        else {
             return Ok(Started::Pending(name));
         };
         match self.await_surplus(&name, count).await {

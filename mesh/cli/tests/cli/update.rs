@@ -141,12 +141,7 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     old.program = released;
     old.json(&["init", "home"]);
     start(&mut old, 0);
-    new.joins(
-        &old.json(&["ticket", "new", "--role", "operator"])["ticket"]
-            .as_str()
-            .map(str::to_owned)
-            .unwrap(),
-    );
+    new.joins(old.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
     start(&mut new, 1);
     until("both are up", || {
         new.status().is_some_and(|it| it["up"] == 2 && !it["master"].is_null())
