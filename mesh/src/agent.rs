@@ -196,9 +196,8 @@ impl Node {
         let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
-        let (folder, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
-        let services =
-            Services::start(&settings, options, folder, identity, stores, places, board)?;
+        let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
+        let services = Services::start(&settings, options, data, identity, stores, places, board)?;
         let published = publish::Faults::default();
         let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
         let tunnels = planner.tunnels.clone();
