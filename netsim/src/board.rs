@@ -13,7 +13,7 @@ use hedgerow_core::interface::io::{Command, Input, StatusView};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::trust::record::{Board as Facts, Class};
+use hedgerow_core::trust::record::Board as Facts;
 use hedgerow_core::trust::ticket::{
     Address, Bootstrap, Credential, Revocation, Revoked, Role, Ticket, TicketRequest,
 };
@@ -21,10 +21,11 @@ use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use zeroize::Zeroizing;
 
 use crate::disk::Disk;
+use crate::hardware::Hardware;
 use crate::host::Host;
+use crate::plan::Plan;
 use crate::queue::{BoardIndex, ConnIndex};
 use crate::seed::{self, Purpose, Stream};
-use crate::shelf::States;
 use crate::time::{self, Clock, Nanos, PPM_MAX, SECOND};
 
 /// See the module.
@@ -38,6 +39,8 @@ pub struct Board {
     pub id: NodeId,
     /// Number of new identities so far.
     generation: u64,
+    /// Its memory and class.
+    pub hardware: Hardware,
     /// Its clocks.
     pub clock: Clock,
     /// Its disk.
@@ -146,7 +149,8 @@ pub enum Wake {
 
 impl Board {
     /// A board that was never on.
-    pub fn new(seed: u64, index: BoardIndex, ppm_max: i32, states: States) -> Self {
+    pub fn new(plan: &Plan, index: BoardIndex) -> Self {
+        let Plan { seed, ppm_max, states, .. } = *plan;
         let keypair = keypair(seed, index, 0);
         let who = u64::from(index);
         Self {
@@ -154,6 +158,7 @@ impl Board {
             id: keypair.public(),
             keypair,
             generation: 0,
+            hardware: plan.hardware_of(index),
             clock: clock(seed, index, 0, 0, ppm_max),
             disk: Disk::new(
                 Stream::new(seed, Purpose::Fsync, who, 0),
@@ -174,7 +179,7 @@ impl Board {
             grinding: false,
             asleep: None,
             roams: 0,
-            is_older: false,
+            is_older: plan.older.contains(&index),
             rotten: false,
             inbox: VecDeque::new(),
             peers: BTreeMap::new(),
@@ -220,9 +225,11 @@ impl Board {
                     WIRE_VERSION_MIN,
                     if self.is_older { WIRE_VERSION_MIN } else { WIRE_VERSION },
                 ),
-                ..facts(self.index)
+                ..facts(self.index, &self.hardware)
             },
-            labels: List::new(),
+            labels: List::capped(
+                self.hardware.labels.iter().map(|(key, it)| (Text::capped(key), Text::capped(it))),
+            ),
             ticket,
             membership: timing,
             preset,
@@ -322,21 +329,15 @@ fn clock(seed: u64, index: BoardIndex, boot: u64, now: Nanos, ppm_max: i32) -> C
     Clock::new(now, local, ppm, wall_error - WALL_ERROR_SECONDS_MAX as i64)
 }
 
-/// How many services a board runs at once.
-pub fn room(index: BoardIndex) -> usize {
-    usize::from(facts(index).class.index())
-}
-
-fn facts(index: BoardIndex) -> Facts {
-    let (memory_bytes, cores) = [(8 << 30, 4), (4 << 30, 6), (1 << 30, 4)][usize::from(index) % 3];
+fn facts(index: BoardIndex, hardware: &Hardware) -> Facts {
     Facts {
         host: Text::capped(&format!("board-{index}")),
         arch: Text::capped("aarch64"),
         page_bytes: 4096,
         version: Text::capped(env!("CARGO_PKG_VERSION")),
-        memory_bytes,
-        cores,
-        class: Class::of(memory_bytes, cores),
+        memory_bytes: hardware.memory_mib << 20,
+        cores: hardware.cores,
+        class: hardware.class,
         durable: true,
         ..Facts::default()
     }

@@ -72,7 +72,7 @@ impl Cue {
             }
             (Act::Begins(name), What::Service(ServiceEvent::Begins { instance, .. }))
             | (Act::Ends(name), What::Service(ServiceEvent::Ends { instance, .. })) => {
-                *instance.service == **name
+                instance.to_string() == *name
             }
             _ => false,
         }

@@ -8,7 +8,7 @@ use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::state::table::Row;
 
 use crate::queue::BoardIndex;
-use crate::service::Point;
+use crate::service::{Point, Release};
 use crate::time::Nanos;
 
 /// The evidence at one moment.
@@ -28,17 +28,25 @@ pub struct Evidence {
     pub blamed: Vec<Blame>,
     /// All boards that really believe that they are master.
     pub masters: Vec<Master>,
-    /// The real state of every service of the plan.
+    /// The real state of every instance of the plan, by its name.
     pub services: BTreeMap<String, ServiceEvidence>,
+    /// Why some service would not run again after the death of one board. `None`: all would.
+    pub would_fail: Option<String>,
+    /// Which board has run more heavy instances than it has slots, or would after one death.
+    pub too_heavy: Option<String>,
     /// Boards that are drained or leaving according to the newest table of any running board, in order.
     pub drained: Vec<NodeId>,
     /// True time, ns.
     pub now: Nanos,
 }
 
-/// The real state of a service.
+/// The real state of an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServiceEvidence {
+    /// The name of its service.
+    pub service: String,
+    /// The version that runs.
+    pub release: Option<Release>,
     /// The boards on which a container runs, with its epoch.
     pub runs: Vec<(BoardIndex, u64)>,
     /// Its row in the newest table that any running board has.
@@ -51,7 +59,7 @@ pub struct ServiceEvidence {
     pub record: ServiceRecord,
 }
 
-/// The history of a service.
+/// The history of an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServiceRecord {
     /// Epochs under which it ran.
@@ -69,6 +77,14 @@ pub struct ServiceRecord {
     pub longest_pause: Nanos,
     /// How often it started from an older state because an operator ordered it.
     pub set_back: u64,
+    /// Where and how it first ended on a board that had power.
+    pub ended_alive: Option<(BoardIndex, &'static str)>,
+    /// The fewest instances of its service that were left running when it ended.
+    pub fewest_left: Option<usize>,
+    /// How often it was asked to stop after its board had sent new clients elsewhere.
+    pub stops_without_clients: u64,
+    /// How often it was asked to stop while it still got new clients.
+    pub stops_with_clients: u64,
     /// The answers to orders of an operator: codes of refusals, and `done`.
     pub answers: BTreeSet<String>,
     /// Starts from an older state that an operator has ordered and that have not happened yet.

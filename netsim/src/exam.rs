@@ -1,6 +1,6 @@
 //! The exam: deliberately broken nodes that netsim must notice.
 //!
-//! `netsim/mutants.toml` has one way to break each rule of the protocol, and says what must notice it. The exam
+//! `netsim/mutants.toml` has ways to break each rule of the protocol, and says what must notice it. The exam
 //! copies the tracked files of the workspace to a temporary folder, puts all mutants into the copy, each with a
 //! switch, and builds it once. Then it runs what must notice: first without any mutant, which must pass, and then
 //! with each. The shipped code has no switch for any of this.

@@ -1,9 +1,11 @@
 //! The expectations of scenarios. They are judged only by what boards answer, as an operator would see it.
 
+use std::collections::BTreeSet;
+
 use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::evidence::Evidence;
+use crate::evidence::{Evidence, ServiceEvidence};
 use crate::queue::BoardIndex;
 use crate::time::MILLI;
 
@@ -147,6 +149,41 @@ pub enum Expect {
         /// The code of a refusal, or `done`.
         code: String,
     },
+    /// Exactly this many instances run.
+    Running {
+        /// Only those of this service.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        service: Option<String>,
+        /// Only those of this version. The first one is 1.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<u32>,
+        /// How many.
+        count: usize,
+        /// On how many different boards.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        boards: Option<usize>,
+    },
+    /// Until now, whenever an instance of a service ended, at least this many others ran.
+    NeverFewer {
+        /// Its name.
+        service: String,
+        /// How many.
+        count: usize,
+    },
+    /// Instances of a service were asked to stop, and each of them had stopped getting new clients before.
+    ClientsFinished {
+        /// Its name.
+        service: String,
+    },
+    /// Until now, no instance has ended on a board that had power.
+    NoRestarts,
+    /// Until now, no board has run more heavy instances than its 1, 2 or 4. If all boards run, none would after one death.
+    HeavyWithinSlots,
+    /// Every running member says whether the mesh survives the next death, and deaths on paper give the same answer.
+    Survives {
+        /// The answer.
+        is: bool,
+    },
     /// According to the newest table, exactly these boards are drained or leaving.
     Drained {
         /// Which.
@@ -218,19 +255,16 @@ impl Expect {
                 let was = if heard.contains(code) { Ok(()) } else { Err(()) };
                 was.map_err(|()| format!("the answers were {heard:?}"))
             }
-            Self::Drained { nodes } => {
-                let mut wanted: Vec<_> =
-                    nodes.iter().map(|node| evidence.ids[usize::from(*node)]).collect();
-                wanted.sort_unstable();
-                let are = evidence.drained.iter().map(NodeId::short).collect::<Vec<_>>();
-                let is = wanted == evidence.drained;
-                if is { Ok(()) } else { Err(format!("{} are drained", are.join(", "))) }
+            Self::Drained { nodes } => drained(evidence, nodes),
+            Self::Isolated { node } => isolated(evidence, *node),
+            Self::Running { service, version, count, boards } => {
+                running(evidence, (service.as_deref(), *version), *count, *boards)
             }
-            Self::Isolated { node } => {
-                let view = evidence.view(*node)?;
-                let is = format!("{:?}", view.view);
-                if is == "Isolated" { Ok(()) } else { Err(format!("n{node} says {is}")) }
-            }
+            Self::NeverFewer { service, count } => never_fewer(evidence, service, *count),
+            Self::ClientsFinished { service } => clients_finished(evidence, service),
+            Self::NoRestarts => no_restarts(evidence),
+            Self::HeavyWithinSlots => evidence.too_heavy.clone().map_or(Ok(()), Err),
+            Self::Survives { is } => survives(evidence, *is),
         }
     }
 
@@ -262,6 +296,12 @@ impl Expect {
             | Self::Commits { .. }
             | Self::SetBack { .. }
             | Self::Answered { .. }
+            | Self::Running { .. }
+            | Self::NeverFewer { .. }
+            | Self::ClientsFinished { .. }
+            | Self::NoRestarts
+            | Self::HeavyWithinSlots
+            | Self::Survives { .. }
             | Self::AllUp
             | Self::SameView
             | Self::NoFalseDown
@@ -284,9 +324,83 @@ impl Expect {
             | Self::CommitsEvery { service, .. }
             | Self::Commits { service, .. }
             | Self::SetBack { service, .. }
+            | Self::NeverFewer { service, .. }
+            | Self::ClientsFinished { service }
             | Self::Answered { service, .. } => Some(service),
+            Self::Running { service, .. } => service.as_deref(),
             _ => None,
         }
+    }
+}
+
+fn drained(evidence: &Evidence, nodes: &[BoardIndex]) -> Result<(), String> {
+    let mut wanted: Vec<_> = nodes.iter().map(|node| evidence.ids[usize::from(*node)]).collect();
+    wanted.sort_unstable();
+    let are = evidence.drained.iter().map(NodeId::short).collect::<Vec<_>>();
+    if wanted == evidence.drained { Ok(()) } else { Err(format!("{} are drained", are.join(", "))) }
+}
+
+fn isolated(evidence: &Evidence, node: BoardIndex) -> Result<(), String> {
+    let is = format!("{:?}", evidence.view(node)?.view);
+    if is == "Isolated" { Ok(()) } else { Err(format!("n{node} says {is}")) }
+}
+
+/// The instances that a name means: all of a service, or one such as `web.2`. Without a name, all.
+fn instances<'a>(
+    evidence: &'a Evidence,
+    name: Option<&'a str>,
+) -> impl Iterator<Item = &'a ServiceEvidence> {
+    let all = evidence.services.iter();
+    all.filter(move |(own, it)| name.is_none_or(|name| *own == name || it.service == name))
+        .map(|(_, it)| it)
+}
+
+fn running(
+    evidence: &Evidence,
+    (service, version): (Option<&str>, Option<u32>),
+    count: usize,
+    boards: Option<usize>,
+) -> Result<(), String> {
+    let is_meant =
+        |it: &&ServiceEvidence| version.is_none() || it.release.map(|it| it.number) == version;
+    let runs = instances(evidence, service).filter(is_meant).flat_map(|it| &it.runs);
+    let on: Vec<BoardIndex> = runs.map(|(board, _)| *board).collect();
+    let different = on.iter().collect::<BTreeSet<_>>().len();
+    let is = on.len() == count && boards.is_none_or(|boards| boards == different);
+    if is { Ok(()) } else { Err(format!("{} run, on the boards {on:?}", on.len())) }
+}
+
+fn never_fewer(evidence: &Evidence, service: &str, count: usize) -> Result<(), String> {
+    let fewest = instances(evidence, Some(service)).filter_map(|it| it.record.fewest_left).min();
+    fewest.filter(|it| *it < count).map_or(Ok(()), |it| Err(format!("only {it} ran at one time")))
+}
+
+fn clients_finished(evidence: &Evidence, service: &str) -> Result<(), String> {
+    let records = || instances(evidence, Some(service)).map(|it| &it.record);
+    if records().any(|record| record.stops_with_clients > 0) {
+        return Err("an instance was asked to stop while it got new clients".to_owned());
+    }
+    let any = records().any(|record| record.stops_without_clients > 0);
+    if any { Ok(()) } else { Err("no instance was asked to stop".to_owned()) }
+}
+
+fn no_restarts(evidence: &Evidence) -> Result<(), String> {
+    let ended =
+        evidence.services.iter().find_map(|(name, it)| Some((name, it.record.ended_alive?)));
+    ended.map_or(Ok(()), |(name, (board, how))| Err(format!("{name} ended on n{board}: {how}")))
+}
+
+fn survives(evidence: &Evidence, is: bool) -> Result<(), String> {
+    for board in evidence.members() {
+        let view = evidence.view(board)?;
+        if view.survives != Some(is) {
+            return Err(format!("n{board} says {:?}: {:?}", view.survives, view.survives_why));
+        }
+    }
+    match &evidence.would_fail {
+        Some(why) if is => Err(why.clone()),
+        None if !is => Err("it survives every death on paper".to_owned()),
+        _ => Ok(()),
     }
 }
 

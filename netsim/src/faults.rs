@@ -384,6 +384,33 @@ pub enum Fault {
         /// Its name.
         service: String,
     },
+    /// The operator moves an instance to a board.
+    MoveTo {
+        /// Its name.
+        service: String,
+        /// Which board.
+        node: BoardIndex,
+    },
+    /// The operator gives a service this number of instances.
+    Scale {
+        /// Its name.
+        service: String,
+        /// How many.
+        count: u16,
+    },
+    /// The operator orders the next version of a service.
+    Update {
+        /// Its name.
+        service: String,
+        /// This version ends by itself soon after each start.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        fails: bool,
+        /// The memory that this version reserves, MiB. `None`: as much as the first one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reserve: Option<u32>,
+    },
+    /// The operator asks which moves would spread the services better, and orders them one after the other.
+    Rebalance,
     /// The operator stops a service.
     Stop {
         /// Its name.

@@ -14,7 +14,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 
 use crate::seed::{Purpose, Stream};
-use crate::service::{Point, WRITE_INTERVAL};
+use crate::service::{Point, Release, WRITE_INTERVAL};
 use crate::shelf::{Shelves, States};
 use crate::time::Nanos;
 
@@ -84,6 +84,14 @@ pub struct Shim {
     pub epoch: Epoch,
     /// The digest of the service's specification.
     pub spec: Digest16,
+    /// The version of the service.
+    pub release: Release,
+    /// Whether the service takes a slot.
+    pub is_heavy: bool,
+    /// The memory that is measured for it, MiB.
+    pub uses_mib: u64,
+    /// Whether the agent has been told that figure.
+    pub is_measured: bool,
     /// After this time nothing may run.
     pub until: Time,
     /// The shim starts to kill this long before that.

@@ -20,6 +20,7 @@ mod journal_keeps;
 mod kept;
 pub(crate) mod lineage;
 mod lost_disk;
+mod n_plus_k;
 mod no_lasting_false_down;
 mod no_wrong_byte;
 mod one_container;
@@ -37,6 +38,7 @@ mod strangers;
 mod told_once;
 
 use crate::observe::{Findings, Observation};
+use crate::plan::Plan;
 use crate::time::Nanos;
 use crate::world::RULES;
 
@@ -60,8 +62,9 @@ pub trait Invariant {
     }
 }
 
-/// All invariants, for a world of `boards` boards.
-pub fn all(boards: usize) -> Vec<Box<dyn Invariant>> {
+/// All invariants, for the world of this plan.
+pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
+    let boards = usize::from(plan.boards);
     vec![
         Box::new(admission_gate::AdmissionGate::new(boards)),
         Box::new(bounded_effects::BoundedEffects::new(boards)),
@@ -90,6 +93,7 @@ pub fn all(boards: usize) -> Vec<Box<dyn Invariant>> {
         Box::new(acks_durable::AcksDurable::default()),
         Box::new(no_wrong_byte::NoWrongByte::default()),
         Box::new(durable_states::DurableStates::default()),
+        Box::new(n_plus_k::NPlusK::new(plan)),
     ]
 }
 
@@ -97,7 +101,10 @@ pub fn all(boards: usize) -> Vec<Box<dyn Invariant>> {
 pub fn means(rule: &str) -> Option<&'static str> {
     let of_world = RULES.iter().find(|(name, _)| *name == rule).map(|(_, means)| *means);
     of_world.or_else(|| {
-        all(0).iter().find(|known| known.name() == rule).map(|invariant| invariant.means())
+        all(&Plan::calm(0, 0, 0))
+            .iter()
+            .find(|known| known.name() == rule)
+            .map(|invariant| invariant.means())
     })
 }
 
@@ -107,7 +114,8 @@ mod tests {
 
     #[test]
     fn every_rule_has_its_own_name_and_says_what_it_means() {
-        let mut names: Vec<_> = all(3).iter().map(|invariant| invariant.name()).collect();
+        let mut names: Vec<_> =
+            all(&Plan::calm(0, 3, 0)).iter().map(|invariant| invariant.name()).collect();
         names.extend(RULES.map(|(name, _)| name));
         assert!(names.iter().all(|name| means(name).is_some_and(|means| means.ends_with('.'))));
         let count = names.len();

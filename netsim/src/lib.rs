@@ -26,10 +26,12 @@ pub mod expect;
 pub mod faults;
 pub mod flight;
 pub mod golden;
+pub mod hardware;
 pub mod host;
 #[cfg(feature = "hosted")]
 pub mod hosted;
 pub mod invariant;
+pub mod ledger;
 pub mod net;
 pub mod observe;
 pub mod plan;

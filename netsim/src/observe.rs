@@ -12,6 +12,7 @@ use hedgerow_core::interface::journal::{Durable, Record};
 
 use crate::faults::Fault;
 use crate::invariant::{self, Invariant};
+use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 use crate::story::{Deeds, Story};
@@ -231,8 +232,8 @@ pub struct Watch {
 
 impl Watch {
     /// All invariants, and a watcher if there is one.
-    pub fn new(boards: usize, watcher: Option<Box<dyn Watcher>>) -> Self {
-        let invariants: Vec<_> = invariant::all(boards)
+    pub fn new(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> Self {
+        let invariants: Vec<_> = invariant::all(plan)
             .into_iter()
             .map(|invariant| (invariant.wants(), invariant))
             .collect();
@@ -243,13 +244,13 @@ impl Watch {
             invariants,
             wanted,
             findings: Findings::default(),
-            story: Story::new(boards),
+            story: Story::new(usize::from(plan.boards)),
         }
     }
 
     /// The watcher alone, for measurements.
-    pub fn measuring(boards: usize, watcher: Box<dyn Watcher>) -> Self {
-        Self { invariants: Vec::new(), wanted: 0, ..Self::new(boards, Some(watcher)) }
+    pub fn measuring(plan: &Plan, watcher: Box<dyn Watcher>) -> Self {
+        Self { invariants: Vec::new(), wanted: 0, ..Self::new(plan, Some(watcher)) }
     }
 
     /// Shows one observation to the trace, the invariants and the watcher.

@@ -2,19 +2,21 @@
 //!
 //! A scenario file or a swarm seed becomes a plan, and the world runs it. Nothing else influences a run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::MembershipTiming;
+use hedgerow_core::service::order::Instance;
 
 use crate::distribution::LinkLaw;
 use crate::expect::Expect;
-use crate::faults::Timed;
+use crate::faults::{Fault, Timed};
+use crate::hardware::Hardware;
 use crate::net::IDLE_TIMEOUT;
 use crate::net::datagram::Carrier;
 use crate::observe::Finding;
 use crate::queue::BoardIndex;
-use crate::service::Service;
+use crate::service::{self, Service};
 use crate::shelf::States;
 use crate::story::Deeds;
 use crate::tally::Tally;
@@ -43,6 +45,8 @@ pub struct Plan {
     /// Boards that run an older release, which speaks the oldest wire version only, and copies states in the
     /// format of `hedgerow_replication::transfer`.
     pub older: BTreeSet<BoardIndex>,
+    /// The boards that differ from [`Hardware::usual`].
+    pub hardware: BTreeMap<BoardIndex, Hardware>,
     /// How long messages take.
     pub link: LinkLaw,
     /// Percentage of segments that are lost, unless a fault sets another one.
@@ -112,6 +116,7 @@ impl Plan {
             strangers: BTreeSet::new(),
             relays: BTreeSet::new(),
             older: BTreeSet::new(),
+            hardware: BTreeMap::new(),
             link: LinkLaw::Wan,
             loss_percent: 0,
             carrier: Carrier::Streams,
@@ -127,6 +132,37 @@ impl Plan {
             horizon,
             expects: Vec::new(),
         }
+    }
+
+    /// The figures of a board.
+    pub fn hardware_of(&self, board: BoardIndex) -> Hardware {
+        self.hardware.get(&board).cloned().unwrap_or_else(|| Hardware::usual(board))
+    }
+
+    /// The instance that a name means: the first one of a service, or one such as `web.2`.
+    pub fn instance(&self, name: &str) -> Instance {
+        let numbered = name.rsplit_once('.').and_then(|(service, digits)| {
+            let ordinal = digits.parse().ok().filter(|_| !digits.starts_with(['0', '+']))?;
+            Some(Instance { ordinal, ..service::instance(service) })
+        });
+        let numbered = numbered.filter(|_| self.services.iter().all(|it| it.name != name));
+        numbered.unwrap_or_else(|| service::instance(name))
+    }
+
+    /// The service of that instance.
+    pub fn service_of(&self, name: &str) -> Option<&Service> {
+        let instance = self.instance(name);
+        self.services.iter().find(|service| *service.name == *instance.service)
+    }
+
+    /// All instances that a service may have in this run.
+    pub fn instances_of<'a>(&self, service: &'a Service) -> impl Iterator<Item = Instance> + 'a {
+        let counts = self.schedule.iter().filter_map(|timed| match &timed.fault {
+            Fault::Scale { service: name, count } if *name == service.name => Some(*count),
+            _ => None,
+        });
+        let most = counts.fold(service.placing.count.max(1), u16::max);
+        (0..most).map(|ordinal| service.instance_at(ordinal))
     }
 
     /// The time after the last fault within which all boards must have converged. It is the sum of these

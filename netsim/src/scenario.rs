@@ -18,6 +18,7 @@
 //!
 //! An error names the file, the line, the column, the mistake and the name that was probably meant.
 
+mod entries;
 mod sense;
 pub(crate) mod span;
 mod write;
@@ -28,11 +29,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::promises::Preset;
-use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::{Spanned, Table, Value};
 
+use self::entries::{BoardEntry, ServiceEntry, add_boards, add_services};
 pub use self::write::{entry_text, line, text};
 use crate::cue::Cue;
 use crate::distribution::LinkLaw;
@@ -40,7 +41,6 @@ use crate::expect::Expect;
 use crate::faults::{Fault, LOSS_PERCENT_MAX, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
-use crate::service::Service;
 use crate::shelf::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 
@@ -73,65 +73,13 @@ struct File {
     #[serde(default)]
     older: Spanned2<BTreeSet<BoardIndex>>,
     #[serde(default)]
+    board: Vec<Spanned<BoardEntry>>,
+    #[serde(default)]
     service: Vec<Spanned<ServiceEntry>>,
     #[serde(default)]
     fault: Vec<Spanned<Table>>,
     #[serde(default)]
     expect: Vec<Spanned<Table>>,
-}
-
-/// A service that the operator orders.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct ServiceEntry {
-    name: String,
-    at: Spanned<String>,
-    /// The board on which it is ordered.
-    #[serde(default)]
-    on: BoardIndex,
-    every: Option<Spanned<String>>,
-    #[serde(default)]
-    commit: CommitName,
-    #[serde(default = "yes")]
-    state: bool,
-    #[serde(default)]
-    on_isolation: IsolationName,
-    #[serde(default = "small")]
-    kilobytes: u64,
-    #[serde(default)]
-    keep_states: KeepStatesEntry,
-}
-
-/// The older states that are kept.
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct KeepStatesEntry {
-    hourly: u16,
-    daily: u16,
-}
-
-fn yes() -> bool {
-    true
-}
-
-fn small() -> u64 {
-    100
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum IsolationName {
-    #[default]
-    Fence,
-    KeepRunning,
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum CommitName {
-    #[default]
-    Standby,
-    Async,
 }
 
 /// `Spanned` has no default.
@@ -215,9 +163,11 @@ fn plan(path: &Path, text: &str) -> Result<Plan, Wrong> {
     plan.relays = relays.map(Spanned::into_inner).unwrap_or_default();
     let older = known_boards(file.older, plan.boards)?;
     plan.older = older.map(Spanned::into_inner).unwrap_or_default();
+    for entry in file.board {
+        add_boards(entry, &mut plan)?;
+    }
     for entry in file.service {
-        let service = service(entry, &plan)?;
-        plan.services.push(service);
+        add_services(entry, &mut plan)?;
     }
     for table in file.fault {
         let timed = timed(text, table, &plan)?;
@@ -288,6 +238,13 @@ fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, Wrong>
     known_service(plan, &span, timed.fault.service())?;
     known_service(plan, &span, timed.cue.as_ref().and_then(Cue::service))?;
     spare_board(plan, &span, &timed.fault)?;
+    if let Fault::Run { service } | Fault::Scale { service, .. } | Fault::Update { service, .. } =
+        &timed.fault
+        && plan.instance(service).ordinal > 0
+    {
+        let what = format!("`{}` takes a whole service, not `{service}`", timed.fault.name());
+        return Err(Wrong { at: span, what });
+    }
     let what = if timed.at >= plan.horizon {
         "this fault begins at or after the `horizon`, where the run ends"
     } else if plan.heal_at.is_some_and(|heal_at| timed.at > heal_at) {
@@ -298,40 +255,9 @@ fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, Wrong>
     Err(Wrong { at: span, what: what.to_owned() })
 }
 
-fn service(entry: Spanned<ServiceEntry>, plan: &Plan) -> Result<Service, Wrong> {
-    let span = entry.span();
-    let entry = entry.into_inner();
-    check_boards(&span, &[entry.on], plan.boards)?;
-    let every = entry.every.as_ref().map(duration).transpose()?;
-    let service = Service {
-        name: entry.name,
-        at: duration(&entry.at)?,
-        board: entry.on,
-        every: every.unwrap_or(SECOND),
-        commit: match entry.commit {
-            CommitName::Standby => Commit::Standby,
-            CommitName::Async => Commit::Async,
-        },
-        stateful: entry.state,
-        on_isolation: match entry.on_isolation {
-            IsolationName::Fence => OnIsolation::Fence,
-            IsolationName::KeepRunning => OnIsolation::KeepRunning,
-        },
-        bytes: entry.kilobytes.saturating_mul(1024),
-        keep_states: KeepStates {
-            hourly: entry.keep_states.hourly,
-            daily: entry.keep_states.daily,
-        },
-    };
-    match sense::of_service(&service, plan, entry.kilobytes) {
-        Ok(()) => Ok(service),
-        Err(what) => Err(Wrong { at: span, what }),
-    }
-}
-
 fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<(), Wrong> {
     let Some(name) = named else { return Ok(()) };
-    if plan.services.iter().any(|service| service.name == name) {
+    if plan.service_of(name).is_some() {
         return Ok(());
     }
     let known = plan.services.iter().map(|service| service.name.as_str());
@@ -706,6 +632,10 @@ mod tests {
                 "x.toml:7:1: there is a service `kv` already",
             ),
             ("[[service]]\nname = \"kv\"\nat = \"9h\"\n", "never be ordered"),
+            ("[[service]]\nname = \"kv\"\nat = \"1s\"\nreplicas = 2\nshards = 2\n", "not both"),
+            ("[[service]]\nname = \"kv\"\nat = \"1s\"\nreplicas = 2\nstate = true\n", "has data"),
+            ("[[service]]\nname = \"kv\"\nat = \"1s\"\nconstraints = [\"x\"]\n", "no constraint"),
+            ("[[board]]\nnodes = [3]\n", "there is no board 3"),
             (
                 "[[service]]\nname = \"kv\"\nat = \"1s\"\nkilobytes = 18014398509481984\n",
                 "`kilobytes` must be from 0 to 100000",

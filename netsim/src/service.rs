@@ -10,6 +10,7 @@ use std::fmt;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::placement::Constraint;
 use hedgerow_core::service::spec::{
     Commit, KeepStates, Later, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec,
 };
@@ -43,12 +44,67 @@ pub struct Service {
     pub bytes: u64,
     /// The older states that its boards keep.
     pub keep_states: KeepStates,
+    /// Its instances, and what they need.
+    pub placing: Placing,
+}
+
+/// What placement knows of a service. Zero values mean "not given".
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Placing {
+    /// The number of its replicas or shards.
+    pub count: u16,
+    /// Whether these are shards.
+    pub is_sharded: bool,
+    /// The memory that its file reserves for each instance, MiB.
+    pub reserve_mib: u32,
+    /// The memory that is measured for each instance, MiB.
+    pub uses_mib: u32,
+    /// Whether each instance takes a slot.
+    pub is_heavy: bool,
+    /// For how many deaths boards keep capacity.
+    pub spare: Option<u8>,
+    /// The service beside which it should run.
+    pub near: String,
+    /// Conditions on its boards.
+    pub constraints: Vec<Constraint>,
+}
+
+/// A version of a service. The simulated program reads it from its command line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Release {
+    /// The first one is 1.
+    pub number: u32,
+    /// Whether it ends by itself soon after each start.
+    pub fails: bool,
+}
+
+impl Release {
+    /// The version that a specification runs.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        let word = |at: usize| spec.command.get(at).map(|word| &**word);
+        let number = word(1).and_then(|word| word.parse().ok()).unwrap_or(1);
+        Self { number, fails: word(2) == Some("fails") }
+    }
+
+    /// Makes a specification run this version.
+    pub fn put_into(self, spec: &mut ServiceSpec) {
+        let words =
+            ["./serve", &self.number.to_string(), if self.fails { "fails" } else { "works" }];
+        spec.command = List::capped(words.map(Text::capped));
+    }
 }
 
 impl Service {
     /// The specification that the operator orders.
     pub fn spec(&self) -> ServiceSpec {
         let every_ms = u32::try_from(self.every / MILLI).unwrap_or(u32::MAX);
+        let mut later = Later { keep_states: self.keep_states, ..Later::default() };
+        let (placement, placing) = (&mut later.placement, &self.placing);
+        (placement.count, placement.is_sharded) = (placing.count, placing.is_sharded);
+        placement.reserve_bytes = u64::from(placing.reserve_mib) << 20;
+        (placement.is_heavy, placement.spare) = (placing.is_heavy, placing.spare);
+        placement.near = Text::capped(&placing.near);
+        placement.constraints = List::capped(placing.constraints.iter().cloned());
         ServiceSpec {
             name: Text::capped(&self.name),
             command: List::capped([Text::capped("./serve")]),
@@ -61,17 +117,22 @@ impl Service {
             restart: Restart { max: 3, within_ms: 60_000 },
             limits: Limits::default(),
             env: List::new(),
-            later: Later { keep_states: self.keep_states, ..Later::default() },
+            later,
         }
     }
 
-    /// Its only instance.
+    /// Its first instance.
     pub fn instance(&self) -> Instance {
         instance(&self.name)
     }
+
+    /// Its instance with this number.
+    pub fn instance_at(&self, ordinal: u16) -> Instance {
+        Instance { ordinal, ..self.instance() }
+    }
 }
 
-/// The only instance of the service with this name.
+/// The first instance of the service with this name.
 pub fn instance(name: &str) -> Instance {
     Instance { service: Text::capped(name), ordinal: 0 }
 }

@@ -179,10 +179,12 @@ impl Shrinker<'_> {
     fn drop_services(&mut self) {
         for number in (0..self.plan.services.len()).rev() {
             let mut plan = self.plan.clone();
-            let gone = plan.services.remove(number).name;
-            let awaits = |timed: &Timed| timed.cue.as_ref().and_then(Cue::service) == Some(&gone);
-            plan.schedule.retain(|timed| timed.fault.service() != Some(&gone) && !awaits(timed));
-            plan.expects.retain(|(_, expect)| expect.service() != Some(&gone));
+            let gone = plan.services.remove(number);
+            let is_gone =
+                |name: Option<&str>| name.and_then(|it| self.plan.service_of(it)) == Some(&gone);
+            let awaits = |timed: &Timed| is_gone(timed.cue.as_ref().and_then(Cue::service));
+            plan.schedule.retain(|timed| !is_gone(timed.fault.service()) && !awaits(timed));
+            plan.expects.retain(|(_, expect)| !is_gone(expect.service()));
             self.first_of(vec![plan]);
         }
     }

@@ -19,11 +19,15 @@
 //! One of eight seeds has the production store. Some of these have older boards, and all have faults that begin
 //! while a state is copied (`copies`).
 //!
+//! About one of four seeds has replicas, shards and services that fill boards, and orders that scale, move and
+//! update them (`placing`).
+//!
 //! [`Schedule::Chaos`] has ten minutes with all kinds of faults, one every 0.1 to 12 s, with services in
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
 
 mod copies;
 mod cued;
+mod placing;
 mod relays;
 mod rough;
 mod services;
@@ -148,6 +152,7 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     cued::add(&mut plan, heal_at, family);
     cued::add_duels(&mut plan, heal_at, family);
     copies::add(&mut plan, heal_at);
+    placing::add(&mut plan, heal_at);
     shutdowns::add(&mut plan, heal_at, family);
     if family == Schedule::Swarm {
         relays::add(&mut plan, heal_at);

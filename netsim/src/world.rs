@@ -12,11 +12,13 @@
 //!   its disk; `rogue`: processes that send nonsense;
 //! - `reign`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
+//! - `capacity`: the memory of services, and deaths on paper;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
 mod acquaint;
 mod ailing;
+mod capacity;
 mod copy;
 mod dial;
 mod driver;
@@ -38,10 +40,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::SignedOrder;
+use hedgerow_core::state::specs::SpecHash;
 
 use crate::board::{Board, Operator};
 use crate::evidence::{Blame, ServiceRecord};
 use crate::faults::{Fault, Sort, Timed};
+use crate::ledger::Demand;
 use crate::net::{Arrival, Load, Net};
 use crate::observe::{Observation, Watch, Watcher, What};
 use crate::plan::{Outcome, Plan};
@@ -81,7 +85,11 @@ pub struct World {
     /// The operator's last order. A member may repeat it.
     last_order: Option<SignedOrder>,
     wanted: Vec<Wanted>,
-    /// The history of each service.
+    /// What each order to run a service asks of a board.
+    ordered: BTreeMap<SpecHash, Demand>,
+    /// The first time that a board ran more heavy instances than it has slots.
+    too_heavy: Option<String>,
+    /// The history of each instance.
     records: BTreeMap<String, ServiceRecord>,
     /// Number of services that no board can start.
     orphans: u64,
@@ -128,7 +136,7 @@ pub struct World {
 
 /// Runs a plan, and shows the run to a watcher if there is one.
 pub fn run(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> Outcome {
-    let mut world = World::new(plan.clone(), Watch::new(usize::from(plan.boards), watcher));
+    let mut world = World::new(plan.clone(), Watch::new(plan, watcher));
     world.run();
     world.finish()
 }
@@ -136,12 +144,6 @@ pub fn run(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> Outcome {
 impl World {
     fn new(plan: Plan, watch: Watch) -> Self {
         let count = usize::from(plan.boards);
-        let mut boards: Vec<Board> = (0..plan.boards)
-            .map(|index| Board::new(plan.seed, index, plan.ppm_max, plan.states))
-            .collect();
-        for board in &mut boards {
-            board.is_older = plan.older.contains(&board.index);
-        }
         let mut net = Net::new(plan.seed, plan.link, u64::from(plan.loss_percent), count);
         net.lose_in_bursts(plan.bursts);
         if plan.schedule.iter().any(|timed| timed.fault.sort() == Sort::Rogue) {
@@ -151,7 +153,7 @@ impl World {
             now: 0,
             queue: Queue::default(),
             directory: BTreeMap::new(),
-            boards,
+            boards: (0..plan.boards).map(|index| Board::new(&plan, index)).collect(),
             net,
             dials: Vec::new(),
             tasks: BTreeMap::new(),
@@ -163,6 +165,8 @@ impl World {
             operator: crate::board::operator(plan.seed, 0),
             last_order: None,
             wanted: Vec::new(),
+            ordered: BTreeMap::new(),
+            too_heavy: None,
             records: BTreeMap::new(),
             orphans: 0,
             deciders: Default::default(),
@@ -245,7 +249,7 @@ impl World {
     /// A world for a measurement. `watcher` sees everything, and the caller decides step by step what happens
     /// next. No invariants are checked, because the measurement would include their cost.
     pub fn measured(plan: Plan, watcher: Box<dyn Watcher>) -> Self {
-        let watch = Watch::measuring(usize::from(plan.boards), watcher);
+        let watch = Watch::measuring(&plan, watcher);
         Self::new(plan, watch)
     }
 

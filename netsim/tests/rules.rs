@@ -9,8 +9,14 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 5] =
-    ["design/membership", "design/authority", "design/failover", "design/copies", "guides/remote"];
+const PAGES: [&str; 6] = [
+    "design/membership",
+    "design/authority",
+    "design/failover",
+    "design/placement",
+    "design/copies",
+    "guides/remote",
+];
 
 /// Rules that no change of one place in the core can break, and why.
 const WITHOUT_MUTANT: [(&str, &str); 3] = [
@@ -41,9 +47,10 @@ fn every_mutant_fits_the_code() {
 }
 
 #[test]
-fn every_rule_has_one_mutant() {
+fn every_rule_has_a_mutant() {
     let mutants = mutants::read(&root()).unwrap();
     let without = WITHOUT_MUTANT.map(|(rule, _)| rule.to_owned());
-    let covered: BTreeSet<String> = mutants.into_keys().chain(without).collect();
+    let rules = mutants.keys().map(|name| name.split('/').next().unwrap().to_owned());
+    let covered: BTreeSet<String> = rules.chain(without).collect();
     assert_eq!(covered, defined());
 }

@@ -76,6 +76,7 @@ impl Trial {
             on_isolation: OnIsolation::Fence,
             keep_states: KeepStates::default(),
             bytes: BYTES,
+            placing: Default::default(),
         });
         let (ledger, outcome) = run(&plan);
         let findings = outcome.findings;

@@ -16,6 +16,7 @@ const TWO_ARE_ONE: &[&str] = &[
     "confirmed-states-are-kept",
     "epochs-of-starts-rise",
     "grantors-keep-their-promises",
+    "no-board-is-overbooked",
     "no-incarnation-is-used-twice",
     "one-vote-per-term",
     "own-vote-rule",

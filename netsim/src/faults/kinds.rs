@@ -54,6 +54,10 @@ impl Fault {
             | Self::Flood { .. } => Sort::Rogue,
             Self::Run { .. }
             | Self::Move { .. }
+            | Self::MoveTo { .. }
+            | Self::Scale { .. }
+            | Self::Update { .. }
+            | Self::Rebalance
             | Self::Stop { .. }
             | Self::Remove { .. }
             | Self::Restore { .. }
@@ -67,6 +71,7 @@ impl Fault {
     }
 
     /// Its name in scenario files and tallies.
+    #[expect(clippy::too_many_lines, reason = "a table with one line for each fault")]
     pub fn name(&self) -> &'static str {
         match self {
             Self::Crash { .. } => "crash",
@@ -125,6 +130,10 @@ impl Fault {
             Self::StateLost { .. } => "state-lost",
             Self::Run { .. } => "run",
             Self::Move { .. } => "move",
+            Self::MoveTo { .. } => "move-to",
+            Self::Scale { .. } => "scale",
+            Self::Update { .. } => "update",
+            Self::Rebalance => "rebalance",
             Self::Stop { .. } => "stop",
             Self::Remove { .. } => "remove",
             Self::Restore { .. } => "restore",
@@ -152,6 +161,7 @@ impl Fault {
     }
 
     /// Every board that it names.
+    #[expect(clippy::too_many_lines, reason = "a table with one line for each fault")]
     pub fn boards(&self) -> Vec<BoardIndex> {
         match self {
             Self::Crash { node }
@@ -189,6 +199,7 @@ impl Fault {
             | Self::StoreSyncError { node, .. }
             | Self::StateLost { node }
             | Self::Recover { node, .. }
+            | Self::MoveTo { node, .. }
             | Self::Drain { node }
             | Self::Revoke { node }
             | Self::Publish { node }
@@ -219,16 +230,22 @@ impl Fault {
             | Self::Move { .. }
             | Self::Stop { .. }
             | Self::Remove { .. }
+            | Self::Scale { .. }
+            | Self::Update { .. }
+            | Self::Rebalance
             | Self::RevokeOperator
             | Self::Restore { .. } => Vec::new(),
         }
     }
 
-    /// The service that it names.
+    /// The service or the instance that it names.
     pub fn service(&self) -> Option<&str> {
         match self {
             Self::Run { service }
             | Self::Move { service }
+            | Self::MoveTo { service, .. }
+            | Self::Scale { service, .. }
+            | Self::Update { service, .. }
             | Self::Stop { service }
             | Self::Remove { service }
             | Self::Restore { service, .. }
@@ -248,6 +265,7 @@ impl Fault {
                 | Self::JoinStorm { .. }
                 | Self::ServiceCrash { .. }
                 | Self::RecoverMesh { .. }
+                | Self::Rebalance
                 | Self::Publish { .. }
                 | Self::Reset { .. }
                 | Self::HalfOpen { .. }

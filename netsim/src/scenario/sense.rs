@@ -1,6 +1,7 @@
 //! Refuses entries that make no sense: values out of range, a board that acts on itself, an empty list of
 //! boards.
 
+use hedgerow_core::service::placement::CONSTRAINTS_MAX;
 use hedgerow_core::service::spec::{Commit, OnIsolation};
 use hedgerow_core::trust::record::NAME_BYTES_MAX;
 
@@ -122,6 +123,9 @@ pub(super) fn of_service(service: &Service, plan: &Plan, kilobytes: u64) -> Resu
     }
     if kilobytes > KILOBYTES_MAX {
         return Err(format!("`kilobytes` must be from 0 to {KILOBYTES_MAX}, not {kilobytes}"));
+    }
+    if service.placing.constraints.len() > CONSTRAINTS_MAX {
+        return Err(format!("a service has {CONSTRAINTS_MAX} `constraints` at most"));
     }
     if *every == 0 {
         return Err("`every` must be more than 0: a state is captured so often".to_owned());

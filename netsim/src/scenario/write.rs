@@ -9,8 +9,10 @@ use toml::{Table, Value};
 use super::nanos;
 use crate::expect::Expect;
 use crate::faults::Timed;
+use crate::hardware::Hardware;
 use crate::plan::Plan;
-use crate::service::Service;
+use crate::queue::BoardIndex;
+use crate::service::{Placing, Service};
 use crate::shelf::States;
 use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 
@@ -18,7 +20,7 @@ use crate::time::{MILLI, Nanos, PPM_MAX, SECOND};
 pub fn text(plan: &Plan, about: &str) -> String {
     let mut table = table(plan);
     table.insert("about".to_owned(), about.into());
-    let lists = ["service", "fault", "expect"];
+    let lists = ["board", "service", "fault", "expect"];
     let mut text = String::new();
     for (key, value) in table.iter().filter(|(key, _)| !lists.contains(&key.as_str())) {
         text.push_str(&format!("{key} = {value}\n"));
@@ -80,6 +82,8 @@ fn table(plan: &Plan) -> Table {
             table.insert(key.to_owned(), entries.into());
         }
     };
+    let boards = plan.hardware.iter().filter(|(index, _)| **index < plan.boards);
+    list("board", boards.map(board).collect());
     list("service", plan.services.iter().map(service).collect());
     list("fault", plan.schedule.iter().map(fault).collect());
     let expects = plan.expects.iter().map(|(by, expect)| tagged("by", *by, expect));
@@ -107,8 +111,8 @@ fn service(service: &Service) -> Table {
     if service.on_isolation == OnIsolation::KeepRunning {
         put("on-isolation", "keep-running".into());
     }
-    if !service.stateful {
-        put("state", false.into());
+    if !service.stateful || service.placing.count > 0 {
+        put("state", service.stateful.into());
     }
     let KeepStates { hourly, daily } = service.keep_states;
     if service.keep_states != KeepStates::default() {
@@ -117,7 +121,34 @@ fn service(service: &Service) -> Table {
         put("keep-states", Value::Table(kept.into_iter().collect()));
     }
     put("kilobytes", i64::try_from(service.bytes / 1024).unwrap_or(i64::MAX).into());
+    table.extend(placing(&service.placing));
     table
+}
+
+fn placing(placing: &Placing) -> Table {
+    let Placing { count, is_sharded, reserve_mib, uses_mib, is_heavy, spare, near, .. } = placing;
+    let constraints: Vec<String> = placing.constraints.iter().map(ToString::to_string).collect();
+    let keys = [
+        (*count > 0, if *is_sharded { "shards" } else { "replicas" }, value(count)),
+        (*reserve_mib > 0, "reserve", value(reserve_mib)),
+        (*uses_mib > 0, "uses", value(uses_mib)),
+        (*is_heavy, "heavy", true.into()),
+        (spare.is_some(), "spare", value(&spare.unwrap_or_default())),
+        (!near.is_empty(), "near", value(near)),
+        (!constraints.is_empty(), "constraints", value(&constraints)),
+    ];
+    let given = keys.into_iter().filter(|(is_given, ..)| *is_given);
+    given.map(|(_, key, value)| (key.to_owned(), value)).collect()
+}
+
+fn board((index, hardware): (&BoardIndex, &Hardware)) -> Table {
+    let keys = [
+        ("nodes", value(&[index])),
+        ("memory", value(&hardware.memory_mib)),
+        ("class", format!("{:?}", hardware.class).to_lowercase().into()),
+        ("labels", value(&hardware.labels)),
+    ];
+    keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 fn fault(timed: &Timed) -> Table {
@@ -175,6 +206,7 @@ mod tests {
             let mut plan = swarm::plan(seed, 4, Schedule::Swarm);
             plan.relays.insert(1);
             plan.older.insert(2);
+            plan.hardware.insert(3, Hardware::measured(2048, 4));
             let nat = Fault::Nat {
                 node: 2,
                 mapping: Mapping::Symmetric,

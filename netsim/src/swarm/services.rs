@@ -7,7 +7,7 @@ use crate::faults::{Fault, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
-use crate::service::Service;
+use crate::service::{Placing, Service};
 use crate::shelf::States;
 use crate::time::{MILLI, Nanos, SECOND};
 
@@ -63,6 +63,7 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
             },
             bytes: draw.between(1, 600) * 1024,
             keep_states: KeepStates::default(),
+            placing: Placing::default(),
         });
     }
     let chaos = family == Schedule::Chaos;

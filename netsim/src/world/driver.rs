@@ -284,6 +284,7 @@ impl World {
         if state.process == process && state.node.is_some() {
             self.queue.push(self.now + WALL_INTERVAL, Due::Wall(board, process));
             self.wake(board, Wake::Wall);
+            self.measure_memory(board);
         }
     }
 

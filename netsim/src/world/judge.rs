@@ -115,7 +115,7 @@ impl World {
     }
 
     /// What must be true after the faults, each with its own time limit.
-    fn duties(&mut self, evidence: &Evidence, within: Nanos) -> [Duty; 6] {
+    fn duties(&mut self, evidence: &Evidence, within: Nanos) -> [Duty; 8] {
         self.bereft = !self.can_elect();
         let exempt = self.bereft;
         let or_exempt = |verdict: Result<(), String>| if exempt { Ok(()) } else { verdict };
@@ -138,6 +138,16 @@ impl World {
             duty("three-living-voters-again", within.max(voters_within), voters),
             duty("services-run-again", within.max(serving_within), serves),
             duty("services-have-standbys-again", within.max(protected_within), protected),
+            duty(
+                "updates-finish",
+                within.max(protected_within),
+                or_exempt(self.judge_updates(evidence)),
+            ),
+            duty(
+                "survival-is-true",
+                within.max(protected_within),
+                or_exempt(evidence.survival_is_true()),
+            ),
         ]
     }
 
@@ -159,9 +169,9 @@ impl World {
         }
     }
 
-    /// Records when each of the last two became true.
-    fn note_duties(&mut self, duties: &[Duty; 6], after: Nanos) {
-        let [_, _, named, voters, serving, protected] = duties;
+    /// Records when master, voters, services and standbys were back.
+    fn note_duties(&mut self, duties: &[Duty; 8], after: Nanos) {
+        let [_, _, named, voters, serving, protected, ..] = duties;
         let keep = |duty: &Duty, since: Option<Nanos>| {
             (duty.verdict.is_ok() && !self.bereft).then(|| since.unwrap_or(after))
         };
@@ -240,6 +250,8 @@ impl World {
             blamed: self.blamed.clone(),
             masters: self.masters(),
             services: self.services(),
+            would_fail: self.judge_survival().err(),
+            too_heavy: self.judge_slots().err(),
             drained: self.newest_table().map_or_else(Vec::new, |table| {
                 let mut all = [&table.drained[..], &table.leaving].concat();
                 all.sort_unstable();

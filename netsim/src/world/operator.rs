@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::{CellId, NodeId, OpId};
-use hedgerow_core::interface::io::{Command, Reply};
+use hedgerow_core::interface::io::{Command, MoveView, Reply};
 use hedgerow_core::interface::reason::Reason;
-use hedgerow_core::service::order::{Action, Order, SignedOrder};
+use hedgerow_core::service::order::{Action, Instance, Order, SignedOrder};
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
@@ -14,17 +15,20 @@ use super::task::Task;
 use crate::board::{self, Operator, Wake};
 use crate::expect::Expect;
 use crate::faults::Fault;
+use crate::ledger::Demand;
 use crate::observe::What as Seen;
 use crate::queue::BoardIndex;
 use crate::seed::{self, Purpose};
-use crate::service::{Found, Point, Service, ServiceEvent};
+use crate::service::{Found, Point, Release, Service, ServiceEvent};
 use crate::time::{Nanos, SECOND};
 
 /// An order of the operator, and its result.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    /// The service, or another subject. Orders about one subject are given one after another.
+    /// The service, one of its instances, or another subject.
     pub(super) subject: String,
+    /// Orders with the same queue are given one after another. The instances of a service share one.
+    queue: String,
     pub(super) what: What,
     /// The board that is asked first.
     board: BoardIndex,
@@ -44,6 +48,12 @@ pub(super) enum What {
     Stop,
     Remove,
     Move,
+    MoveTo(BoardIndex),
+    Scale(u16),
+    /// Run the next version: whether it fails, and its `reserve`.
+    Update(bool, Option<u32>),
+    /// Ask for the moves that would spread the services better.
+    Rebalance,
     /// Restart the service from an earlier state, so many before the newest one.
     Restore(usize),
     /// Let this board run the service with the state that it has.
@@ -69,6 +79,10 @@ impl World {
         let what = match fault {
             Fault::Run { .. } => What::Run,
             Fault::Move { .. } => What::Move,
+            Fault::MoveTo { node, .. } => What::MoveTo(*node),
+            Fault::Scale { count, .. } => What::Scale(*count),
+            Fault::Update { fails, reserve, .. } => What::Update(*fails, *reserve),
+            Fault::Rebalance => What::Rebalance,
             Fault::Stop { .. } => What::Stop,
             Fault::Remove { .. } => What::Remove,
             Fault::Restore { back, .. } => What::Restore(*back),
@@ -82,11 +96,11 @@ impl World {
         let (subject, board) = match fault {
             Fault::Drain { node } | Fault::Revoke { node } => (board_called(*node), 0),
             Fault::RecoverMesh { node, .. } => ("the mesh".to_owned(), *node),
+            Fault::Rebalance => (PLACEMENT.to_owned(), 0),
             Fault::RevokeOperator => ("the operator".to_owned(), 0),
             _ => {
                 let name = fault.service().unwrap_or_default();
-                let service = self.plan.services.iter().find(|known| known.name == name);
-                (name.to_owned(), service.map_or(0, |service| service.board))
+                (name.to_owned(), self.plan.service_of(name).map_or(0, |service| service.board))
             }
         };
         self.want(self.now, &subject, what, board, Some(number));
@@ -150,9 +164,9 @@ impl World {
         fault: Option<u32>,
     ) {
         let number = self.wanted.len();
-        let subject = subject.to_owned();
         self.wanted.push(Wanted {
-            subject,
+            subject: subject.to_owned(),
+            queue: self.plan.service_of(subject).map_or(subject, |it| &it.name).to_owned(),
             what,
             board,
             tries: 0,
@@ -170,7 +184,7 @@ impl World {
         let wanted = &self.wanted[number];
         let before = self.wanted[..number].iter();
         let is_next = before
-            .filter(|earlier| earlier.subject == wanted.subject)
+            .filter(|earlier| earlier.queue == wanted.queue)
             .all(|earlier| earlier.outcome.is_some());
         if wanted.outcome.is_some() || self.over {
             return;
@@ -215,7 +229,11 @@ impl World {
         if let What::Revoke(node) = self.wanted[number].what {
             return Some(Command::Revoke(board::revocation(self.plan.seed, node, self.now)));
         }
+        if self.wanted[number].what == What::Rebalance {
+            return Some(Command::PlanMoves);
+        }
         let mut action = self.action(number)?;
+        let demand = if let Action::Run(spec) = &action { Some(Demand::of(spec)) } else { None };
         if let Action::RecoverMesh { begins, alone, .. } = &mut action {
             let there = &self.boards[usize::from(board)];
             let node = there.node.as_ref()?;
@@ -223,6 +241,7 @@ impl World {
             (*begins, *alone) = (newest.generation.number() + 1, Some(there.id));
         }
         let order = self.order(board, number, action);
+        self.ordered.extend(demand.map(|demand| (order.hash(), demand)));
         self.last_order = Some(order.clone());
         Some(Command::Order(Box::new(order)))
     }
@@ -231,65 +250,91 @@ impl World {
     fn action(&mut self, number: usize) -> Option<Action> {
         let wanted = &self.wanted[number];
         let (name, what) = (Text::capped(&wanted.subject), wanted.what.clone());
-        let service = self.plan.services.iter().find(|known| known.name == wanted.subject).cloned();
+        let instance = self.plan.instance(&wanted.subject);
         let id = |board: &BoardIndex| self.boards[usize::from(*board)].id;
         Some(match what {
-            What::Run => {
-                let earlier = self.wanted[..number].iter().rev();
-                let before = earlier
-                    .filter(|other| other.subject == *name)
-                    .find(|other| matches!(other.what, What::Run | What::Remove));
-                let service = service?;
-                let removed = |it: &Wanted| it.what == What::Remove && it.outcome == Some(true);
-                if before.is_some_and(removed) {
-                    // This is another service of the same name. It has no state of the removed one.
-                    let instance = service.instance();
-                    if self.wanted[number].tries == 0 {
-                        self.boards.iter_mut().for_each(|board| board.host.is_anew(&instance));
-                    }
-                    self.see(0, Seen::Service(&ServiceEvent::Anew { instance }));
-                }
-                let mut spec = service.spec();
-                if let Some(programs) = &self.programs {
-                    programs.declare(&mut spec);
-                }
-                Action::Run(Box::new(spec))
+            What::Run | What::Update(..) => {
+                let service = self.plan.service_of(&name)?.clone();
+                self.forget_removed(number, &service);
+                Action::Run(Box::new(self.spec_of(number, &service)))
             }
+            What::Scale(count) => Action::Scale { service: name, count },
+            What::MoveTo(board) => Action::MoveTo { service: name, to: id(&board) },
             What::Stop => Action::Stop(name),
             What::Remove => Action::Remove { service: name, force: false },
             What::Move => Action::Move(name),
             What::Drain(node, drained) => Action::Drain { node, drained },
-            // A revocation is not an order: the root key signs it.
-            What::Revoke(_) => return None,
+            // These are no orders: the root key signs a revocation, and a question changes nothing.
+            What::Revoke(_) | What::Rebalance => return None,
             What::RecoverMesh(dead) => {
                 let dead = List::capped(dead.iter().map(id));
                 Action::RecoverMesh { dead, begins: 0, alone: None }
             }
             What::Recover(board) => {
                 let from = id(&board);
-                let instance = service?.instance();
                 self.see(board, Seen::Service(&ServiceEvent::Forgiven { instance, from: None }));
                 Action::Recover { service: name, from }
             }
             What::Restore(back) => {
-                let (board, at, from) = self.earlier_state(&service?, back)?;
-                let (instance, from) = (crate::service::instance(&name), Some(from));
+                let (board, at, from) = self.earlier_state(&instance, back)?;
+                let from = Some(from);
                 self.see(board, Seen::Service(&ServiceEvent::Forgiven { instance, from }));
                 Action::Restore { service: name, at }
             }
         })
     }
 
+    /// The version that the orders up to this one ask for.
+    fn spec_of(&self, number: usize, service: &Service) -> ServiceSpec {
+        let orders = self.wanted[..=number].iter().filter(|it| it.queue == service.name);
+        let updates = orders.filter_map(|it| match it.what {
+            What::Update(fails, reserve) => Some((fails, reserve)),
+            _ => None,
+        });
+        let mut spec = service.spec();
+        if let Some((number, (fails, reserve))) = (2..).zip(updates).last() {
+            Release { number, fails }.put_into(&mut spec);
+            let reserve = reserve.unwrap_or(service.placing.reserve_mib);
+            spec.later.placement.reserve_bytes = u64::from(reserve) << 20;
+        }
+        if let Some(programs) = &self.programs {
+            programs.declare(&mut spec);
+        }
+        spec
+    }
+
+    /// An instance that is ordered after its removal is another one of the same name. It has no state of the removed one.
+    fn forget_removed(&mut self, number: usize, service: &Service) {
+        let earlier = self.wanted[..number].iter().rev().filter(|it| it.queue == service.name);
+        let is_done = |it: &Wanted| it.outcome == Some(true);
+        let since_last = earlier
+            .take_while(|it| !(matches!(it.what, What::Run | What::Update(..)) && is_done(it)));
+        let removals: Vec<_> =
+            since_last.filter(|it| it.what == What::Remove && is_done(it)).collect();
+        let is_removed = |instance: &Instance| {
+            removals
+                .iter()
+                .any(|it| it.subject == service.name || it.subject == instance.to_string())
+        };
+        let removed: Vec<_> = self.plan.instances_of(service).filter(is_removed).collect();
+        for instance in removed {
+            if self.wanted[number].tries == 0 {
+                self.boards.iter_mut().for_each(|board| board.host.is_anew(&instance));
+            }
+            self.see(0, Seen::Service(&ServiceEvent::Anew { instance }));
+        }
+    }
+
     /// An earlier state that the service's board keeps, as `hedgerow why SERVICE` lists it there.
     fn earlier_state(
         &self,
-        service: &Service,
+        instance: &Instance,
         back: usize,
     ) -> Option<(BoardIndex, CheckpointId, Point)> {
-        let board = self.running(&self.newest_row(service)?.active)?;
-        let (instance, store) = (service.instance(), &board.host.store);
-        let at = store.ids(&instance).rev().nth(back)?;
-        match store.read(&instance, at) {
+        let board = self.running(&self.newest_row(instance)?.active)?;
+        let store = &board.host.store;
+        let at = store.ids(instance).rev().nth(back)?;
+        match store.read(instance, at) {
             Found::State(point) => Some((board.index, at, point)),
             Found::OtherBytes | Found::Nothing(_) => None,
         }
@@ -352,25 +397,54 @@ impl World {
                 if wanted.what == What::Remove && wanted.tries > 1 && *error.code == *"not-found" {
                     wanted.outcome = Some(true);
                 }
-                let may_be_impossible = matches!(
-                    wanted.what,
-                    What::Move | What::Stop | What::Restore(_) | What::Recover(_)
-                );
-                if may_be_impossible && wanted.tries >= TRIES_MAX {
+                if wanted.what.may_be_impossible() && wanted.tries >= TRIES_MAX {
                     wanted.outcome = Some(false);
                 }
             }
+            Reply::Moves(moves) => self.order_moves(number, moves),
             _ => {}
         }
         let wanted = &self.wanted[number];
         if wanted.outcome.is_some() && matches!(wanted.what, What::Restore(_) | What::Recover(_)) {
-            let instance = crate::service::instance(&wanted.subject);
+            let instance = self.plan.instance(&wanted.subject);
             // An order that the operator gave up may still be carried out.
             let late = u64::from(wanted.outcome == Some(false));
             let rows = self.newest_table().map_or(&[][..], |table| &table.rows);
             let row = rows.iter().find(|row| row.instance() == instance);
             let upto = row.map_or(0, |row| row.epoch.0) + late;
             self.see(0, Seen::Service(&ServiceEvent::Answered { instance, upto }));
+        }
+    }
+
+    /// Orders the moves that the master has proposed.
+    fn order_moves(&mut self, number: usize, moves: &[MoveView]) {
+        let wanted = &mut self.wanted[number];
+        wanted.outcome = Some(true);
+        let (board, fault) = (wanted.board, wanted.fault);
+        for it in moves {
+            let Some(to) = self.directory.get(&it.node).copied() else { continue };
+            self.want(self.now, &it.instance, What::MoveTo(to), board, fault);
+            let newest = self.wanted.len() - 1;
+            PLACEMENT.clone_into(&mut self.wanted[newest].queue);
+        }
+    }
+}
+
+impl What {
+    /// Whether the operator gives the order up after some tries.
+    fn may_be_impossible(&self) -> bool {
+        match self {
+            Self::Move
+            | Self::MoveTo(_)
+            | Self::Scale(_)
+            | Self::Rebalance
+            | Self::Stop
+            | Self::Restore(_)
+            | Self::Recover(_) => true,
+            Self::Update(fails, reserve) => *fails || reserve.is_some(),
+            Self::Run | Self::Remove | Self::RecoverMesh(_) | Self::Drain(..) | Self::Revoke(_) => {
+                false
+            }
         }
     }
 }
@@ -380,6 +454,8 @@ fn board_called(node: BoardIndex) -> String {
     format!("board {node}")
 }
 
+/// The subject of `rebalance`, and the queue of its moves.
+const PLACEMENT: &str = "the placement";
 /// An order without an answer is repeated after this time.
 const PATIENCE: Nanos = 12 * SECOND;
 /// The interval between two tries.

@@ -22,7 +22,7 @@ pub fn run_programs(
     watcher: Option<Box<dyn Watcher>>,
     programs: Box<dyn Programs>,
 ) -> Outcome {
-    let mut world = World::new(plan.clone(), Watch::new(usize::from(plan.boards), watcher));
+    let mut world = World::new(plan.clone(), Watch::new(plan, watcher));
     world.programs = Some(programs);
     world.run();
     let trace = world.programs.as_ref().map(|programs| programs.trace());

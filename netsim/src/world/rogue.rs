@@ -9,7 +9,7 @@
 use hedgerow_core::base::bounded::{Blob, List, Text};
 use hedgerow_core::base::id::{Epoch, Incarnation};
 use hedgerow_core::base::signed::Signed;
-use hedgerow_core::service::order::{Action, Endpoint, Instance, Serving};
+use hedgerow_core::service::order::{Action, Endpoint, Serving};
 use hedgerow_core::state::directory::Announcement;
 use hedgerow_core::state::table::Row;
 use hedgerow_core::state::voters::SignedTable;
@@ -144,7 +144,7 @@ impl World {
             Action::Restore { service, .. } | Action::Recover { service, .. } => service,
             _ => return None,
         };
-        let epoch = self.newest_table()?.row(&Instance { service, ordinal: 0 })?.epoch;
+        let epoch = self.newest_table()?.row(&self.plan.instance(&service))?.epoch;
         wire::encode(&Pass { seq: 1, order, epoch }.into()).ok()
     }
 

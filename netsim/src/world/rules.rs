@@ -1,7 +1,7 @@
 //! The rules that the world itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 26] = [
+pub const RULES: [(&str, &str); 28] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -47,6 +47,14 @@ pub const RULES: [(&str, &str); 26] = [
         "services-have-standbys-again",
         "Once all faults are over, every service has a standby that could carry on within a \
          known time.",
+    ),
+    (
+        "updates-finish",
+        "Once all faults are over, a version that works reaches all instances of its service within a known time.",
+    ),
+    (
+        "survival-is-true",
+        "Once all faults are over, `status` says that the mesh survives the next death only if it does.",
     ),
     ("starts-what-does-not-run", "A node does not start a service that already runs on its board."),
     (

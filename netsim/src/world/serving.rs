@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::{CheckpointId, Row, Table};
 
 use super::World;
 use super::operator::What as Asked;
-use crate::board::{self, Board};
+use crate::board::Board;
 use crate::evidence::{Evidence, ServiceEvidence};
 use crate::queue::BoardIndex;
 use crate::service::{Service, ServiceEvent};
@@ -28,11 +29,15 @@ impl World {
                     | record.forgiven.remove(&(board, None));
                 record.set_back += u64::from(by_order);
                 record.is_back(now);
+                self.count_heavy(board);
             }
             ServiceEvent::Wakes { instance, .. } => {
                 self.records.entry(instance.to_string()).or_default().is_back(now);
             }
             ServiceEvent::Ends { instance, .. } | ServiceEvent::Sleeps { instance, .. } => {
+                if let ServiceEvent::Ends { how, .. } = event {
+                    self.note_end(board, instance, how);
+                }
                 // A service that ends when its board wakes up may have been taken over long ago.
                 let elsewhere = self.boards.iter().any(|other| {
                     let shim = other.host.shims.get(instance).filter(|_| other.asleep.is_none());
@@ -63,39 +68,69 @@ impl World {
         }
     }
 
+    fn note_end(&mut self, board: BoardIndex, instance: &Instance, how: &'static str) {
+        let shims = self.boards.iter().flat_map(|board| &board.host.shims);
+        let left = shims.filter(|(it, shim)| it.service == instance.service && shim.run.is_some());
+        let left = left.count();
+        let record = self.records.entry(instance.to_string()).or_default();
+        record.fewest_left = Some(record.fewest_left.map_or(left, |fewest| fewest.min(left)));
+        if self.net.powered[usize::from(board)] {
+            record.ended_alive.get_or_insert((board, how));
+        }
+    }
+
+    /// An instance is asked to stop. Returns whether its board has told the mesh to send new clients elsewhere.
+    pub(super) fn note_stop(&mut self, board: BoardIndex, instance: &Instance) -> bool {
+        let Board { node, host, .. } = &self.boards[usize::from(board)];
+        if host.shims.get(instance).is_none_or(|shim| shim.run.is_none() || shim.stopping) {
+            return false;
+        }
+        let serving = node.as_ref().and_then(|node| node.directory().serving(instance));
+        let is_withdrawn = serving.is_some_and(|it| it.endpoints.is_empty());
+        let record = self.records.entry(instance.to_string()).or_default();
+        record.stops_without_clients += u64::from(is_withdrawn);
+        record.stops_with_clients += u64::from(!is_withdrawn);
+        is_withdrawn
+    }
+
     pub(super) fn services(&self) -> BTreeMap<String, ServiceEvidence> {
-        let of = |service: &Service| {
-            let record = self.records.get(&service.name).cloned().unwrap_or_default();
-            let (runs, row) = (self.runs_of(service), self.newest_row(service));
-            let keeps = |board: &&Board| board.host.store.has_any(&service.instance());
-            let kept_by = self.boards.iter().filter(keeps).map(|board| board.index).collect();
-            let found_on = self.found_on(service);
-            (service.name.clone(), ServiceEvidence { runs, row, found_on, kept_by, record })
+        let of = |instance: Instance| {
+            let (name, runs) = (instance.to_string(), self.runs_of(&instance));
+            let keeps = |board: &&Board| board.host.store.has_any(&instance);
+            let host = runs.first().map(|(board, _)| &self.boards[usize::from(*board)].host);
+            let evidence = ServiceEvidence {
+                service: instance.service.to_string(),
+                release: host.and_then(|host| host.shims.get(&instance)).map(|shim| shim.release),
+                runs,
+                row: self.newest_row(&instance),
+                found_on: self.found_on(&instance),
+                kept_by: self.boards.iter().filter(keeps).map(|board| board.index).collect(),
+                record: self.records.get(&name).cloned().unwrap_or_default(),
+            };
+            (name, evidence)
         };
-        self.plan.services.iter().map(of).collect()
+        self.plan.services.iter().flat_map(|it| self.plan.instances_of(it)).map(of).collect()
     }
 
     /// Where each running board finds a service.
-    fn found_on(&self, service: &Service) -> BTreeMap<u16, Option<NodeId>> {
-        let instance = service.instance();
+    fn found_on(&self, instance: &Instance) -> BTreeMap<u16, Option<NodeId>> {
         let found = |board: &Board| {
-            let serving = board.node.as_ref()?.directory().serving(&instance);
+            let serving = board.node.as_ref()?.directory().serving(instance);
             Some((board.index, serving.filter(|serving| serving.runs).map(|serving| serving.node)))
         };
         self.boards.iter().filter_map(found).collect()
     }
 
-    fn runs_of(&self, service: &Service) -> Vec<(u16, u64)> {
-        let instance = service.instance();
+    fn runs_of(&self, instance: &Instance) -> Vec<(u16, u64)> {
         let run = |board: &Board| {
-            let shim = board.host.shims.get(&instance)?;
+            let shim = board.host.shims.get(instance)?;
             shim.run.as_ref().map(|_| (board.index, shim.epoch.0))
         };
         self.boards.iter().filter_map(run).collect()
     }
 
-    pub(super) fn newest_row(&self, service: &Service) -> Option<Row> {
-        self.newest_table()?.row(&service.instance()).cloned()
+    pub(super) fn newest_row(&self, instance: &Instance) -> Option<Row> {
+        self.newest_table()?.row(instance).cloned()
     }
 
     pub(super) fn newest_table(&self) -> Option<&Table> {
@@ -107,18 +142,16 @@ impl World {
     pub(super) fn judge_serving(&mut self, evidence: &Evidence) -> Result<(), String> {
         self.orphans = 0;
         let mut verdict = Ok(());
-        for service in self.plan.services.clone() {
-            let Some(known) = evidence.services.get(&service.name) else { continue };
+        for (name, known) in &evidence.services {
+            let Some(service) = self.plan.service_of(name) else { continue };
             let ordered = |what| {
                 self.wanted.iter().any(|wanted| {
-                    wanted.subject == service.name
-                        && wanted.what == what
-                        && wanted.outcome == Some(true)
+                    wanted.subject == *name && wanted.what == what && wanted.outcome == Some(true)
                 })
             };
             let Some(row) = &known.row else {
                 if ordered(Asked::Run) && !ordered(Asked::Remove) {
-                    verdict = Err(format!("{} is in no table", service.name));
+                    verdict = Err(format!("{name} is in no table"));
                 }
                 continue;
             };
@@ -126,13 +159,10 @@ impl World {
             if service.stateful
                 && is_used
                 && !row.retiring
-                && !self.can_serve(&service, row)
+                && !self.can_serve(service, row)
                 && self.let_go(row)
             {
-                verdict = Err(format!(
-                    "the mesh let a board leave that held the state of {}",
-                    service.name
-                ));
+                verdict = Err(format!("the mesh let a board leave that held the state of {name}"));
                 continue;
             }
             if row.retiring {
@@ -141,26 +171,41 @@ impl World {
             if known.runs.iter().any(|(_, epoch)| *epoch == row.epoch.0) {
                 continue;
             }
-            if !self.can_serve(&service, row) || !self.could_start(evidence, row) {
+            if !self.can_serve(service, row) || !self.could_start(evidence, row) {
                 self.orphans += 1;
                 continue;
             }
-            let (name, epoch) = (&service.name, row.epoch.0);
+            let epoch = row.epoch.0;
             verdict =
                 Err(format!("{name} does not run under its epoch {epoch} alone: {:?}", known.runs));
         }
         verdict
     }
 
+    /// Whether the instances of each service have one version, if all of them run.
+    pub(super) fn judge_updates(&self, evidence: &Evidence) -> Result<(), String> {
+        for service in &self.plan.services {
+            let all = self.plan.instances_of(service);
+            let all = all.filter_map(|instance| evidence.services.get(&instance.to_string()));
+            let live = all.filter(|known| known.row.as_ref().is_some_and(|row| !row.retiring));
+            let Some(releases) = live.map(|known| known.release).collect::<Option<Vec<_>>>() else {
+                continue;
+            };
+            if releases.iter().any(|it| *it != releases[0]) && releases.iter().all(|it| !it.fails) {
+                return Err(format!("{} runs several versions: {releases:?}", service.name));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether every running service has a ready standby, if another board has room for it.
     pub(super) fn judge_protected(&self, evidence: &Evidence) -> Result<(), String> {
-        for service in &self.plan.services {
-            let Some(known) = evidence.services.get(&service.name) else { continue };
+        for (name, known) in &evidence.services {
+            let Some(service) = self.plan.service_of(name) else { continue };
             let Some(row) = known.row.as_ref().filter(|row| !row.retiring) else { continue };
-            if known.runs.is_empty() {
+            if known.runs.is_empty() || service.placing.spare == Some(0) {
                 continue;
             }
-            let name = &service.name;
             let standby = row.standby.and_then(|standby| self.running(&standby));
             let Some(standby) = standby else {
                 if !self.has_room(evidence, row) {
@@ -188,26 +233,18 @@ impl World {
         self.with_room(evidence, row).next().is_some()
     }
 
-    /// Boards that are up and could stand by for one more service of this active. They run fewer services
-    /// than their class allows, and would still do so if the active died.
+    /// Boards that are up and surely have the capacity to stand by for this row. No constraint is tried.
     fn with_room<'a>(
         &'a self,
         evidence: &'a Evidence,
         row: &'a Row,
     ) -> impl Iterator<Item = &'a Board> {
-        let rows = self.newest_table().map_or(&[][..], |table| &table.rows);
-        let burden = move |node: NodeId| {
-            let others = rows.iter().filter(|other| other.instance() != row.instance());
-            let falls_to_it = |other: &&Row| {
-                let stands_by = other.standby == Some(node) || other.fill == Some(node);
-                (other.active == node && !other.retiring)
-                    || (other.active == row.active && stands_by)
-            };
-            others.filter(falls_to_it).count()
-        };
+        let service = self.plan.service_of(&row.service);
+        let is_free = service.is_some_and(|service| service.placing.constraints.is_empty());
         let boards = evidence.members().map(|board| &self.boards[usize::from(board)]);
-        let others = boards.filter(|board| board.id != row.active);
-        others.filter(move |board| burden(board.id) < board::room(board.index))
+        boards.filter(move |board| {
+            is_free && board.id != row.active && self.could_stand_by(board, row)
+        })
     }
 
     /// Whether the mesh let a board of this row leave, although the other board of the row neither died nor
@@ -226,7 +263,7 @@ impl World {
 
     /// Whether the active or the standby of the row could run the service.
     fn can_serve(&self, service: &Service, row: &Row) -> bool {
-        let instance = service.instance();
+        let instance = row.instance();
         // A board whose states have all rotted may not have noticed it yet.
         let holds_any = |board: &Board| {
             let store = &board.host.store;
@@ -254,7 +291,7 @@ impl World {
 
     fn can_take(&self, board: &Board, service: &Service, row: &Row) -> bool {
         let fits = |id: CheckpointId| id.epoch == row.epoch || id == row.base;
-        !service.stateful || board.host.store.ids(&service.instance()).any(fits)
+        !service.stateful || board.host.store.ids(&row.instance()).any(fits)
     }
 
     pub(super) fn running(&self, node: &NodeId) -> Option<&Board> {

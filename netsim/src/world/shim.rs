@@ -23,7 +23,7 @@ use crate::host::{Capturing, Folder, Run, Shim};
 use crate::observe::What;
 use crate::program::Origin;
 use crate::queue::BoardIndex;
-use crate::service::{Point, ServiceEvent};
+use crate::service::{Point, Release, ServiceEvent};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The request of an agent to a shim.
@@ -44,11 +44,16 @@ impl World {
         let now = self.now;
         self.serial += 1;
         let serial = self.serial;
+        let uses_mib = self.plan.service_of(&instance.service).map_or(0, |it| it.placing.uses_mib);
         let state = self.board(board);
         let shim = Shim {
             serial,
             epoch: start.epoch,
             spec: start.spec.digest(),
+            release: Release::of(&start.spec),
+            is_heavy: start.spec.later.placement.is_heavy,
+            uses_mib: uses_mib.into(),
+            is_measured: false,
             until: start.until,
             kill_bound: start.kill_bound,
             process: state.process,
@@ -133,6 +138,9 @@ impl World {
         let Some(shim) = state.host.shims.get_mut(instance) else { return };
         shim.run = Some(Run::new(run, now));
         let (commits, started_by, spec) = (shim.commits, shim.process, Some(shim.spec));
+        if shim.release.fails {
+            self.later(now + FAILS_AFTER, Task::Exit(board, instance.clone(), serial));
+        }
         let begins = ServiceEvent::Begins {
             instance: instance.clone(),
             epoch: epoch.0,
@@ -265,12 +273,16 @@ impl World {
 
     pub(super) fn stop_service(&mut self, board: BoardIndex, instance: Instance, kill: bool) {
         let now = self.now;
+        let finishes_clients = !kill && self.note_stop(board, &instance);
         let host = &mut self.board(board).host;
         let Some(shim) = host.shims.get_mut(&instance) else { return };
         shim.stopping = true;
         let serial = shim.serial;
         let longest = if kill { 50 * MILLI } else { 400 * MILLI };
         let mut takes = host.draws.between(MILLI, longest);
+        if finishes_clients {
+            takes += host.draws.between(0, CLIENTS_TAKE_MAX);
+        }
         if host.stubborn && !kill {
             takes += STOP_GRACE;
             self.feel(|fault| *fault == Fault::SlowStop { node: board });
@@ -285,6 +297,12 @@ impl World {
     pub(super) fn service_stopped(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         if self.board(board).host.shim(instance, serial).is_some() {
             self.shim_ends(board, instance, "stopped", Some(Exit::Stopped));
+        }
+    }
+
+    pub(super) fn version_fails(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
+        if self.board(board).host.shim(instance, serial).is_some() {
+            self.shim_ends(board, instance, "its version fails", Some(Exit::Code { code: 1 }));
         }
     }
 
@@ -434,7 +452,7 @@ impl World {
 
     /// The time between two commits, if a scenario measures the pauses between their acknowledgements.
     fn busy_gap(&self, instance: &Instance) -> Option<Nanos> {
-        let measures = |(_, expect): &(_, Expect)| matches!(expect, Expect::CommitsEvery { service, .. } if **service == *instance.service);
+        let measures = |(_, expect): &(_, Expect)| matches!(expect, Expect::CommitsEvery { service, .. } if *service == instance.to_string());
         self.plan.expects.iter().any(measures).then_some(BUSY_GAP)
     }
 
@@ -469,6 +487,10 @@ fn ports() -> List<(hedgerow_core::trust::record::Name, u16), PORTS_MAX> {
 
 /// A shim kills a service that has not ended this long after it was asked to.
 const STOP_GRACE: Nanos = 5 * SECOND;
+/// A version that fails runs for this time.
+const FAILS_AFTER: Nanos = 2 * SECOND;
+/// The longest time that an instance needs to finish its clients.
+const CLIENTS_TAKE_MAX: Nanos = 6 * SECOND;
 /// The shortest time between two commits of one client.
 const COMMIT_GAP_MIN: Nanos = 100 * MILLI;
 const COMMIT_GAP_MAX: Nanos = 900 * MILLI;

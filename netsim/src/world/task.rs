@@ -21,6 +21,8 @@ pub(super) enum Task {
     Deadline(BoardIndex, Instance, u64),
     /// A service that was told to stop has stopped.
     Stopped(BoardIndex, Instance, u64),
+    /// A version that fails ends by itself.
+    Exit(BoardIndex, Instance, u64),
     /// A client commits.
     Commit(BoardIndex, Instance, u64),
     /// A capture takes its snapshot, for the agent's process with this number.
@@ -53,6 +55,7 @@ impl Task {
             | Self::Begin(board, ..)
             | Self::Deadline(board, ..)
             | Self::Stopped(board, ..)
+            | Self::Exit(board, ..)
             | Self::Commit(board, ..)
             | Self::Snapshot(board, ..)
             | Self::Captured(board, ..) => Some(*board),
@@ -94,6 +97,9 @@ impl World {
             }
             Some(Task::Stopped(board, instance, serial)) => {
                 self.service_stopped(board, &instance, serial);
+            }
+            Some(Task::Exit(board, instance, serial)) => {
+                self.version_fails(board, &instance, serial);
             }
             Some(Task::Commit(board, instance, serial)) => {
                 self.client_commits(board, &instance, serial);

@@ -1,0 +1,144 @@
+//! Capacity on paper: what boards would have to run if others died.
+//!
+//! This checks the placement, so it shares no code and no constant with it. It tries every set of deaths, where the
+//! placement adds up the largest ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::Row;
+
+use crate::hardware::Hardware;
+
+/// What one instance asks of a board.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Demand {
+    /// `reserve`, MiB. 0: not given.
+    pub reserved_mib: u64,
+    /// Its measured use, MiB. 0: not measured.
+    pub used_mib: u64,
+    /// Whether it takes a slot.
+    pub is_heavy: bool,
+    /// For how many deaths it wants capacity.
+    pub spare: u8,
+}
+
+impl Demand {
+    /// What the file of a service asks for.
+    pub fn of(spec: &ServiceSpec) -> Self {
+        let placement = &spec.later.placement;
+        Self {
+            reserved_mib: placement.reserve_bytes >> 20,
+            used_mib: 0,
+            is_heavy: placement.is_heavy,
+            spare: placement.spare.unwrap_or(1),
+        }
+    }
+
+    /// Whether the file asks for neither memory nor a slot.
+    pub fn is_modest(self) -> bool {
+        self.reserved_mib == 0 && !self.is_heavy
+    }
+}
+
+/// Instances that are not stopped, each with its demand.
+#[derive(Debug, Default)]
+pub struct Ledger<'a>(pub Vec<(&'a Row, Demand)>);
+
+impl Ledger<'_> {
+    /// k: the highest `spare` of all instances, and at least 1.
+    pub fn deaths(&self) -> usize {
+        self.0.iter().map(|(_, demand)| usize::from(demand.spare)).fold(1, usize::max)
+    }
+
+    /// What a board runs.
+    fn own(&self, board: NodeId) -> Vec<Demand> {
+        self.0.iter().filter(|(row, _)| row.active == board).map(|(_, demand)| *demand).collect()
+    }
+
+    /// Kills every set of up to `deaths` other boards.
+    ///
+    /// # Errors
+    /// What the board would lack after one of these sets.
+    pub fn check(&self, board: NodeId, hardware: &Hardware, deaths: usize) -> Result<(), String> {
+        let mut sent: BTreeMap<NodeId, Vec<Demand>> = BTreeMap::new();
+        for (row, demand) in &self.0 {
+            if [row.standby, row.fill].contains(&Some(board)) {
+                sent.entry(row.active).or_default().push(*demand);
+            }
+        }
+        kill(hardware, &self.own(board), &Vec::from_iter(sent), deaths)
+    }
+
+    /// How many instances a board would run after the death of `dead`.
+    pub fn count_without(&self, board: NodeId, dead: NodeId) -> u64 {
+        let comes =
+            |row: &Row| row.active == dead && [row.standby, row.fill].contains(&Some(board));
+        self.0.iter().filter(|(row, _)| row.active == board || comes(row)).count() as u64
+    }
+
+    /// The boards that stand by for something.
+    pub fn standbys(&self) -> BTreeSet<NodeId> {
+        self.0.iter().filter_map(|(row, _)| row.standby).collect()
+    }
+}
+
+/// Checks `load`, and then the same with what each of the `others` would send.
+fn kill(
+    hardware: &Hardware,
+    load: &[Demand],
+    others: &[(NodeId, Vec<Demand>)],
+    deaths: usize,
+) -> Result<(), String> {
+    fits(hardware, load)?;
+    for (at, (dead, sent)) in others.iter().enumerate().filter(|_| deaths > 0) {
+        kill(hardware, &[load, sent].concat(), &others[at + 1..], deaths - 1)
+            .map_err(|lack| format!("without {}, {lack}", dead.short()))?;
+    }
+    Ok(())
+}
+
+fn fits(hardware: &Hardware, load: &[Demand]) -> Result<(), String> {
+    let (count, slots) = (load.len() as u64, hardware.slots());
+    let heavy = load.iter().filter(|demand| demand.is_heavy).count() as u64;
+    let memory = |demand: &Demand| match demand.reserved_mib {
+        0 => demand.used_mib.max(LEAST_MIB),
+        reserved => reserved,
+    };
+    let (needed, there) =
+        (load.iter().map(memory).sum::<u64>(), hardware.memory_mib.saturating_sub(SYSTEM_MIB));
+    if heavy > slots {
+        Err(format!("it has {heavy} heavy instances for {slots} slots"))
+    } else if needed > there {
+        Err(format!("it needs {needed} MiB of {there}"))
+    } else if count > INSTANCES_MAX {
+        Err(format!("it has {count} instances"))
+    } else {
+        Ok(())
+    }
+}
+
+/// What an instance without `reserve` counts at least.
+const LEAST_MIB: u64 = 64;
+/// The memory that no service gets.
+const SYSTEM_MIB: u64 = 256;
+/// The most instances of one board.
+const INSTANCES_MAX: u64 = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_worst_set_of_deaths_counts() {
+        let board = Hardware::measured(1024, 4);
+        let demand = |reserved_mib| Demand { reserved_mib, used_mib: 0, is_heavy: false, spare: 1 };
+        let others = [(1, 300), (2, 100), (3, 300)];
+        let others = others
+            .map(|(id, mib)| (hedgerow_core::base::id::PublicKey([id; 32]), vec![demand(mib)]));
+        let after = |deaths| kill(&board, &[demand(200)], &others, deaths);
+        assert_eq!(after(1), Ok(()));
+        assert!(after(2).is_err_and(|lack| lack.ends_with("it needs 800 MiB of 768")));
+    }
+}

@@ -1,0 +1,197 @@
+//! The `[[service]]` and `[[board]]` entries of a scenario file.
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::state::table::ROWS_MAX;
+use hedgerow_core::trust::record::{Class, LABELS_MAX};
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::{Wrong, check_boards, duration, limited, sense};
+use crate::hardware::Hardware;
+use crate::plan::Plan;
+use crate::queue::BoardIndex;
+use crate::service::{Placing, Service};
+use crate::time::SECOND;
+
+/// A service that the operator orders.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct ServiceEntry {
+    name: String,
+    /// So many equal services, each with its number behind the name.
+    many: Option<Spanned<usize>>,
+    at: Spanned<String>,
+    /// The board on which it is ordered.
+    #[serde(default)]
+    on: BoardIndex,
+    every: Option<Spanned<String>>,
+    #[serde(default)]
+    commit: CommitName,
+    state: Option<bool>,
+    #[serde(default)]
+    on_isolation: IsolationName,
+    #[serde(default = "small")]
+    kilobytes: u64,
+    #[serde(default)]
+    keep_states: KeepStatesEntry,
+    replicas: Option<u16>,
+    shards: Option<u16>,
+    /// MiB.
+    #[serde(default)]
+    reserve: u32,
+    /// MiB.
+    #[serde(default)]
+    uses: u32,
+    #[serde(default)]
+    heavy: bool,
+    spare: Option<u8>,
+    #[serde(default)]
+    near: String,
+    #[serde(default)]
+    constraints: Vec<String>,
+}
+
+/// The older states that are kept.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct KeepStatesEntry {
+    hourly: u16,
+    daily: u16,
+}
+
+fn small() -> u64 {
+    100
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum IsolationName {
+    #[default]
+    Fence,
+    KeepRunning,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum CommitName {
+    #[default]
+    Standby,
+    Async,
+}
+
+/// The figures of some boards.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct BoardEntry {
+    /// Without it: all boards.
+    nodes: Option<Vec<BoardIndex>>,
+    /// MiB.
+    memory: Option<Spanned<u32>>,
+    class: Option<ClassName>,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum ClassName {
+    Low,
+    Med,
+    Hi,
+}
+
+/// Puts the figures of an entry into the plan. A later entry overrides an earlier one.
+pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), Wrong> {
+    let span = entry.span();
+    let BoardEntry { nodes, memory, class, labels } = entry.into_inner();
+    let nodes = nodes.unwrap_or_else(|| (0..plan.boards).collect());
+    check_boards(&span, &nodes, plan.boards)?;
+    let memory = memory.map(|mib| limited(&mib, 1, u32::MAX, "`memory`, in MiB,")).transpose()?;
+    for node in nodes {
+        let mut board = plan.hardware_of(node);
+        if let Some(mib) = memory {
+            board =
+                Hardware { labels: board.labels, ..Hardware::measured(mib.into(), board.cores) };
+        }
+        board.class = match class {
+            None => board.class,
+            Some(ClassName::Low) => Class::Low,
+            Some(ClassName::Med) => Class::Med,
+            Some(ClassName::Hi) => Class::Hi,
+        };
+        board.labels.extend(labels.clone());
+        if board.labels.len() > LABELS_MAX {
+            return Err(Wrong {
+                at: span,
+                what: format!("a board has {LABELS_MAX} labels at most"),
+            });
+        }
+        plan.hardware.insert(node, board);
+    }
+    Ok(())
+}
+
+/// Puts the services of an entry into the plan.
+pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Result<(), Wrong> {
+    let span = entry.span();
+    let entry = entry.into_inner();
+    check_boards(&span, &[entry.on], plan.boards)?;
+    let wrong = |what: String| Wrong { at: span.clone(), what };
+    let names = match &entry.many {
+        None => vec![entry.name.clone()],
+        Some(many) => {
+            let numbers = 0..limited(many, 1, ROWS_MAX, "`many`")?;
+            numbers.map(|number| format!("{}{number}", entry.name)).collect()
+        }
+    };
+    let placing = placing(&entry).map_err(wrong)?;
+    let every = entry.every.as_ref().map(duration).transpose()?;
+    let stateful = entry.state.unwrap_or(entry.replicas.is_none());
+    for name in names {
+        let service = Service {
+            name,
+            at: duration(&entry.at)?,
+            board: entry.on,
+            every: every.unwrap_or(SECOND),
+            commit: match entry.commit {
+                CommitName::Standby => Commit::Standby,
+                CommitName::Async => Commit::Async,
+            },
+            stateful,
+            on_isolation: match entry.on_isolation {
+                IsolationName::Fence => OnIsolation::Fence,
+                IsolationName::KeepRunning => OnIsolation::KeepRunning,
+            },
+            bytes: entry.kilobytes.saturating_mul(1024),
+            keep_states: KeepStates {
+                hourly: entry.keep_states.hourly,
+                daily: entry.keep_states.daily,
+            },
+            placing: placing.clone(),
+        };
+        sense::of_service(&service, plan, entry.kilobytes).map_err(wrong)?;
+        plan.services.push(service);
+    }
+    Ok(())
+}
+
+fn placing(entry: &ServiceEntry) -> Result<Placing, String> {
+    let count = match (entry.replicas, entry.shards) {
+        (Some(_), Some(_)) => return Err("give `replicas` or `shards`, not both".to_owned()),
+        (Some(0), _) | (_, Some(0)) => return Err("a service has at least 1 instance".to_owned()),
+        (replicas, shards) => replicas.or(shards).unwrap_or_default(),
+    };
+    let constraints = entry.constraints.iter().map(|text| text.parse());
+    Ok(Placing {
+        count,
+        is_sharded: entry.shards.is_some(),
+        reserve_mib: entry.reserve,
+        uses_mib: entry.uses,
+        is_heavy: entry.heavy,
+        spare: entry.spare,
+        near: entry.near.clone(),
+        constraints: constraints.collect::<Result<_, _>>().map_err(|error| format!("{error}"))?,
+    })
+}
