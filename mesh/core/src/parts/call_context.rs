@@ -55,7 +55,8 @@ impl CallContext<'_> {
         self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
     }
 
-    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board. A forgotten standby
+    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board: because the
+    /// board goes, or because its active says that it cannot start there. A forgotten standby
     /// goes first, whether or not another board can follow it.
     pub(crate) fn wants_standby(&self, row: &Row) -> bool {
         if self.is_forgotten(row.standby) {
@@ -63,7 +64,11 @@ impl CallContext<'_> {
         }
         let leaves =
             self.directory.newest().is_some_and(|it| it.table.is_draining_or_leaving(&row.active));
-        leaves || self.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.wants_standby())
+        let is_asked_for =
+            || self.directory.need(&row.instance()).is_some_and(|it| it.spare != Some(0));
+        leaves
+            || self.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.wants_standby())
+            || is_asked_for()
     }
 
     /// Whether a forgotten board has this place in a row.

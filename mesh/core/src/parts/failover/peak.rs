@@ -51,7 +51,11 @@ impl Assignment {
         match ctx.specs.get(&self.row.spec) {
             // These boards could not read where the instance serves.
             _ if ctx.members.below(WIRE_GROWS).next().is_some() => Need::default(),
-            Some(spec) => Need::of(spec, present_mib.max(earlier_mib)),
+            Some(spec) => {
+                let need = Need::of(spec, present_mib.max(earlier_mib));
+                // Only a standby can try an instance that does not start here.
+                Need { spare: need.spare.filter(|it| *it > 0 || self.failures == 0), ..need }
+            }
             None => ctx.directory.need(&self.row.instance()).unwrap_or_default(),
         }
     }
