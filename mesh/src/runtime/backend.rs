@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::Exit;
+use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_network::swarm::Swarm;
@@ -85,6 +86,14 @@ pub(super) struct Job {
     /// The other boards, which may have its images.
     #[cfg_attr(not(feature = "containers"), expect(dead_code, reason = "only containers need it"))]
     pub(super) swarm: Swarm,
+}
+
+impl Job {
+    /// The floating addresses of this instance. An address can be on one board only, so the first instance has them all.
+    pub(super) fn addresses(&self) -> Vec<FloatingAddress> {
+        let all = self.spec.later.addresses.iter().copied();
+        all.filter(|_| self.instance.ordinal == 0).collect()
+    }
 }
 
 /// The terms of one run.

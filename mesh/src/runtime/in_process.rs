@@ -84,7 +84,7 @@ impl Backend for InProcess {
         let _first = thread.shared.ports.set(ports.clone());
         thread.launch()();
         let when_ready = report_start(thread, run.epoch, ports, says_ready);
-        let keeper = keep_addresses(thread, &job.spec, &live);
+        let keeper = keep_addresses(thread, job, &live);
         let watch = Watch { thread, live: &live, hosts, bound, first: run.until.0, keeper };
         Ok(finish(&live, hosts, &queue, watch.watch(when_ready)))
     }
@@ -104,8 +104,8 @@ impl Pause for Live {
 }
 
 /// Keeps the floating addresses of the service on this board while it runs.
-fn keep_addresses(thread: &Thread, spec: &ServiceSpec, live: &Arc<Live>) -> Option<Keeper> {
-    let addresses = spec.later.addresses.clone();
+fn keep_addresses(thread: &Thread, job: &Job, live: &Arc<Live>) -> Option<Keeper> {
+    let addresses = job.addresses();
     if addresses.is_empty() {
         return None;
     }

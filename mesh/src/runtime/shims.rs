@@ -85,7 +85,7 @@ impl Shims {
         }
         let (later, epoch) = (&job.spec.later, run.epoch);
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
-        let launcher = launcher.with_addresses(later.addresses.clone().into_vec());
+        let launcher = launcher.with_addresses(job.addresses());
         // The preparation may have taken a while. By now the lease may be longer, or over.
         let until = run.until.0.max(thread.until());
         let handle = launcher.start(what, until)?;
