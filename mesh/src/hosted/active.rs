@@ -39,6 +39,11 @@ pub trait Right: fmt::Debug + Send + Sync + 'static {
     /// See [`Active::port`].
     fn port(&self, name: &str) -> Option<u16>;
 
+    /// See [`Active::shard`].
+    fn shard(&self) -> u16 {
+        0
+    }
+
     /// See [`Active::ready`].
     fn ready(&self) {}
 
@@ -73,6 +78,11 @@ impl Active {
     /// The epoch of this run.
     pub fn epoch(&self) -> u64 {
         self.right.epoch()
+    }
+
+    /// The number of this instance among the [shards](crate::mesh::ServiceBuilder::shards) of its service, from 0.
+    pub fn shard(&self) -> u16 {
+        self.right.shard()
     }
 
     /// How long the service may still act.

@@ -35,6 +35,7 @@ pub struct ServiceBuilder<'a> {
     addresses: Vec<FloatingAddress>,
     labels: Vec<(Name, Name)>,
     says_ready: bool,
+    shards: Option<u16>,
 }
 
 /// A service that this program can host, and the methods to give orders about it.
@@ -61,6 +62,7 @@ impl<'a> ServiceBuilder<'a> {
             addresses: Vec::new(),
             labels: Vec::new(),
             says_ready: false,
+            shards: None,
         }
     }
 
@@ -123,6 +125,14 @@ impl<'a> ServiceBuilder<'a> {
         self
     }
 
+    /// Runs so many instances, 1 to 64, on different boards. Each has its own state, which begins as the first state.
+    /// Hedgerow splits no data: [`Mesh::client`] spreads connections, and `client("NAME.2")` reaches one shard. If a later
+    /// release changes only this number, call [`Service::start`] to put it into effect.
+    pub fn shards(mut self, count: u16) -> Self {
+        self.shards = Some(count);
+        self
+    }
+
     /// Hosts the service: from now on the node runs it here when the mesh decides so. If the mesh has no
     /// state of the service yet, the service starts from `first`, of which this call makes a checkpoint.
     ///
@@ -156,7 +166,10 @@ impl<'a> ServiceBuilder<'a> {
             what: "a service's name",
             max: over.max,
         })?;
-        let spec = self.spec(name.clone());
+        let mut spec = self.spec(name.clone());
+        if let Some(count) = self.shards {
+            (spec.later.placement.count, spec.later.placement.is_sharded) = (count, true);
+        }
         spec.check()?;
         let mut names = BTreeSet::new();
         if let Some(twice) = self.ports.iter().find(|port| !names.insert(&port.name)) {

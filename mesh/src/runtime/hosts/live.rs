@@ -287,6 +287,10 @@ impl Right for Live {
         })
     }
 
+    fn shard(&self) -> u16 {
+        self.start.instance.ordinal
+    }
+
     fn port(&self, name: &str) -> Option<u16> {
         self.start.ports.iter().find(|(known, _)| **known == *name).map(|(_, port)| *port)
     }
