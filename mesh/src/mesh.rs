@@ -54,6 +54,7 @@ pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
 use self::places::Moves;
+use self::places::Pickers;
 pub use self::places::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
@@ -95,6 +96,7 @@ pub struct Mesh {
     hosts: Hosts,
     members: watch::Receiver<Members>,
     streams: Streams,
+    pickers: Pickers,
 }
 
 /// Everything that ends with its board.
@@ -166,6 +168,7 @@ impl Mesh {
             hosts: self.hosts.clone(),
             members: self.members.clone(),
             streams: self.streams.clone(),
+            pickers: self.pickers.clone(),
         }
     }
 
@@ -407,6 +410,7 @@ impl Mesh {
             hosts: alive.node.hosts(),
             alive: Some(alive),
             streams: Streams::start(client.clone(), Moves::new(&client, members.clone())),
+            pickers: Pickers::default(),
             client,
             name: builder.name,
             home,

@@ -32,6 +32,9 @@ pub struct Plan {
     /// Whether the writable layers are kept.
     #[serde(default)]
     pub disk: bool,
+    /// Whether the service has further instances, which can take the clients of this one.
+    #[serde(default)]
+    pub has_siblings: bool,
 }
 
 /// A container, and what its image says.

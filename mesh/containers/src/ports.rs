@@ -7,6 +7,7 @@ use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_network::publish::{self, Faults, Places, Publisher};
 use tokio::sync::watch;
 
+use super::container::States;
 use super::plan::Plan;
 
 /// Forwards until it is dropped.
@@ -14,11 +15,16 @@ use super::plan::Plan;
 pub(super) struct Ports {
     _publisher: Publisher,
     sender: watch::Sender<Places>,
-    places: Vec<PublishedView>,
+    /// Each port, with the name of its container.
+    places: Vec<(String, PublishedView)>,
+    has_siblings: bool,
 }
 
 impl Ports {
     /// Listens on each port of the service. Clients wait until [`Ports::forward`] is called.
+    ///
+    /// An instance with siblings listens only while the container of a port runs. A client that it refuses goes to a sibling,
+    /// but one that it has accepted cannot.
     pub(super) fn open(plan: &Plan, ips: &[Ipv4Addr]) -> Self {
         let mut places = Vec::new();
         for (planned, ip) in plan.containers.iter().zip(ips) {
@@ -31,26 +37,30 @@ impl Ports {
                     hosts: Vec::new(),
                     is_unsteady: false,
                 };
-                places.extend(number(&port.name).map(|number| PublishedView {
+                let place = number(&port.name).map(|number| PublishedView {
                     service: plan.service.clone(),
                     ordinal: 0,
                     name: port.name.clone(),
                     port: number,
                     target: Some(target),
                     addresses: Vec::new(),
-                }));
+                });
+                places.extend(place.map(|place| (planned.container.name.clone(), place)));
             }
         }
-        let closed = places.iter().map(|place| PublishedView { target: None, ..place.clone() });
-        let (sender, told) = watch::channel(Places::from(closed.collect::<Vec<_>>()));
+        let held = places.iter().filter(|_| !plan.has_siblings);
+        let held = held.map(|(_, place)| PublishedView { target: None, ..place.clone() });
+        let (sender, told) = watch::channel(Places::new(held.collect(), []));
         let everywhere = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
         let publisher = publish::start(vec![everywhere], told, Faults::default(), None);
-        Self { _publisher: publisher, sender, places }
+        Self { _publisher: publisher, sender, places, has_siblings: plan.has_siblings }
     }
 
     /// Leads each port to its container.
-    pub(super) fn forward(&self) {
-        self.sender.send_replace(Places::from(self.places.clone()));
+    pub(super) fn forward(&self, states: &States) {
+        let is_open = |container: &str| !self.has_siblings || states[container].runs();
+        let open = self.places.iter().filter(|(container, _)| is_open(container));
+        self.sender.send_replace(Places::new(open.map(|(_, place)| place.clone()).collect(), []));
     }
 }
 

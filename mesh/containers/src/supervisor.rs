@@ -77,7 +77,6 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     if let Ok(Err(why)) = way_out.await {
         eprintln!("hedgerow: the containers reach no other computer: {why}");
     }
-    ports.forward();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
         let runc = restored.remove(&planned.container.name);
@@ -86,15 +85,16 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     if let Some(memory) = memory {
         tokio::spawn(memory.serve(group.clone()));
     }
-    watch(&group, running, stop, &news).await
+    watch(&group, running, stop, &news, &ports).await
 }
 
-/// Tells the agent how the containers do, until all have ended.
+/// Tells the agent and the ports how the containers do, until all have ended.
 async fn watch(
     group: &Group,
     mut running: JoinSet<Result<(), Failure>>,
     mut stop: Signal,
     news: &News,
+    ports: &Ports,
 ) -> Result<(), Failure> {
     let (mut states, mut failing) = (group.states.subscribe(), group.failing.subscribe());
     let mut start = pin!(timeout(START_MAX, come_to_rest(group)));
@@ -102,6 +102,7 @@ async fn watch(
     loop {
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
         news.tell_works(states.borrow_and_update().values().all(works));
+        ports.forward(&states.borrow());
         tokio::select! {
             ended = running.join_next() => match ended {
                 None => return result.and(group.last_words()),

@@ -1,5 +1,5 @@
 //! `NAME.local`: the board that runs a service answers for its name on the LAN, by mDNS. Only services with a published
-//! port have a name, since a name without a known port leads nowhere.
+//! port have a name, since a name without a known port leads nowhere. Of several instances, the first one has the name.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,7 +30,8 @@ pub fn start(hosts: Vec<IpAddr>, mut places: watch::Receiver<Places>) -> Names {
         loop {
             let mut here: BTreeMap<String, Named> = BTreeMap::new();
             for place in places.borrow_and_update().iter() {
-                if place.target.as_ref().is_some_and(|target| target.is_here) {
+                if place.ordinal == 0 && place.target.as_ref().is_some_and(|target| target.is_here)
+                {
                     let named = Named { port_name: place.name.clone(), port: place.port };
                     here.entry(place.service.clone()).or_insert(named);
                 }

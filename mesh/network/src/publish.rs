@@ -1,4 +1,4 @@
-//! Published ports: every board answers on them and forwards to the board that runs the service.
+//! Published ports: every board answers on them and forwards to the boards that run the service.
 //!
 //! ```text
 //! places (from the node) ──▶ one front for each port ──▶ tcp: a connection waits until the service can be reached
@@ -7,11 +7,13 @@
 //!
 //! A board answers on the addresses on which it listens for other boards. It forwards only to
 //! the board that runs the service, at the port that this board has announced. If that board is in another
-//! network, the clients go through a [`tunnel`].
+//! network, the clients go through a [`tunnel`]. Several instances of a service share its clients: see [`pick`].
 
+mod pick;
 mod tcp;
 mod tunnel;
 mod udp;
+mod way;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +31,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+pub use self::pick::{Choice, Picker, Place};
 pub use self::tunnel::Tunnels;
+use self::way::{Destination, Way};
+pub use self::way::{Places, service_of};
 
 /// The pause after the first failed attempt to open a port. Each further pause is twice as long.
 const TRY_SOON: Duration = Duration::from_millis(20);
@@ -42,9 +47,6 @@ const TAKEN_AFTER: Duration = Duration::from_millis(500);
 const BACKLOG: u32 = 1024;
 /// The most TCP connections of all ports at once, and the most UDP sessions.
 const CLIENTS_MAX: usize = 4096;
-
-/// All published ports, and where each leads now.
-pub type Places = Arc<[PublishedView]>;
 
 /// Answers on the published ports until it is dropped.
 #[derive(Debug)]
@@ -98,10 +100,10 @@ pub fn start(
         let room = [(); 2].map(|()| Arc::new(Semaphore::new(clients_max())));
         loop {
             let wanted = wanted(&hosts, &places.borrow_and_update());
-            fronts.retain(|at, front| wanted.get(at) == Some(&front.service));
-            for (at, service) in wanted {
+            fronts.retain(|at, front| wanted.get(at) == Some(&front.to));
+            for (at, to) in wanted {
                 fronts.entry(at).or_insert_with(|| {
-                    let way = Way { service, places: places.clone(), tunnels: tunnels.clone() };
+                    let way = Way { to, places: places.clone(), tunnels: tunnels.clone() };
                     Front::open(at, None, way, faults.clone(), room.clone())
                 });
             }
@@ -113,11 +115,12 @@ pub fn start(
 }
 
 /// The sockets that this board needs, and the service of each.
-fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<(u16, IpAddr), Service> {
+fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<(u16, IpAddr), Destination> {
     let mut wanted = BTreeMap::new();
     for place in places {
-        let others = places.iter().filter(|other| other.port == place.port);
-        let is_shared = others.clone().any(|other| other.service != place.service);
+        let to = Destination::of(place);
+        let mut others = places.iter().filter(|other| other.port == place.port);
+        let is_shared = others.any(|other| !to.includes(other));
         // A socket for all addresses serves the floating ones, too.
         let is_covered = |ip: &IpAddr| {
             let covers = |host: &IpAddr| host.is_ipv6() || host.is_ipv4() == ip.is_ipv4();
@@ -126,28 +129,15 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<(u16, IpAddr),
         // Services that publish the same number are reached at their own addresses only.
         let own = hosts.iter().filter(|_| !is_shared);
         for host in own.chain(place.addresses.iter().filter(|ip| !is_covered(ip))) {
-            wanted.entry((place.port, *host)).or_insert_with(|| Service::of(place));
+            wanted.entry((place.port, *host)).or_insert_with(|| to.clone());
         }
     }
     wanted
 }
 
-/// A service's port, by name.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Service {
-    instance: String,
-    port_name: String,
-}
-
-impl Service {
-    fn of(place: &PublishedView) -> Self {
-        Self { instance: place.service.clone(), port_name: place.name.clone() }
-    }
-}
-
 /// One port on one address. It is closed when this is dropped.
 struct Front {
-    service: Service,
+    to: Destination,
     sockets: [Socket; 2],
     tasks: [JoinHandle<()>; 2],
     faults: Faults,
@@ -162,7 +152,7 @@ impl Front {
         [connections, sessions]: [Arc<Semaphore>; 2],
     ) -> Self {
         let sockets = [(port, host, "TCP"), (port, host, "UDP")];
-        let service = way.service.clone();
+        let to = way.to.clone();
         let (told, over) = (faults.clone(), way.clone());
         let tcp = tokio::spawn(async move {
             let listener = match listener {
@@ -176,7 +166,7 @@ impl Front {
             let socket = bind(sockets[1], &way, &told, async |at| udp::Front::bind(at)).await;
             udp::serve(socket, way, sessions).await;
         });
-        Self { service, sockets, tasks: [tcp, udp], faults }
+        Self { to, sockets, tasks: [tcp, udp], faults }
     }
 }
 
@@ -215,7 +205,7 @@ async fn bind<T>(
                 io::ErrorKind::AddrInUse => "another program uses the port".to_owned(),
                 _ => error.to_string(),
             };
-            let service = &way.service.instance;
+            let service = way.to.name();
             let fault = format!(
                 "this board does not answer on {protocol} port {port} of `{service}`: {why}"
             );
@@ -254,47 +244,6 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// The way to a service, wherever it runs. Cheap to clone.
-#[derive(Clone)]
-struct Way {
-    service: Service,
-    places: watch::Receiver<Places>,
-    tunnels: Option<Arc<Tunnels>>,
-}
-
-impl Way {
-    /// The tunnels, if this place needs one.
-    fn tunnels_to(&self, target: &Target) -> Option<Arc<Tunnels>> {
-        self.tunnels.clone().filter(|tunnels| tunnels.is_needed(&target.node))
-    }
-
-    /// Where the service runs now.
-    fn target(&self) -> Option<Target> {
-        let places = self.places.borrow();
-        places.iter().find(|place| Service::of(place) == self.service)?.target.clone()
-    }
-
-    /// Waits until the service runs somewhere.
-    async fn found(&mut self) -> Option<Target> {
-        loop {
-            if let Some(target) = self.target() {
-                return Some(target);
-            }
-            self.places.changed().await.ok()?;
-        }
-    }
-
-    /// Waits until the service has left this place.
-    async fn lost(&mut self, target: &Target) {
-        // A board may get further addresses while clients are connected.
-        let place = |it: &Target| (it.node, it.epoch, it.address.clone());
-        let left = place(target);
-        while self.target().as_ref().map(place).as_ref() == Some(&left)
-            && self.places.changed().await.is_ok()
-        {}
-    }
-}
-
 /// The addresses at which this board reaches the service, the best one first. A service on this computer may listen on
 /// loopback only.
 fn addresses(target: &Target) -> Vec<String> {
@@ -323,6 +272,9 @@ pub fn hosts_of(listen: &[String]) -> Vec<IpAddr> {
 }
 
 #[cfg(test)]
+mod spreading_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -347,7 +299,9 @@ mod tests {
             sockets(&[ip("10.0.0.2")], std::slice::from_ref(&shop)),
             ["10.0.0.2", "10.0.0.5"]
         );
-        assert_eq!(sockets(&everywhere, &[shop, mail]), ["10.0.0.5", "10.0.0.6"]);
+        let replica = PublishedView { ordinal: 1, addresses: Vec::new(), ..place("shop.1", "::") };
+        assert_eq!(sockets(&everywhere, &[shop.clone(), replica.clone()]), ["::"]);
+        assert_eq!(sockets(&everywhere, &[shop, replica, mail]), ["10.0.0.5", "10.0.0.6"]);
     }
 
     #[test]

@@ -101,6 +101,11 @@ impl Client {
         self.watcher.moves()
     }
 
+    /// The ways of this board to services in other networks.
+    pub(crate) fn tunnels(&self) -> &Arc<publish::Tunnels> {
+        &self.tunnels
+    }
+
     /// The published ports, and where each leads now.
     pub(crate) fn places(&self) -> publish::Places {
         self.watcher.places()

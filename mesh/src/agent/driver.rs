@@ -17,6 +17,7 @@ use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::node::Node;
 use hedgerow_core::wire::{FrameError, Message};
 use hedgerow_core::{wire, words};
+use hedgerow_network::publish::Places;
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use hedgerow_sys::clock::{self, unix_now};
 use tokio::io::Interest;
@@ -172,7 +173,8 @@ impl Driver {
                     | self.observer.moved(self.node.moves())
                 {
                     let everywhere = self.services.everywhere_ports();
-                    self.observer.published_ports([self.node.published(), everywhere].concat());
+                    let ports = [self.node.published(), everywhere].concat();
+                    self.observer.published_ports(Places::new(ports, self.node.boards_up()));
                     self.planner.on_moved(&self.node);
                 }
                 self.planner.plan(&self.node);

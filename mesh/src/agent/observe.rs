@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Event, PublishedView};
+use hedgerow_core::interface::io::Event;
 use hedgerow_network::publish::Places;
 use serde::Serialize;
 use tokio::sync::{broadcast, watch};
@@ -104,7 +104,7 @@ impl Observer {
             kept,
             topics: Arc::default(),
             moves: watch::channel(0).0,
-            places: watch::channel(Arc::from([])).0,
+            places: watch::Sender::default(),
             skipped: BTreeMap::new(),
             rate: Mutex::default(),
         }
@@ -118,11 +118,11 @@ impl Observer {
     }
 
     /// Where the published ports lead from now on.
-    pub(crate) fn published_ports(&self, places: Vec<PublishedView>) {
+    pub(crate) fn published_ports(&self, places: Places) {
         self.places.send_if_modified(|known| {
-            let is_news = **known != *places;
+            let is_news = *known != places;
             if is_news {
-                *known = places.into();
+                *known = places;
             }
             is_news
         });

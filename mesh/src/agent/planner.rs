@@ -118,9 +118,9 @@ impl Planner {
 
     /// Tells the tunnels where the services run now.
     pub(super) fn on_moved(&self, node: &Node) {
-        let now = node.endpoints();
-        if **self.endpoints.borrow() != *now {
-            self.endpoints.send_replace(now.into());
+        let now = Places::new(node.endpoints(), node.boards_up());
+        if *self.endpoints.borrow() != now {
+            self.endpoints.send_replace(now);
         }
     }
 }

@@ -1,20 +1,18 @@
 //! Connections from this program to a service, wherever it runs.
 
-use std::io;
 use std::time::Duration;
 
+use hedgerow_core::interface::io::ResolvedView;
 use hedgerow_core::trust::record::Name;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::admission::unless_refused;
-use super::places::resolve;
+use super::places::{Pickers, instances};
 use super::streams::Streams;
 use super::{Mesh, MeshError, RefusalCode};
-use crate::agent::Client;
+use crate::agent::{AskError, Client};
 
-/// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The pause between two attempts.
 const TRY_AGAIN: Duration = Duration::from_millis(20);
 /// How long a caller waits while another board takes over, unless it says otherwise.
@@ -25,6 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct Caller {
     client: Client,
     streams: Streams,
+    pickers: Pickers,
     service: Name,
     port: Option<String>,
     patience: Duration,
@@ -32,6 +31,9 @@ pub struct Caller {
 
 impl Mesh {
     /// A client of a service. It finds the board that runs the service, and the next one after a takeover.
+    ///
+    /// Replicas and shards take turns. If one refuses or stays silent, the connection goes to another one. A name such as
+    /// `web.2` means one of them, and `web.0` the first.
     ///
     /// ```no_run
     /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
@@ -43,8 +45,9 @@ impl Mesh {
     /// ```
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
-        let (client, streams) = (self.client.clone(), self.streams.clone());
-        Caller { client, streams, service, port: None, patience: PATIENCE }
+        let (client, streams, pickers) =
+            (self.client.clone(), self.streams.clone(), self.pickers.clone());
+        Caller { client, streams, pickers, service, port: None, patience: PATIENCE }
     }
 }
 
@@ -63,8 +66,8 @@ impl Caller {
 
     /// Opens a connection. While another board takes over, this waits. When a connection breaks, call it again.
     ///
-    /// The stream ends with the epoch of the service, even if its board cannot close it after a power cut. Reads and
-    /// writes then fail, the first one with [`ConnectionReset`](io::ErrorKind::ConnectionReset), and the log says why. A
+    /// The stream ends with the epoch of its instance, even if its board cannot close it after a power cut. Reads and
+    /// writes then fail, the first one with [`ConnectionReset`](std::io::ErrorKind::ConnectionReset), and the log says why. A
     /// request without an answer may have been carried out or not.
     ///
     /// # Errors
@@ -89,23 +92,31 @@ impl Caller {
     }
 
     async fn try_connect(&self) -> Result<TcpStream, MeshError> {
-        let place = resolve(&self.client, self.service.clone()).await?;
-        let name = self.port.as_deref().unwrap_or("http");
-        let any = || place.endpoints.values().next().filter(|_| self.port.is_none());
-        let Some(address) = place.endpoints.get(name).or_else(any) else {
-            let known: Vec<&str> = place.endpoints.keys().map(String::as_str).collect();
-            let message = format!(
-                "`{}` has no port called `{name}`; it has: {}",
-                &*self.service,
-                known.join(", ")
-            );
+        let serving = instances(&self.client, self.service.clone()).await?;
+        let picker = self.pickers.of(&self.service, Some(self.port_name()));
+        match picker.connect(serving, |instance| self.open(instance)).await {
+            Ok((stream, _)) => Ok(stream),
+            Err(error) => Err(error.unwrap_or_else(|| AskError::bug().into())),
+        }
+    }
+
+    fn port_name(&self) -> &str {
+        self.port.as_deref().unwrap_or("http")
+    }
+
+    async fn open(&self, instance: ResolvedView) -> Result<TcpStream, MeshError> {
+        let ResolvedView { service, name: board, endpoints, .. } = &instance;
+        let name = self.port_name();
+        let any = || endpoints.first_key_value().filter(|_| self.port.is_none());
+        let Some((port, _)) = endpoints.get_key_value(name).or_else(any) else {
+            let known: Vec<&str> = endpoints.keys().map(String::as_str).collect();
+            let message =
+                format!("`{service}` has no port called `{name}`; it has: {}", known.join(", "));
             return Err(MeshError::Refused { code: "no-such-port".to_owned(), message });
         };
-        let connected = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
-        let connected = connected.unwrap_or_else(|late| Err(io::Error::from(late)));
-        let watched = |stream| self.streams.watch(&stream, &self.service, &place).map(|()| stream);
+        let connected = self.client.tunnels().connect(&instance, port).await;
+        let watched = |stream| self.streams.watch(&stream, &instance).map(|()| stream);
         connected.and_then(watched).map_err(|error| {
-            let (service, board) = (&self.service, &place.board);
             RefusalCode::NotServing
                 .error(format!("`{service}` on {board} does not answer: {error}"))
         })

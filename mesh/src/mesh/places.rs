@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hedgerow_core::interface::io::{Command, Reply, ResolvedView};
 use hedgerow_core::trust::record::Name;
+use hedgerow_network::publish::Picker;
 use tokio::sync::watch;
 
 use super::{InstanceView, Members, Mesh, MeshError, NodeId, ServiceState};
 use crate::agent::{AskError, Client};
+
+/// The most ports of services for which a board remembers whose turn it is.
+const PICKERS_MAX: usize = 1024;
 
 /// The address of a service. `Display` writes `host:port` of its first port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,11 +28,16 @@ pub struct Resolved {
     pub endpoints: BTreeMap<String, String>,
     /// The id of the board that runs it.
     pub node: NodeId,
+    /// The number of the replica or shard, from 0. Each one has its own epochs.
+    pub ordinal: u16,
 }
 
 impl Resolved {
-    pub(super) fn new(view: ResolvedView) -> Self {
-        Self { board: view.name, epoch: view.epoch, endpoints: view.endpoints, node: view.node }
+    /// The address of an instance, as this board can reach it.
+    async fn of(client: &Client, mut view: ResolvedView) -> Self {
+        client.tunnels().make_reachable(&mut view).await;
+        let ResolvedView { name: board, epoch, endpoints, node, ordinal, .. } = view;
+        Self { board, epoch, endpoints, node, ordinal }
     }
 
     /// `http://host:port` of its port `http`, or of its first one.
@@ -45,17 +55,20 @@ impl fmt::Display for Resolved {
 
 impl Mesh {
     /// Returns the current address of a service. A takeover changes the address, so ask again when a connection
-    /// breaks.
+    /// breaks. Replicas and shards take turns; a name such as `web.2` means one of them, and `web.0` the first.
     ///
     /// # Errors
     /// [`MeshError::Refused`] with the code `not-found` or `not-serving`: try again in a moment. A service
     /// without a named port cannot be resolved.
     pub async fn resolve(&self, service: &str) -> Result<Resolved, MeshError> {
-        Ok(resolve(&self.client, Name::capped(service)).await?)
+        let name = Name::capped(service);
+        let mut serving = instances(&self.client, name.clone()).await?;
+        let view = self.pickers.of(&name, None).take(&mut serving).ok_or_else(AskError::bug)?;
+        Ok(Resolved::of(&self.client, view).await)
     }
 
     /// Returns the address of a service now, and again after each change. The stream ends when this node
-    /// stops.
+    /// stops. Of several replicas or shards, it follows one for as long as that one serves.
     ///
     /// ```no_run
     /// # async fn example(mesh: hedgerow::Mesh) -> anyhow::Result<()> {
@@ -68,19 +81,23 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub fn follow(&self, service: &str) -> BoxStream<'static, Resolved> {
-        let (client, name) = (self.client.clone(), Name::capped(service));
-        let last: Option<Resolved> = None;
-        let places = stream::unfold((client, name, self.moves(), last), async |mut state| {
-            let (client, name, moves, last) = &mut state;
+        let start = (self.share(), Name::capped(service), self.moves(), None::<Resolved>);
+        let places = stream::unfold(start, async |mut state| {
+            let (mesh, name, moves, last) = &mut state;
             loop {
                 moves.next().await?;
-                match resolve(client, name.clone()).await {
-                    Ok(place) if last.as_ref() != Some(&place) => {
-                        *last = Some(place.clone());
-                        return Some((place, state));
-                    }
+                let mut serving = match instances(&mesh.client, name.clone()).await {
+                    Ok(serving) => serving,
                     Err(AskError::Gone(_)) => return None,
-                    Ok(_) | Err(AskError::Refused(_)) => {}
+                    Err(AskError::Refused(_)) => continue,
+                };
+                let followed = last.as_ref().map(|last| last.ordinal);
+                let same = serving.iter().find(|view| Some(view.ordinal) == followed).cloned();
+                let view = same.or_else(|| mesh.pickers.of(name, None).take(&mut serving))?;
+                let place = Resolved::of(&mesh.client, view).await;
+                if last.as_ref() != Some(&place) {
+                    *last = Some(place.clone());
+                    return Some((place, state));
                 }
             }
         });
@@ -176,9 +193,28 @@ impl Moves {
     }
 }
 
-pub(super) async fn resolve(client: &Client, service: Name) -> Result<Resolved, AskError> {
-    match client.answer(Command::Resolve(service)).await? {
-        Reply::Resolved(view) => Ok(Resolved::new(view)),
+/// Whose turn it is among the instances of each service. Cheap to clone.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Pickers(Arc<Mutex<BTreeMap<PortName, Picker>>>);
+
+/// A service and one of its ports. None: all ports.
+type PortName = (Name, Option<String>);
+
+impl Pickers {
+    pub(super) fn of(&self, service: &Name, port: Option<&str>) -> Picker {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= PICKERS_MAX {
+            all.clear();
+        }
+        all.entry((service.clone(), port.map(str::to_owned))).or_default().clone()
+    }
+}
+
+/// The instances that this name means and that serve: one at least. Their addresses are those that their boards announce.
+pub(super) async fn instances(client: &Client, name: Name) -> Result<Vec<ResolvedView>, AskError> {
+    match client.ask(Command::Resolve(name)).await? {
+        Reply::Resolved(view) => Ok(view.instances),
+        Reply::Error(error) => Err(AskError::Refused(error)),
         _ => Err(AskError::bug()),
     }
 }

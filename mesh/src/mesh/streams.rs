@@ -11,8 +11,8 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply};
-use hedgerow_core::trust::record::Name;
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, ResolvedView};
+use hedgerow_network::publish::service_of;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::socket_cookie;
 use rustix::net::{Shutdown, connect_unspec, shutdown};
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::places::Moves;
-use super::{NodeId, Resolved, ServiceState};
+use super::{NodeId, ServiceState};
 use crate::agent::Client;
 
 /// The time between two looks at a board that does not answer: the loss of a link is no event.
@@ -42,7 +42,8 @@ struct Shared {
 struct Stream {
     number: RawFd,
     cookie: u64,
-    service: Name,
+    instance: String,
+    ordinal: u16,
     board: NodeId,
     epoch: u64,
 }
@@ -76,16 +77,12 @@ impl Streams {
         streams
     }
 
-    /// Ends this stream when the service is not at this place any more.
-    pub(super) fn watch(
-        &self,
-        stream: &TcpStream,
-        service: &Name,
-        place: &Resolved,
-    ) -> io::Result<()> {
+    /// Ends this stream when the instance has left this place.
+    pub(super) fn watch(&self, stream: &TcpStream, place: &ResolvedView) -> io::Result<()> {
         let (number, cookie) = (stream.as_raw_fd(), socket_cookie(stream)?);
-        let (service, board, epoch) = (service.clone(), place.node, place.epoch);
-        self.open().insert(number, Stream { number, cookie, service, board, epoch });
+        let ResolvedView { ordinal, node: board, epoch, .. } = *place;
+        let instance = place.service.clone();
+        self.open().insert(number, Stream { number, cookie, instance, ordinal, board, epoch });
         // The epoch may have ended while the connection was made.
         self.0.added.notify_one();
         Ok(())
@@ -105,14 +102,13 @@ impl Streams {
         };
         let mut doubts = false;
         for stream in streams {
-            let service = services.iter().find(|view| *view.instance == *stream.service);
             let board = nodes.iter().find(|view| view.node == stream.board);
-            let Some(why) = stream.end(service, board) else {
+            let Some(why) = stream.end(&services, board) else {
                 doubts |= board.is_some_and(|board| board.state != "up");
                 continue;
             };
             if stream.socket().is_some_and(|socket| reset(&socket)) {
-                tracing::info!("a connection to `{}` was reset: {why}", stream.service);
+                tracing::info!("a connection to `{}` was reset: {why}", stream.instance);
             }
             let mut open = self.open();
             if open.get(&stream.number).is_some_and(|known| known.cookie == stream.cookie) {
@@ -128,17 +124,25 @@ impl Streams {
 }
 
 impl Stream {
-    fn end(&self, service: Option<&InstanceView>, board: Option<&NodeView>) -> Option<End> {
-        let Some(service) = service else { return Some(End::Stopped) };
+    fn end(&self, all: &[InstanceView], board: Option<&NodeView>) -> Option<End> {
+        let own = all.iter().find(|view| view.instance == self.instance);
         // A board that is cut off from the mesh hears of no new epoch, and declares nobody down.
         let is_lost = board.is_none_or(|board| board.state != "up" && board.path == "-");
-        match service.service_state() {
-            _ if service.epoch > self.epoch => Some(End::NewEpoch),
+        match own.map(InstanceView::service_state) {
+            _ if own.is_some_and(|own| own.epoch > self.epoch) => Some(End::NewEpoch),
             _ if is_lost => Some(End::Unreachable),
+            // It finishes its clients after it has withdrawn, and closes their connections itself.
+            _ if all.iter().any(|view| self.has_sibling_in(view)) => None,
             // A board that is back quickly keeps its epoch, and knows nothing of its former connections.
-            ServiceState::Stopped | ServiceState::Starting => Some(End::Stopped),
-            _ => None,
+            None | Some(ServiceState::Stopped | ServiceState::Starting) => Some(End::Stopped),
+            Some(_) => None,
         }
+    }
+
+    fn has_sibling_in(&self, view: &InstanceView) -> bool {
+        view.ordinal != self.ordinal
+            && service_of(&view.instance, view.ordinal) == service_of(&self.instance, self.ordinal)
+            && view.service_state() != ServiceState::Stopped
     }
 
     /// A descriptor of its own for the socket. None if the application has closed the stream.

@@ -1,6 +1,7 @@
 //! The library in an application, with boards in memory that have the keys of real ones.
 
 mod releases;
+mod shards;
 
 use std::future::Future;
 use std::io::ErrorKind;

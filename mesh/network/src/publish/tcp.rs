@@ -1,10 +1,9 @@
-//! Connections: each one waits until the service can be reached, and ends when the service has moved.
+//! Connections: each one waits until an instance can be reached, and ends when that instance is lost.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_core::interface::io::Target;
 use hedgerow_core::interface::views::NO_EPOCH;
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
@@ -14,12 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::tunnel::{pieces, session};
-use super::{Way, addresses};
+use super::way::{Route, Way};
+use super::{Picker, addresses};
 
 /// How long a client waits while another board takes over.
 const HOLD: Duration = Duration::from_secs(10);
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The pause after the first failed connection to a service. Each further pause is twice as long.
 const TRY_SOON: Duration = Duration::from_millis(20);
 /// The longest pause: many clients may wait for a service that is starting.
@@ -30,21 +30,21 @@ const SILENT_MAX: Duration = Duration::from_secs(60);
 const BUFFER: usize = 32 * 1024;
 
 /// The connection to a service.
-enum Server {
+pub(super) enum Server {
     Direct(TcpStream),
     Tunnel(session::Stream),
 }
 
 /// Forwards connections. Those for which there is no `room` wait in the kernel.
 pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>) {
-    let mut connections = JoinSet::new();
+    let (mut connections, picker) = (JoinSet::new(), Picker::default());
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((client, _)) => {
-                let way = way.clone();
+                let (way, picker) = (way.clone(), picker.clone());
                 connections.spawn(async move {
-                    forward(client, way).await;
+                    forward(client, way, &picker).await;
                     drop(permit);
                 });
             }
@@ -55,8 +55,14 @@ pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>)
     }
 }
 
-async fn forward(mut client: TcpStream, mut way: Way) {
-    let Ok(Some((mut server, target))) = timeout(HOLD, reach(&mut way)).await else { return };
+async fn forward(client: TcpStream, mut way: Way, picker: &Picker) {
+    if let Ok(Some((server, route))) = timeout(HOLD, reach(&mut way, picker)).await {
+        carry(client, server, &way, &route).await;
+    }
+}
+
+/// Passes bytes on until both sides have ended, or the instance is lost.
+pub(super) async fn carry(mut client: TcpStream, mut server: Server, way: &Way, route: &Route) {
     tune(&client);
     let copy = async {
         match &mut server {
@@ -69,7 +75,7 @@ async fn forward(mut client: TcpStream, mut way: Way) {
     let is_whole = tokio::select! {
         is_whole = copy => is_whole,
         // A board that lost power closes nothing. The old version of a service that runs everywhere finishes its answers.
-        () = way.lost(&target), if target.epoch != NO_EPOCH => false,
+        () = way.lost(route), if route.target.epoch != NO_EPOCH => false,
     };
     if !is_whole {
         // The client must not take half an answer for a whole one.
@@ -77,35 +83,47 @@ async fn forward(mut client: TcpStream, mut way: Way) {
     }
 }
 
-/// Connects to the service, wherever it runs by then. None: this board ends.
-async fn reach(way: &mut Way) -> Option<(Server, Target)> {
+/// Connects to an instance, wherever it runs by then. None: this board ends.
+async fn reach(way: &mut Way, picker: &Picker) -> Option<(Server, Route)> {
     let mut pause = TRY_SOON;
     loop {
-        let target = way.found().await?;
-        let mut there = way.clone();
-        tokio::select! {
-            connected = open(way, &target) => match connected {
-                Ok(server) => return Some((server, target)),
-                Err(_) => {
-                    sleep(pause).await;
-                    pause = (pause * 2).min(TRY_LATE);
-                }
-            },
-            () = there.lost(&target) => pause = TRY_SOON,
-        }
+        let routes = way.routes();
+        let failure = match picker.connect(routes, |route| open(way, route)).await {
+            Ok(connected) => return Some(connected),
+            Err(failure) => failure,
+        };
+        pause = tokio::select! {
+            () = sleep(pause), if failure.is_some() => (pause * 2).min(TRY_LATE),
+            changed = way.places.changed() => changed.ok().map(|()| TRY_SOON)?,
+        };
     }
 }
 
-async fn open(way: &Way, target: &Target) -> io::Result<Server> {
-    match way.tunnels_to(target) {
-        Some(tunnels) => tunnels.open(target.node, &way.service, false).await.map(Server::Tunnel),
-        None => connect(addresses(target)).await.map(Server::Direct),
+/// Connects to one instance, unless it withdraws first.
+pub(super) async fn open(way: &Way, route: Route) -> io::Result<Server> {
+    let Route { port, target, .. } = &route;
+    let connected = async {
+        match way.tunnels_to(target) {
+            Some(tunnels) => tunnels.open(target.node, port, false).await.map(Server::Tunnel),
+            None => connect(addresses(target)).await.map(Server::Direct),
+        }
+    };
+    tokio::select! {
+        biased;
+        () = way.withdrawn(&route) => Err(io::ErrorKind::ConnectionAborted.into()),
+        connected = connected => connected,
     }
 }
 
 fn tune(stream: &TcpStream) {
     // An error means that the connection is over.
     let _ = stream.set_nodelay(true);
+    keep_alive(stream);
+}
+
+/// Lets the kernel notice that the other side has forgotten the connection, for example after a quick reboot.
+pub(super) fn keep_alive(stream: &TcpStream) {
+    // An error means that the connection is over.
     let _ = sockopt::set_tcp_keepidle(stream, SILENT_MAX);
     let _ = sockopt::set_socket_keepalive(stream, true);
 }

@@ -23,11 +23,13 @@ use hedgerow_core::interface::io::{ResolvedView, Target};
 use hedgerow_core::trust::record::Reachability;
 use hedgerow_core::trust::ticket::host_in;
 use serde::{Deserialize, Serialize};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use self::session::Session;
-use super::{Faults, Front, Places, Service, Way, addresses, clients_max, tcp, udp};
+use super::way::{Destination, Port, Way};
+use super::{Faults, Front, Places, addresses, clients_max, tcp, udp};
 use crate::swarm::{BulkStream, Path, Swarm};
 
 /// The time limit for the first piece and for its answer.
@@ -120,7 +122,7 @@ impl Tunnels {
     pub(super) async fn open(
         &self,
         node: NodeId,
-        service: &Service,
+        port: &Port,
         datagrams: bool,
     ) -> io::Result<session::Stream> {
         let swarm = self.swarm();
@@ -130,8 +132,7 @@ impl Tunnels {
             sessions.retain(|node, session| session.is_current(&swarm, node));
             sessions.entry(node).or_insert_with(|| Session::start(swarm, node)).clone()
         };
-        let (instance, port_name) =
-            (Text::capped(&service.instance), Text::capped(&service.port_name));
+        let (instance, port_name) = (Text::capped(&port.instance), Text::capped(&port.name));
         let request = codec::encode(&Request { instance, port_name, datagrams });
         let open = async {
             let mut stream = session.open().await?;
@@ -153,9 +154,8 @@ impl Tunnels {
         let mut first = Vec::new();
         timeout(OPEN_MAX, pieces::read(&mut client, &mut first)).await??;
         let request: Request = codec::decode(&first).map_err(io::Error::other)?;
-        let (instance, port_name) = (request.instance.to_string(), request.port_name.to_string());
-        let addresses =
-            self.here(Service { instance, port_name }).ok_or(io::ErrorKind::NotFound)?;
+        let (instance, name) = (request.instance.to_string(), request.port_name.to_string());
+        let addresses = self.here(&Port { instance, name }).ok_or(io::ErrorKind::NotFound)?;
         if request.datagrams {
             let (socket, address) = udp::socket_for(&addresses[0]).await?;
             socket.connect(address).await?;
@@ -168,10 +168,9 @@ impl Tunnels {
     }
 
     /// The addresses of a port of a service, if the service runs on this board.
-    fn here(&self, service: Service) -> Option<Vec<String>> {
+    fn here(&self, port: &Port) -> Option<Vec<String>> {
         let find = |places: &watch::Receiver<Places>| {
-            let way = Way { service: service.clone(), places: places.clone(), tunnels: None };
-            way.target().filter(|target| target.is_here)
+            places.borrow().target(port).filter(|target| target.is_here).cloned()
         };
         if let Some(target) = find(&self.published) {
             return Some(addresses(&target));
@@ -190,32 +189,67 @@ impl Tunnels {
 
     /// Replaces the addresses that this board cannot reach by loopback ports that lead into a tunnel.
     pub async fn make_reachable(self: &Arc<Self>, view: &mut ResolvedView) {
-        let swarm = self.swarm();
-        if self.is_needed(&view.node) {
-            // The board may be on this LAN. Without a link, the tunnel tries again for each client.
-            let _linked_or_not = timeout(OPEN_MAX / 2, swarm.reach(view.node)).await;
-        }
-        if !self.is_needed(&view.node) {
+        if !self.is_far(view.node).await {
             return;
         }
-        let seen = swarm.seen();
-        let is_public = swarm.plan().contacts.get(&view.node).is_some_and(|it| it.is_public);
-        let route = seen.routes.get(&view.node).filter(|_| is_public);
-        let open_host = route.and_then(|route| host_in(&route.address));
+        let instance = view.instances.first().map_or(&view.service, |first| &first.service).clone();
         for (name, address) in &mut view.endpoints {
-            // The NAT of a cloud server forwards all ports. A home router may forward only the port of the mesh.
-            let connect = || timeout(OPEN_MAX / 8, tcp::connect(vec![address.clone()]));
-            if address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref()
-                && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
-            {
+            if self.is_open(&view.node, address).await {
                 continue;
             }
-            let service = Service { instance: view.service.clone(), port_name: name.clone() };
-            match self.entrance(service) {
+            match self.entrance(Port { instance: instance.clone(), name: name.clone() }) {
                 Ok(port) => *address = format!("{}:{port}", Ipv4Addr::LOCALHOST),
                 Err(error) => tracing::warn!(%error, "cannot open a port for a tunnel"),
             }
         }
+    }
+
+    /// Connects this program to a port of one instance, through a tunnel if that is needed.
+    ///
+    /// # Errors
+    /// The instance lacks that port, refuses, or does not answer in time.
+    pub async fn connect(self: &Arc<Self>, to: &ResolvedView, port: &str) -> io::Result<TcpStream> {
+        let address = to.endpoints.get(port).ok_or(io::ErrorKind::NotFound)?;
+        if !self.is_far(to.node).await || self.is_open(&to.node, address).await {
+            let stream = timeout(tcp::CONNECT_MAX, TcpStream::connect(address)).await??;
+            tcp::keep_alive(&stream);
+            return Ok(stream);
+        }
+        // An entrance would accept the connection even if the instance is gone.
+        let mut way = self.way_to(Port { instance: to.service.clone(), name: port.to_owned() });
+        let route = way.routes().pop().filter(|route| route.target.epoch == to.epoch);
+        let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
+        let server = timeout(OPEN_MAX, tcp::open(&way, route.clone())).await??;
+        let (stream, client) = loopback_pair().await?;
+        tokio::spawn(async move { tcp::carry(client, server, &way, &route).await });
+        Ok(stream)
+    }
+
+    /// Whether that board is in another network.
+    async fn is_far(&self, node: NodeId) -> bool {
+        if self.is_needed(&node) {
+            // The board may be on this LAN. Without a link, the tunnel tries again for each client.
+            let _linked_or_not = timeout(OPEN_MAX / 2, self.swarm().reach(node)).await;
+        }
+        self.is_needed(&node)
+    }
+
+    /// Whether this address of a board in another network can be reached without a tunnel.
+    async fn is_open(&self, node: &NodeId, address: &str) -> bool {
+        let swarm = self.swarm();
+        let seen = swarm.seen();
+        let is_public = swarm.plan().contacts.get(node).is_some_and(|it| it.is_public);
+        let route = seen.routes.get(node).filter(|_| is_public);
+        let open_host = route.and_then(|route| host_in(&route.address));
+        // The NAT of a cloud server forwards all ports. A home router may forward only the port of the mesh.
+        let connect = || timeout(OPEN_MAX / 8, tcp::connect(vec![address.to_owned()]));
+        address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref()
+            && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
+    }
+
+    fn way_to(self: &Arc<Self>, port: Port) -> Way {
+        let (places, tunnels) = (self.endpoints.clone(), Some(self.clone()));
+        Way { to: Destination::Instance(port), places, tunnels }
     }
 
     /// Closes the ports that `resolve` has given out. Call it when the board ends.
@@ -223,17 +257,16 @@ impl Tunnels {
         self.entrances.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// The loopback port that leads to a port of a service, wherever the service runs.
-    fn entrance(self: &Arc<Self>, service: Service) -> io::Result<u16> {
+    /// The loopback port that leads to a port of an instance, wherever the instance runs.
+    fn entrance(self: &Arc<Self>, port: Port) -> io::Result<u16> {
+        let way = self.way_to(port);
         let mut all = self.entrances.lock().unwrap_or_else(PoisonError::into_inner);
-        let (port, front) = match all.iter().position(|(_, front)| front.service == service) {
+        let (port, front) = match all.iter().position(|(_, front)| front.to == way.to) {
             Some(known) => all.remove(known),
             None => {
                 let host = IpAddr::from(Ipv4Addr::LOCALHOST);
                 let listener = super::listen((host, 0).into())?;
                 let at = (listener.local_addr()?.port(), host);
-                let way =
-                    Way { service, places: self.endpoints.clone(), tunnels: Some(self.clone()) };
                 (at.0, Front::open(at, Some(listener), way, Faults::default(), self.room.clone()))
             }
         };
@@ -242,6 +275,18 @@ impl Tunnels {
             all.remove(0);
         }
         Ok(port)
+    }
+}
+
+/// Both ends of a new connection on loopback.
+async fn loopback_pair() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let near = TcpStream::connect(listener.local_addr()?).await?;
+    let (far, from) = listener.accept().await?;
+    // Another program may have connected first.
+    match from == near.local_addr()? {
+        true => Ok((near, far)),
+        false => Err(io::ErrorKind::AddrInUse.into()),
     }
 }
 

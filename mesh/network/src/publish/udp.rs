@@ -1,4 +1,4 @@
-//! Datagrams: each client has a session with the service. A datagram that comes while nobody serves is dropped, and the
+//! Datagrams: each client has a session with one instance. A datagram that comes while nobody serves is dropped, and the
 //! client repeats it, as with any other loss.
 //!
 //! The front takes the first datagram of a client. The session then has a socket of its own on the same port, which is
@@ -11,7 +11,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hedgerow_core::interface::io::Target;
 use socket_pktinfo::PktInfoUdpSocket;
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
@@ -21,10 +20,13 @@ use tokio::task::{JoinHandle, consume_budget, yield_now};
 use tokio::time::sleep;
 
 use super::tunnel::pieces;
-use super::{Way, addresses, allow_absent};
+use super::way::{Route, Way};
+use super::{Picker, addresses, allow_absent};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
+/// A session ends so long after its instance has withdrawn: answers may be on their way, and no client says goodbye.
+const LAST_ANSWERS: Duration = Duration::from_millis(250);
 /// The longest datagram, bytes.
 const DATAGRAM_MAX: usize = 64 * 1024;
 /// So many datagrams pass in a row; then other tasks have their turn.
@@ -96,9 +98,9 @@ impl Front {
 }
 
 /// Forwards datagrams. If there is no `room`, a new client ends the oldest session.
-pub(super) async fn serve(front: Front, way: Way, room: Arc<Semaphore>) {
+pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
-    let mut datagram = vec![0; DATAGRAM_MAX];
+    let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], Picker::default());
     loop {
         // An error is about an earlier datagram.
         let Ok((length, client, here)) = front.next(&mut datagram).await else { continue };
@@ -110,10 +112,10 @@ pub(super) async fn serve(front: Front, way: Way, room: Arc<Semaphore>) {
         let pair = (client, here);
         if sessions.get(&pair).is_none_or(|session| session.task.is_finished()) {
             sessions.remove(&pair);
-            let Some(target) = way.target() else { continue };
+            let Some(route) = picker.take(&mut way.routes()) else { continue };
             let Some(place) = make_room(&mut sessions, &room) else { continue };
-            let session = Session::start(&front, pair, target, way.clone(), place).await;
-            let Ok(session) = session else { continue };
+            let session = Session::start(&front, pair, route, (way.clone(), picker.clone()), place);
+            let Ok(session) = session.await else { continue };
             sessions.insert(pair, session);
         }
         if let Some(Session { server, address, .. }) = sessions.get(&pair) {
@@ -140,29 +142,31 @@ impl Session {
     async fn start(
         front: &Front,
         pair: Pair,
-        target: Target,
-        mut way: Way,
+        route: Route,
+        (way, picker): (Way, Picker),
         room: OwnedSemaphorePermit,
     ) -> io::Result<Self> {
+        let target = &route.target;
         // A socket on loopback stands in for a service behind a tunnel. It holds the datagrams while the tunnel opens.
-        let tunnel = match way.tunnels_to(&target) {
+        let tunnel = match way.tunnels_to(target) {
             Some(tunnels) => Some((tunnels, UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?)),
             None => None,
         };
         // Nobody can know whether a service listens for datagrams, so only the best address is used.
         let address = match &tunnel {
             Some((_, entrance)) => entrance.local_addr()?.to_string(),
-            None => addresses(&target).swap_remove(0),
+            None => addresses(target).swap_remove(0),
         };
         let (server, address) = socket_for(&address).await?;
         if let Some((_, entrance)) = &tunnel {
             entrance.connect((Ipv4Addr::LOCALHOST, server.local_addr()?.port())).await?;
         }
-        let (server, node, name) = (Arc::new(server), target.node, way.service.clone());
+        let (server, far_end) = (Arc::new(server), route.clone());
         let carry = async move {
             let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
             let carried = async {
-                let mut stream = tunnels.open(node, &name, true).await?;
+                let opened = tunnels.open(far_end.target.node, &far_end.port, true).await;
+                let mut stream = opened.inspect_err(|_| picker.skip(&far_end))?;
                 pieces::carry_datagrams(&entrance, &mut stream.bytes).await
             };
             tokio::select! {
@@ -176,10 +180,15 @@ impl Session {
         let hosts: Vec<IpAddr> = hosts.collect();
         let task = tokio::spawn(async move {
             let service = Service { address, hosts };
+            let has_finished = async {
+                way.withdrawn(&route).await;
+                sleep(LAST_ANSWERS).await;
+            };
             tokio::select! {
                 () = exchange((&near, pair.0), &far, &service) => {}
                 _ = carry => {}
-                () = way.lost(&target) => {}
+                () = way.lost(&route) => {}
+                () = has_finished => {}
             }
         });
         Ok(Self { server, address, begun: Instant::now(), task, room: Some(room) })

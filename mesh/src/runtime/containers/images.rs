@@ -15,6 +15,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::{
     self, ContainerHealth, Containers, Logins, Seed, VOLUMES,
 };
+use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_images::{
     Blobs, HealthCheck, Image, ImageConfiguration, ImageError, Packed, Progress, Store,
 };
@@ -179,6 +180,8 @@ impl Images {
             files: containers.files.clone(),
             memory: containers.memory,
             disk: containers.disk,
+            has_siblings: (1..COUNT_MAX).contains(&instance.ordinal)
+                || job.spec.later.placement.instances() > 1,
         };
         let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();

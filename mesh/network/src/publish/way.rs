@@ -1,0 +1,175 @@
+//! The way from a port of this board to the instances behind it, and for how long a client may stay with one of them.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{PublishedView, Target};
+use tokio::sync::watch;
+
+use super::Tunnels;
+use super::pick::{Choice, Place};
+
+/// Ports of instances, and where each leads now. Cheap to clone.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Places {
+    ports: Arc<[PublishedView]>,
+    up: Arc<BTreeSet<NodeId>>,
+}
+
+impl Places {
+    /// `up` are the boards that are up.
+    pub fn new(ports: Vec<PublishedView>, up: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { ports: ports.into(), up: Arc::new(up.into_iter().collect()) }
+    }
+
+    /// Where one port of one instance leads.
+    pub(super) fn target(&self, port: &Port) -> Option<&Target> {
+        self.iter().find(|place| port.is(place))?.target.as_ref()
+    }
+}
+
+impl Deref for Places {
+    type Target = [PublishedView];
+
+    fn deref(&self) -> &[PublishedView] {
+        &self.ports
+    }
+}
+
+/// The name of the service that has this instance: `web` for `web.2`. The name of a service may contain dots, too.
+pub fn service_of(instance: &str, ordinal: u16) -> &str {
+    instance.rsplit_once('.').filter(|_| ordinal > 0).map_or(instance, |(service, _)| service)
+}
+
+/// A port of one instance, by name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Port {
+    pub(super) instance: String,
+    pub(super) name: String,
+}
+
+impl Port {
+    fn is(&self, place: &PublishedView) -> bool {
+        place.service == self.instance && place.name == self.name
+    }
+}
+
+/// What the clients of a port want to reach.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Destination {
+    /// Any instance of the service that publishes this number. During an update, they may have different names for it.
+    Service { name: String, number: u16 },
+    /// One instance.
+    Instance(Port),
+}
+
+impl Destination {
+    pub(super) fn of(place: &PublishedView) -> Self {
+        let name = service_of(&place.service, place.ordinal).to_owned();
+        Self::Service { name, number: place.port }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Service { name, .. } => name,
+            Self::Instance(port) => &port.instance,
+        }
+    }
+
+    pub(super) fn includes(&self, place: &PublishedView) -> bool {
+        match self {
+            Self::Service { name, number } => {
+                place.port == *number && service_of(&place.service, place.ordinal) == name
+            }
+            Self::Instance(port) => port.is(place),
+        }
+    }
+}
+
+/// An instance that takes clients, at its present place.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) port: Port,
+    pub(super) target: Target,
+    ordinal: u16,
+}
+
+impl Choice for Route {
+    fn place(&self) -> Place {
+        (self.ordinal, self.target.node, self.target.epoch)
+    }
+
+    fn is_unsteady(&self) -> bool {
+        self.target.is_unsteady
+    }
+}
+
+impl Route {
+    fn takes_clients(&self, places: &Places) -> bool {
+        // A board may get further addresses while clients are connected.
+        let Target { node, epoch, address, .. } = &self.target;
+        let now = places.target(&self.port);
+        now.is_some_and(|now| (&now.node, &now.epoch, &now.address) == (node, epoch, address))
+    }
+
+    fn has_sibling(&self, places: &Places) -> bool {
+        let service = service_of(&self.port.instance, self.ordinal);
+        places
+            .iter()
+            .any(|it| it.ordinal != self.ordinal && service_of(&it.service, it.ordinal) == service)
+    }
+
+    /// Whether its board is down, or the instance runs under a later epoch.
+    fn is_gone(&self, places: &Places) -> bool {
+        let now = places.target(&self.port);
+        !places.up.contains(&self.target.node)
+            || now.is_some_and(|now| now.epoch > self.target.epoch)
+    }
+}
+
+/// The way to a service, wherever it runs. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Way {
+    pub(super) to: Destination,
+    pub(super) places: watch::Receiver<Places>,
+    pub(super) tunnels: Option<Arc<Tunnels>>,
+}
+
+impl Way {
+    /// The tunnels, if this place needs one.
+    pub(super) fn tunnels_to(&self, target: &Target) -> Option<Arc<Tunnels>> {
+        self.tunnels.clone().filter(|tunnels| tunnels.is_needed(&target.node))
+    }
+
+    /// The instances that take clients now.
+    pub(super) fn routes(&mut self) -> Vec<Route> {
+        let route = |place: &PublishedView| {
+            let target = place.target.clone()?;
+            let port = Port { instance: place.service.clone(), name: place.name.clone() };
+            Some(Route { port, target, ordinal: place.ordinal })
+        };
+        let places = self.places.borrow_and_update();
+        places.iter().filter(|place| self.to.includes(place)).filter_map(route).collect()
+    }
+
+    /// Waits until the instance takes no new clients at this place.
+    pub(super) async fn withdrawn(&self, route: &Route) {
+        self.until(|places| !route.takes_clients(places)).await;
+    }
+
+    /// Waits until the present clients of an instance cannot expect an answer. An instance with siblings finishes its clients
+    /// after it has withdrawn, and closes their connections itself (rule `clients-finish-first`).
+    pub(super) async fn lost(&self, route: &Route) {
+        self.withdrawn(route).await;
+        if route.has_sibling(&self.places.borrow()) {
+            self.until(|places| route.is_gone(places)).await;
+        }
+    }
+
+    async fn until(&self, holds: impl FnMut(&Places) -> bool) {
+        // An error means that this board ends.
+        let _ = self.places.clone().wait_for(holds).await;
+    }
+}
