@@ -11,6 +11,7 @@ mod harness;
 
 mod api;
 mod attacks;
+mod balancing;
 mod blackout;
 mod clock;
 mod containers;
