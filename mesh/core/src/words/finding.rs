@@ -6,6 +6,7 @@ use super::{Explain, Terms};
 use crate::interface::reason::{Finding, Reason, StandbyFinding};
 
 impl Explain for Finding {
+    #[expect(clippy::too_many_lines, reason = "one sentence for each")]
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         match self {
             Self::Service(state, active, why) if active.is_empty() => {
