@@ -329,6 +329,11 @@ fn clock(seed: u64, index: BoardIndex, boot: u64, now: Nanos, ppm_max: i32) -> C
     Clock::new(now, local, ppm, wall_error - WALL_ERROR_SECONDS_MAX as i64)
 }
 
+/// How many heavy services a board runs at once, unless a plan gives it other hardware.
+pub fn room(index: BoardIndex) -> usize {
+    usize::from(Hardware::usual(index).class.index())
+}
+
 fn facts(index: BoardIndex, hardware: &Hardware) -> Facts {
     Facts {
         host: Text::capped(&format!("board-{index}")),

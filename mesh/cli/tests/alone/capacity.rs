@@ -105,7 +105,8 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
         let container = format!(
             "name: s{at}\nservices: {{ app: {{ image: ./small.tar, volumes: ['data:/data'] }} }}\nvolumes: {{ data: }}"
         );
-        let (ending, content) = if at % 2 == 0 { ("toml", process) } else { ("yaml", container) };
+        let (ending, content) =
+            if at.is_multiple_of(2) { ("toml", process) } else { ("yaml", container) };
         let file = folder.join(format!("s{at}.{ending}"));
         fs::write(&file, content).unwrap();
         file

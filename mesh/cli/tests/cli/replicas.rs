@@ -117,6 +117,7 @@ fn two_replicas_of_a_container_run_on_one_board() {
         assert_eq!(instance(board, name)["active"], "pi-0");
         until("the replica has its own log", || has_logged(board, name, page));
     }
+    until("another board leads to them", || home.page(1, "").starts_with("page"));
 }
 
 #[test]

@@ -103,10 +103,6 @@ impl Node {
             (None, None) => return Err(RecoverError::NoMesh),
         };
         let (membership, preset) = (Membership::new(config.membership, now), config.preset);
-        let mut specs = Specs::default();
-        for order in durable.specs.into_values() {
-            specs.put(order);
-        }
         let authority = Authority::new(config.preset, durable.voter, durable.table, now);
         let admission = durable.admission.filter(|signed| {
             signed.peek().is_ok_and(|a| a.ticket == belonging.credential.ticket.digest())
@@ -130,7 +126,7 @@ impl Node {
             authority,
             failover: Failover::new(preset, durable.grants_ms, now).with_keys(durable.keys),
             copies: Copies::default(),
-            specs,
+            specs: Specs::of(durable.specs.into_values()),
             holdings: Holdings::new(held, &durable.pinned),
             ops: Ops::default(),
             bootstrap_at: now,

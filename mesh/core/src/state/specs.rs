@@ -30,6 +30,15 @@ pub struct Specs {
 }
 
 impl Specs {
+    /// Keeps these verified orders.
+    pub(crate) fn of(orders: impl Iterator<Item = SignedOrder>) -> Self {
+        let mut specs = Self::default();
+        for order in orders {
+            specs.put(order);
+        }
+        specs
+    }
+
     /// Keeps a verified order, if it runs a service and there is room.
     pub fn put(&mut self, signed: SignedOrder) -> Option<SpecHash> {
         let hash = signed.hash();
