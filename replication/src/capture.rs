@@ -41,7 +41,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_sys::beneath::Folder;
 use thiserror::Error;
 
-pub use self::open::OpenFiles;
+pub use self::open::{OpenFiles, shared_mappings};
 pub use self::snapshot::capture_changes;
 use self::tracked::Known;
 pub use self::tracked::{Look, TrackedFolder};

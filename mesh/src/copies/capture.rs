@@ -3,13 +3,16 @@
 //!
 //! New chunks go to a file meanwhile, but nothing is synced before the service runs again. The service's own
 //! thread takes no part, since it must go on passing on extensions of the lease.
+//!
+//! A folder that [rests](TrackedFolder::rest) needs none of this, and its service is not frozen.
 
 #![warn(clippy::disallowed_methods)]
 
 mod priority;
 mod snapshot;
 
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "containers")]
@@ -37,6 +40,10 @@ use crate::hosted::Fault;
 pub(crate) trait Freezer {
     /// The files to which the service can write at this moment.
     fn open_files(&self) -> OpenFiles;
+    /// The files of which the service has a shared mapping, by inode number. `None` if that is unknown.
+    fn shared_mappings(&self) -> Option<BTreeSet<u64>>;
+    /// Whether the freeze itself writes a part of the state, such as the memory. Then no capture can do without it.
+    fn writes_state(&self) -> bool;
     /// Returns when the service stands still; `None` if it was not running.
     ///
     /// # Errors
@@ -157,16 +164,7 @@ pub(crate) fn capture_as(
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
-    let mark = Mark::read(service)?;
-    let Some(mark) = mark.as_ref().filter(|mark| mark.epoch == id.epoch) else {
-        return Err(CaptureFailure::OtherEpoch(mark.map(|mark| mark.epoch)));
-    };
-    // The folder may be older than the committed writes. The next start prepares it again.
-    if mark.lost_power() {
-        return Err(CaptureFailure::LostPower);
-    }
-    // An empty mount point must not replace the state.
-    let root = in_use(service, mark)?;
+    let root = folder_of(service, id.epoch)?;
     if leads_here(&root) && worker.snapshots()?.is_some() {
         return by_snapshot(worker, (id, unless), last, freezer);
     }
@@ -178,9 +176,14 @@ pub(crate) fn capture_as(
             state: None,
         }),
     };
+    let folder = &mut tracked.folder;
+    let known = tracked.state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
+    let may_rest = known.is_some() && !last && !freezer.writes_state();
+    if let Some(state) = known.filter(|_| may_rest && folder.is_unchanged()) {
+        return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
+    }
     let mut draft = store.begin(STATES)?;
     let began = Instant::now();
-    let folder = &mut tracked.folder;
     let ready = look(folder, &mut draft, freezer, false);
     let raised = Raised::begin();
     // From here on every error leaves chunks behind that were never stored.
@@ -188,6 +191,9 @@ pub(crate) fn capture_as(
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
     let since = Instant::now();
     let read = look(folder, &mut draft, freezer, true);
+    if may_rest && read.is_ok() {
+        folder.rest(wall_ns(), || freezer.shared_mappings());
+    }
     let still = frozen.as_ref().is_none_or(|frozen| frozen.still());
     let go_on = || frozen.iter().for_each(|frozen| frozen.thaw());
     if !last || read.is_err() || !still {
@@ -198,12 +204,10 @@ pub(crate) fn capture_as(
     let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
     let stored = read.and_then(|()| {
         settled(folder.report(), still)?;
-        let state = tracked.state.as_ref();
-        let known = state.filter(|state| unless.map(ckpt) == Some(state.ckpt));
         if let Some(state) = known.filter(|_| !folder.has_changed()) {
             return Ok((state.clone(), true));
         }
-        let ancestor = state.map(SealedManifest::hash);
+        let ancestor = tracked.state.as_ref().map(SealedManifest::hash);
         let state = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
         let _durable = draft.commit(&state)?;
         Ok((state, false))
@@ -230,6 +234,20 @@ pub(crate) fn capture_as(
             Err(error)
         }
     }
+}
+
+/// The state folder in which the service runs under `epoch`. The path has no links.
+fn folder_of(service: &Path, epoch: Epoch) -> Result<PathBuf, CaptureFailure> {
+    let mark = Mark::read(service)?;
+    let Some(mark) = mark.as_ref().filter(|mark| mark.epoch == epoch) else {
+        return Err(CaptureFailure::OtherEpoch(mark.map(|mark| mark.epoch)));
+    };
+    // The folder may be older than the committed writes. The next start prepares it again.
+    if mark.lost_power() {
+        return Err(CaptureFailure::LostPower);
+    }
+    // An empty mount point must not replace the state.
+    Ok(in_use(service, mark)?)
 }
 
 fn by_snapshot(

@@ -8,6 +8,7 @@ mod folders;
 mod older;
 mod snapshots;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -74,6 +75,14 @@ struct NothingRuns;
 impl Freezer for NothingRuns {
     fn open_files(&self) -> OpenFiles {
         OpenFiles::none()
+    }
+
+    fn shared_mappings(&self) -> Option<BTreeSet<u64>> {
+        Some(BTreeSet::new())
+    }
+
+    fn writes_state(&self) -> bool {
+        false
     }
 
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, super::capture::FreezeError> {

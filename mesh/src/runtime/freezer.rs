@@ -1,11 +1,12 @@
 //! Makes a running service stand still for a capture.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as sync};
 
 use hedgerow_core::service::order::Instance;
-use hedgerow_replication::capture::OpenFiles;
+use hedgerow_replication::capture::{OpenFiles, shared_mappings};
 use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::tree;
 
@@ -35,19 +36,31 @@ pub(super) struct OneFreezer {
     pub(super) stays: Arc<AtomicBool>,
 }
 
-impl Freezer for OneFreezer {
-    fn open_files(&self) -> OpenFiles {
+impl OneFreezer {
+    /// The processes that can write to the state at this moment. `None` if they are unknown.
+    fn writers(&self) -> Option<Vec<i32>> {
         let Some(Worker { shared, .. }) = self.workers.launched(&self.instance) else {
-            return OpenFiles::none();
+            return Some(Vec::new());
         };
         if shared.pause.get().is_some_and(|pause| pause.writes_on_demand()) {
-            return OpenFiles::none();
+            return Some(Vec::new());
         }
-        let processes = shared.shim().and_then(|shim| tree::below(shim).ok());
-        processes.map_or(OpenFiles::Unknown, |processes| {
-            let alive = processes.iter().filter(|process| !process.is_dead());
-            OpenFiles::of(alive.map(|process| process.pid.as_raw_nonzero().get()))
-        })
+        let alive = tree::below(shared.shim()?).ok()?.into_iter().filter(|it| !it.is_dead());
+        Some(alive.map(|process| process.pid.as_raw_nonzero().get()).collect())
+    }
+}
+
+impl Freezer for OneFreezer {
+    fn open_files(&self) -> OpenFiles {
+        self.writers().map_or(OpenFiles::Unknown, OpenFiles::of)
+    }
+
+    fn shared_mappings(&self) -> Option<BTreeSet<u64>> {
+        shared_mappings(self.writers()?)
+    }
+
+    fn writes_state(&self) -> bool {
+        self.workers.launched(&self.instance).is_some_and(|it| it.shared.pause.get().is_some())
     }
 
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {

@@ -32,7 +32,9 @@ impl OpenFiles {
     pub fn of(processes: impl IntoIterator<Item = i32>) -> Self {
         let (mut open, mut mapped) = (BTreeSet::new(), BTreeSet::new());
         for process in processes {
-            let read = read_maps(process, &mut mapped).and_then(|()| read_open(process, &mut open));
+            let is_writable = |mode: &[u8]| mode.get(1) == Some(&b'w');
+            let read = read_maps(process, is_writable, &mut mapped)
+                .and_then(|()| read_open(process, &mut open));
             match read {
                 // It has ended.
                 Err(error) if is_gone(&error) => {}
@@ -58,13 +60,25 @@ impl OpenFiles {
     }
 }
 
-/// Lines such as `7f00-7f10 rw-s 00000000 08:01 1234  /data/file`.
-fn read_maps(process: i32, mapped: &mut BTreeSet<u64>) -> io::Result<()> {
+/// The files of which these processes have a shared mapping, by inode number. One that is only for reading counts, too:
+/// `mprotect` can make it writable without a trace. `None` if this process may not look at one of them.
+pub fn shared_mappings(processes: impl IntoIterator<Item = i32>) -> Option<BTreeSet<u64>> {
+    let mut mapped = BTreeSet::new();
+    let read = |process| read_maps(process, |_| true, &mut mapped);
+    let is_whole = processes.into_iter().map(read).filter_map(Result::err).all(|it| is_gone(&it));
+    is_whole.then_some(mapped)
+}
+
+/// Adds the shared mappings whose mode `counts`. Lines are such as `7f00-7f10 rw-s 00000000 08:01 1234  /data/file`.
+fn read_maps(
+    process: i32,
+    counts: fn(&[u8]) -> bool,
+    mapped: &mut BTreeSet<u64>,
+) -> io::Result<()> {
     let maps = fs::read(format!("/proc/{process}/maps"))?;
     for line in maps.split(|&byte| byte == b'\n') {
         let mut fields = line.split(|&byte| byte == b' ');
-        let is_shared =
-            fields.nth(1).is_some_and(|may| may.get(1) == Some(&b'w') && may.ends_with(b"s"));
+        let is_shared = fields.nth(1).is_some_and(|mode| counts(mode) && mode.ends_with(b"s"));
         let inode =
             fields.nth(2).and_then(|inode| std::str::from_utf8(inode).ok()?.parse::<u64>().ok());
         mapped.extend(inode.filter(|inode| is_shared && *inode != 0));

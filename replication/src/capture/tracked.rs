@@ -16,6 +16,8 @@
 //! - if the file was touched just before it was read;
 //! - if the file system does not change them when a mapping is written to, as with tmpfs.
 
+mod rest;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -77,6 +79,8 @@ pub struct TrackedFolder {
     changed: bool,
     /// Whether the sink may have lost chunks since the last look.
     doubted: bool,
+    /// Whether each change since the last look has left a trace, see [`rest`].
+    rests: bool,
     /// At the last look. A process may have written to one of them since, and closed it under a former name.
     open: OpenFiles,
     pub(super) report: CaptureReport,
@@ -148,6 +152,7 @@ impl TrackedFolder {
             postponed: BTreeSet::new(),
             changed: true,
             doubted: false,
+            rests: false,
             open: OpenFiles::Unknown,
             report: CaptureReport::default(),
         })
@@ -173,7 +178,7 @@ impl TrackedFolder {
         look: Look<'_>,
         sink: &mut dyn ChunkSink,
     ) -> Result<(), CaptureError> {
-        self.report = CaptureReport::default();
+        (self.report, self.rests) = (CaptureReport::default(), false);
         let changes = self.watch.as_mut().map_or(Changes::Unknown, Watch::take);
         let were_open = std::mem::replace(&mut self.open, look.open.clone());
         let stat = walk::stat(&root.top())?;

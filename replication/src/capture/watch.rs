@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use rustix::io::Errno;
+use rustix::io::{Errno, ioctl_fionread};
 
 use crate::path::RelPath;
 
@@ -59,6 +59,11 @@ impl Watch {
             | WatchFlags::ONLYDIR;
         let added = inotify::add_watch(&self.queue, place.proc_path(), flags);
         added.map(|number| self.folders.insert(number, folder)).is_ok()
+    }
+
+    /// Whether nothing was reported since the last [`Watch::take`].
+    pub(super) fn is_silent(&self) -> bool {
+        ioctl_fionread(&self.queue) == Ok(0)
     }
 
     /// Everything that was reported since the last call.

@@ -12,12 +12,13 @@ struct Service {
     packs: PathBuf,
     still: bool,
     stays: bool,
+    writes_state: bool,
 }
 
 impl Service {
     fn new(home: &Home) -> Self {
         let packs = home.0.join("copies/shop.0/states");
-        Self { did: Arc::default(), packs, still: true, stays: true }
+        Self { did: Arc::default(), packs, still: true, stays: true, writes_state: false }
     }
 
     fn did(&self) -> Vec<&'static str> {
@@ -34,6 +35,14 @@ impl Service {
 impl Freezer for Service {
     fn open_files(&self) -> OpenFiles {
         OpenFiles::none()
+    }
+
+    fn shared_mappings(&self) -> Option<BTreeSet<u64>> {
+        Some(BTreeSet::new())
+    }
+
+    fn writes_state(&self) -> bool {
+        self.writes_state
     }
 
     fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
@@ -151,6 +160,34 @@ async fn a_state_without_changes_is_not_stored_again() {
     fs::write(home.state().join("orders"), "other  bytes").unwrap();
     assert!(!capture(4).await.unwrap().unchanged);
     assert_eq!(complete(&queue).await, [id(3, 1), id(3, 3), id(3, 4)]);
+}
+
+#[tokio::test]
+async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
+    // The times of files prove nothing on tmpfs.
+    const TMPFS: u64 = 0x0102_1994;
+    let home = Home::new();
+    let (_shelves, queue) = stores(&home);
+    begin(&queue, &home.service(), 3, ANEW).await;
+    if rustix::fs::statfs(home.state()).unwrap().f_type as u64 == TMPFS {
+        return eprintln!("SKIPPED: temporary files are on tmpfs");
+    }
+    let capture = async |seq: u64, last: bool, writes_state: bool| {
+        let service = Service { writes_state, ..Service::new(&home) };
+        let (folder, freezer, ids) =
+            (home.service(), service.clone(), (id(3, seq), Some(id(3, 1))));
+        let captured = on(&queue, move |worker| capture_as(worker, &folder, ids, last, &freezer));
+        (captured.await.unwrap().unchanged, service.did().contains(&"freeze"))
+    };
+    assert_eq!(capture(1, false, false).await, (false, true));
+    for (last, writes_state) in [(true, false), (false, true)] {
+        assert_eq!(capture(2, false, false).await, (true, true));
+        assert_eq!(capture(3, false, false).await, (true, false));
+        assert_eq!(capture(4, last, writes_state).await, (true, true));
+    }
+    capture(5, false, false).await;
+    fs::write(home.state().join("orders"), "twelve bytes").unwrap();
+    assert_eq!(capture(6, false, false).await, (false, true));
 }
 
 #[tokio::test]
