@@ -34,7 +34,36 @@ impl Process {
 
 /// Everything below `root`, without `root` itself, parents before children.
 pub fn below(root: Pid) -> io::Result<Vec<Process>> {
-    Ok(below_in(&snapshot()?, root))
+    // The kernel's lists of children may skip a process while another one ends. A second walk shows that.
+    let ids = |all: &[Process]| all.iter().map(|it| (it.pid, it.parent)).collect::<Vec<_>>();
+    match (by_children(root), by_children(root)) {
+        (Some(first), Some(second)) if ids(&first) == ids(&second) => Ok(second),
+        _ => Ok(below_in(&snapshot()?, root)),
+    }
+}
+
+/// Reads only the processes below `root`. `None` if one has ended meanwhile, or if the kernel has no lists of children.
+fn by_children(root: Pid) -> Option<Vec<Process>> {
+    let mut found: Vec<Process> = Vec::new();
+    let (mut parents, mut lists) = (vec![root], 0);
+    while let Some(parent) = parents.pop() {
+        for thread in fs::read_dir(format!("/proc/{parent}/task")).ok()? {
+            lists += 1;
+            let children = fs::read_to_string(thread.ok()?.path().join("children")).ok()?;
+            for child in children.split_ascii_whitespace() {
+                let stat = fs::read_to_string(format!("/proc/{child}/stat")).ok()?;
+                let child = parse_stat(child.parse().ok()?, &stat)?;
+                // The id may belong to another process by now.
+                (child.parent == parent.as_raw_nonzero().get()).then_some(())?;
+                parents.push(child.pid);
+                found.push(child);
+            }
+            if lists > LISTS_MAX {
+                return None;
+            }
+        }
+    }
+    Some(found)
 }
 
 /// [`below`] for each of the roots, with one walk for all.
@@ -142,6 +171,8 @@ fn parse_stat(pid: i32, stat: &str) -> Option<Process> {
 
 /// No process has more ancestors, unless the tree changes while it is read.
 const GENERATIONS_MAX: usize = 1_000;
+/// Each thread has a list of children. With more threads, it is cheaper to read all processes.
+const LISTS_MAX: usize = 100;
 
 #[cfg(test)]
 mod tests {
@@ -158,9 +189,10 @@ mod tests {
     fn a_child_is_found_below_its_parent() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_child(&child);
-        let found = below(rustix::process::getpid()).unwrap();
+        let me = rustix::process::getpid();
+        let found = [below(me).unwrap(), below_in(&snapshot().unwrap(), me)];
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(found.iter().any(|process| process.pid == pid), "{found:?}");
+        assert!(found.iter().all(|all| all.iter().any(|process| process.pid == pid)), "{found:?}");
     }
 }
