@@ -25,7 +25,9 @@ use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::frames::{Frames, frame};
 use super::instance::Files;
-use super::wire::{Call, FRAME_BYTES_MAX, Message, Notice, Refusal, Reply, Request, VERSION};
+use super::wire::{
+    Call, FRAME_BYTES_MAX, Message, Notice, Refusal, Reply, Request, UNANSWERED, VERSION,
+};
 
 /// A connection to one shim, after the greeting.
 #[derive(Debug)]
@@ -145,15 +147,27 @@ impl Connection {
     /// [`ClientError::Full`] if the shim does not read, [`ClientError::HungUp`], [`ClientError::Io`].
     pub fn send(&mut self, request: Request) -> Result<u64, ClientError> {
         let id = self.next_call;
-        let bytes = frame(&Call { id, request });
+        self.queue(&Call { id, request })?;
+        self.next_call += 1;
+        Ok(id)
+    }
+
+    /// Sends `Extend`, and asks for no reply unless it is refused: each reply would wake the caller.
+    ///
+    /// # Errors
+    /// As [`Connection::send`].
+    pub fn extend(&mut self, until: u64) -> Result<(), ClientError> {
+        self.queue(&Call { id: UNANSWERED, request: Request::Extend { until } })
+    }
+
+    fn queue(&mut self, call: &Call) -> Result<(), ClientError> {
+        let bytes = frame(call);
         self.flush()?;
         if self.out.len() + bytes.len() > OUT_BYTES_MAX {
             return Err(ClientError::Full { socket: self.socket.clone() });
         }
-        self.next_call += 1;
         self.out.extend_from_slice(&bytes);
-        self.flush()?;
-        Ok(id)
+        self.flush()
     }
 
     /// Whether something waits to be written.

@@ -2,7 +2,7 @@
 //!
 //! A frame is a `u32` little-endian length, at most [`FRAME_BYTES_MAX`], and that many bytes of JSON. The
 //! agent sends [`Call`]s. The shim answers each with one [`Message::Reply`] that has the call's id, in any
-//! order. It sends [`Message::Notice`]s to agents that subscribed.
+//! order; an `Extend` with the id 0 gets one only if it is refused. It sends [`Message::Notice`]s to agents that subscribed.
 //!
 //! **Versions.** A shim outlives agents, so a new agent meets old shims. `Hello` must come first. The shim
 //! answers with the version that it will speak, which is at most the one offered. Within a version, fields
@@ -21,6 +21,9 @@ pub const VERSION: u16 = 1;
 pub const VERSION_OLDEST: u16 = 1;
 /// Longest frame body, either way.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024;
+
+/// The id of an `Extend` that needs no reply unless it is refused. A shim of release 0.3.0 replies all the same.
+pub(crate) const UNANSWERED: u64 = 0;
 
 /// A numbered request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

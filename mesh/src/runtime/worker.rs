@@ -198,7 +198,7 @@ impl Thread {
         connection.flush()?;
         let until = self.until();
         if until > asked.until {
-            connection.send(Request::Extend { until })?;
+            connection.extend(until)?;
             asked.until = until;
         }
         while let Ok(order) = self.orders.try_recv() {

@@ -12,7 +12,7 @@ use crate::peers::PeerId;
 use crate::run::SpawnError;
 use crate::view::View;
 use crate::wire::{
-    Call, Cause, CommitResult, Containment, How, Request, STOP_GRACE_MS_MAX, Status,
+    Call, Cause, CommitResult, Containment, How, Request, STOP_GRACE_MS_MAX, Status, UNANSWERED,
 };
 
 /// A caller waits until all processes are frozen.
@@ -37,7 +37,10 @@ impl Shim {
                 }
                 Err(refusal) => Reply::Refused(refusal),
             },
-            Request::Extend { until } => refused(self.extend(now, until)),
+            Request::Extend { until } => match self.extend(now, until) {
+                Ok(_) if id == UNANSWERED => return,
+                result => refused(result),
+            },
             Request::Freeze => match self.freeze(now, peer, id) {
                 Ok(()) => return,
                 Err(refusal) => Reply::Refused(refusal),
