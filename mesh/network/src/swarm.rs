@@ -283,6 +283,18 @@ impl Swarm {
         self.hub.peer(&peer).is_some_and(|peer| peer.push(Lane::Control, frame))
     }
 
+    /// As [`Swarm::send_control`], but the frame may wait until [`Swarm::flush`]. So several frames share a packet.
+    pub fn queue_control(&self, peer: NodeId, frame: Vec<u8>) -> bool {
+        self.hub.peer(&peer).is_some_and(|peer| peer.queue(Lane::Control, frame))
+    }
+
+    /// Lets the queued frames leave. It does not wait for that.
+    pub fn flush(&self, peer: NodeId) {
+        if let Some(peer) = self.hub.peer(&peer) {
+            peer.flush();
+        }
+    }
+
     /// Opens a bulk stream to an admitted peer, within 10 s.
     pub async fn open_bulk(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
         self.open(peer, StreamKind::States).await

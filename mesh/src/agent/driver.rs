@@ -37,6 +37,8 @@ use crate::board::journal::{Persisted, Worker};
 
 /// How often the board's clock of day and its interfaces are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// The most frames that are handled before their answers leave.
+const ROUND_FRAMES_MAX: usize = 32;
 
 /// A command, and the channel for its reply.
 pub(crate) type Request = (Command, oneshot::Sender<Reply<Reason>>);
@@ -77,6 +79,8 @@ pub(crate) struct State {
     waiting: BTreeMap<OpId, oneshot::Sender<Reply<Reason>>>,
     next_op: u64,
     connected: BTreeSet<NodeId>,
+    /// The peers whose frames wait for the end of this round, so that they share a packet.
+    unflushed: BTreeSet<NodeId>,
     /// A member is up or down, so services may be reached or not.
     members_changed: bool,
     /// Whether the input that is being handled [is routine](Services::take_routine).
@@ -101,14 +105,17 @@ impl Driver {
         self.tell_addresses(Interfaces::read().await);
         loop {
             self.settle();
+            self.flush();
             if let Some(why) = self.state.halted.take() {
                 self.swarm.shutdown().await;
                 return Err(RunError::Halted(why));
             }
             match self.node.poll_timeout() {
-                Some(timeout) => timer.get_mut().arm(timeout.at.0).map_err(RunError::Timer)?,
-                None => timer.get_mut().disarm().map_err(RunError::Timer)?,
+                // The node is safe however late it is called.
+                Some(timeout) => timer.get_mut().arm_in_one_step(timeout.at.0),
+                None => timer.get_mut().disarm(),
             }
+            .map_err(RunError::Timer)?;
             let has_swarm = !self.restart.is_running();
             tokio::select! {
                 biased;
@@ -151,7 +158,7 @@ impl Driver {
                     }
                 } => match work {
                     Work::Request((command, answer)) => self.on_request(command, answer),
-                    Work::Swarm(Some(event)) => self.on_swarm(event),
+                    Work::Swarm(Some(event)) => self.on_swarm_round(event),
                     Work::Swarm(None) => self.restart_swarm("its task ended"),
                     Work::Remote(call) => {
                         self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
@@ -270,8 +277,17 @@ impl Driver {
         match wire::encode(message) {
             Ok(frame) if is_hello(message) => drop(self.swarm.send_hello(to, frame)),
             // A full queue is counted by the swarm and reported as `Dropped`.
-            Ok(frame) => drop(self.swarm.send_control(to, frame)),
+            Ok(frame) => {
+                self.swarm.queue_control(to, frame);
+                self.state.unflushed.insert(to);
+            }
             Err(error) => tracing::error!(%error, kind = message.name(), "a message is too large"),
+        }
+    }
+
+    fn flush(&mut self) {
+        while let Some(peer) = self.state.unflushed.pop_first() {
+            self.swarm.flush(peer);
         }
     }
 
@@ -286,6 +302,21 @@ impl Driver {
         self.state.waiting.retain(|_, answer| !answer.is_closed());
         self.state.waiting.insert(op, answer);
         self.input(Input::Command { op, command });
+    }
+
+    /// Handles an event, and the frames that have come with it. It waits for none, and ends when other work is due.
+    fn on_swarm_round(&mut self, mut event: SwarmEvent) {
+        for _ in 1..ROUND_FRAMES_MAX {
+            let is_frame = matches!(event, SwarmEvent::Control { .. });
+            self.on_swarm(event);
+            let is_due = self.node.poll_timeout().is_some_and(|it| it.at.0 <= clock::now_ns());
+            if !is_frame || is_due || !self.state.backlog.is_empty() {
+                return;
+            }
+            let Ok(next) = self.swarm_events.try_recv() else { return };
+            event = next;
+        }
+        self.on_swarm(event);
     }
 
     fn on_swarm(&mut self, event: SwarmEvent) {

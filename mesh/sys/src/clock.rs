@@ -66,6 +66,8 @@ pub fn boot_id() -> io::Result<String> {
 pub struct Timer {
     fd: OwnedFd,
     due_boot_ns: Option<u64>,
+    /// The instant of the lease clock, and the kind of wait, that `due_boot_ns` was made for.
+    armed_for: (u64, bool),
 }
 
 impl Timer {
@@ -75,7 +77,11 @@ impl Timer {
     /// If the process is out of file descriptors.
     pub fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
-        Ok(Self { fd: timerfd_create(TimerfdClockId::Boottime, flags)?, due_boot_ns: None })
+        Ok(Self {
+            fd: timerfd_create(TimerfdClockId::Boottime, flags)?,
+            due_boot_ns: None,
+            armed_for: (0, false),
+        })
     }
 
     /// Wakes at the lease-clock instant `at_ns` or some time before it; at once if it has passed.
@@ -85,10 +91,27 @@ impl Timer {
     /// # Errors
     /// Only those of `timerfd_settime`; none are expected.
     pub fn arm(&mut self, at_ns: u64) -> io::Result<()> {
-        let step = approach(at_ns.saturating_sub(now_ns()));
-        let due = clock_ns(ClockId::Boottime).saturating_add(step).max(1);
+        self.set(at_ns, true)
+    }
+
+    /// As [`Timer::arm`], but with one wake-up instead of three or four. It is late by as much as NTP slows the clock
+    /// during the wait: normally 0.05 % at most, and 8.3 % while chrony corrects a large error. No kill may rely on it.
+    ///
+    /// # Errors
+    /// As [`Timer::arm`].
+    pub fn arm_in_one_step(&mut self, at_ns: u64) -> io::Result<()> {
+        self.set(at_ns, false)
+    }
+
+    fn set(&mut self, at_ns: u64, in_steps: bool) -> io::Result<()> {
+        let (left, boot) = (at_ns.saturating_sub(now_ns()), clock_ns(ClockId::Boottime));
+        let is_armed = self.due_boot_ns.is_some_and(|due| boot < due);
+        if is_armed && left > 0 && self.armed_for == (at_ns, in_steps) {
+            return Ok(());
+        }
+        let due = boot.saturating_add(if in_steps { approach(left) } else { left }).max(1);
         self.settime(due)?;
-        self.due_boot_ns = Some(due);
+        (self.due_boot_ns, self.armed_for) = (Some(due), (at_ns, in_steps));
         Ok(())
     }
 

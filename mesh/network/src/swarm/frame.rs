@@ -136,6 +136,14 @@ impl Inbound {
         }
     }
 
+    /// The next frame, if it has been read already. After an error, [`Inbound::poll`] reports the same one.
+    pub(super) fn take(&mut self) -> Result<Option<Vec<u8>>, Oversize> {
+        let mut bytes = &self.bytes[self.start..self.end];
+        let taken = self.assembler.take(&mut bytes);
+        self.start = self.end - bytes.len();
+        taken
+    }
+
     /// The next frame. At the end of the substream our half is closed as well, which tells the
     /// sender that everything before its end has been read.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Arrival> {
@@ -145,10 +153,7 @@ impl Inbound {
                 let _closed_or_gone = ready!(Pin::new(&mut self.stream).poll_close(cx));
                 return Poll::Ready(Arrival::End);
             }
-            let mut bytes = &self.bytes[self.start..self.end];
-            let taken = self.assembler.take(&mut bytes);
-            self.start = self.end - bytes.len();
-            match taken {
+            match self.take() {
                 Ok(Some(frame)) => return Poll::Ready(Arrival::Frame(frame)),
                 Ok(None) => {}
                 Err(oversize) => return Poll::Ready(Arrival::Oversize(oversize)),

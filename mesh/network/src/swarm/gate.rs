@@ -163,14 +163,16 @@ impl Gate {
         Ok(())
     }
 
-    fn on_control(&mut self, peer: NodeId, frame: Vec<u8>) {
-        let verdict = self.hub.conduct().judge(peer, &frame, Instant::now());
-        match verdict {
-            Verdict::Pass => self.emit(SwarmEvent::Control { peer, frame }),
-            Verdict::Drop => {
-                tracing::trace!(peer = %peer.short(), "a message above the rate is dropped")
+    fn on_control(&mut self, peer: NodeId, frames: Vec<Vec<u8>>) {
+        for frame in frames {
+            let verdict = self.hub.conduct().judge(peer, &frame, Instant::now());
+            match verdict {
+                Verdict::Pass => self.emit(SwarmEvent::Control { peer, frame }),
+                Verdict::Drop => {
+                    tracing::trace!(peer = %peer.short(), "a message above the rate is dropped")
+                }
+                Verdict::Offence(what) => return self.ban(peer, what),
             }
-            Verdict::Offence(what) => self.ban(peer, what),
         }
     }
 
@@ -296,7 +298,7 @@ impl NetworkBehaviour for Gate {
             // The peer was told to leave. Its frames are read, so that it can finish, but ignored.
             _ if standing.leaving => {}
             Report::Hello(frame) => self.emit(SwarmEvent::Hello { peer, frame }),
-            Report::Control(frame) => self.on_control(peer, frame),
+            Report::Control(frames) => self.on_control(peer, frames),
             Report::Bulk(StreamKind::States, stream) => {
                 self.emit(SwarmEvent::Bulk { peer, stream })
             }

@@ -37,13 +37,16 @@ use super::{
     SUBSTREAM_OPEN_TIMEOUT,
 };
 
+/// The most control frames in one report. All but the first come from one read, so they are small.
+const REPORT_FRAMES_MAX: usize = 32;
+
 /// What a connection tells the gate.
 #[derive(Debug)]
 pub(super) enum Report {
     /// A hello frame.
     Hello(Vec<u8>),
-    /// A control frame of an admitted peer.
-    Control(Vec<u8>),
+    /// Control frames of an admitted peer that have arrived together.
+    Control(Vec<Vec<u8>>),
     /// A bulk substream of an admitted peer.
     Bulk(StreamKind, BulkStream),
     /// The peer broke a rule; nothing more is read from it.
@@ -202,10 +205,12 @@ impl Handler {
             match arrival {
                 Arrival::Frame(frame) => {
                     self.peer.on_read(self.connection);
-                    if Traffic::of(&frame) == Traffic::Topic {
-                        control.confirm();
-                    }
-                    return Poll::Ready(Report::Control(frame));
+                    let further = std::iter::from_fn(|| control.take().ok()?);
+                    let frames: Vec<_> =
+                        [frame].into_iter().chain(further).take(REPORT_FRAMES_MAX).collect();
+                    let topics = frames.iter().filter(|it| Traffic::of(it) == Traffic::Topic);
+                    topics.for_each(|_| control.confirm());
+                    return Poll::Ready(Report::Control(frames));
                 }
                 Arrival::Oversize(oversize) => {
                     self.stop_reading();

@@ -235,24 +235,31 @@ impl Peer {
         Standing { admitted: state.admitted, leaving: state.leaving }
     }
 
-    /// Queues a frame. False if it was not accepted; a control frame then counts as dropped.
+    /// Queues a frame, and lets it leave.
     pub(super) fn push(&self, lane: Lane, frame: Vec<u8>) -> bool {
+        let taken = self.queue(lane, frame);
+        self.flush();
+        taken
+    }
+
+    /// Queues a frame. False if it was not accepted; a control frame then counts as dropped.
+    pub(super) fn queue(&self, lane: Lane, frame: Vec<u8>) -> bool {
         let mut state = self.lock();
         let taken = match lane {
             Lane::Hello => state.push_hello(frame),
             Lane::Control => state.push_control(frame),
         };
-        if !taken {
-            if lane == Lane::Control {
-                state.dropped_frames += 1;
-                self.dropped.notify_one();
-            }
-            return false;
+        if !taken && lane == Lane::Control {
+            state.dropped_frames += 1;
+            self.dropped.notify_one();
         }
-        let waker = state.carrier_waker();
-        drop(state);
+        taken
+    }
+
+    /// Wakes the connection that writes the queued frames.
+    pub(super) fn flush(&self) {
+        let waker = self.lock().carrier_waker();
         wake(waker);
-        true
     }
 
     /// True if this connection has something to write on `lane`.
