@@ -3,11 +3,18 @@
 //! `cargo build --release && cargo run --release -p hedgerow --example idle -- --boards 5 --minutes 10`
 //!
 //! Starts real boards (the `hedgerow` binary beside this one), lets them join and settle, waits, and
-//! prints for each of them memory, processor time and bytes on the wire. `--services 3` runs as many
-//! idle services, each in a shim. As root each board gets a network namespace of its own, all on one
-//! bridge, so that its bytes can be counted (with the headers of Ethernet, IP and TCP or QUIC);
-//! otherwise all are on loopback, where they cannot. Everything vanishes with this process.
+//! prints for each of them memory, processor time and bytes on the wire. The figures count every process
+//! of Hedgerow, and runc, but not the programs of the services. As root each board gets a network namespace
+//! of its own, all on one bridge, so that its bytes can be counted (with the headers of Ethernet, IP and
+//! TCP or QUIC); otherwise all are on loopback, where they cannot. Everything vanishes with this process.
+//!
+//! | option | meaning |
+//! |---|---|
+//! | `--preset wan` | the preset of all boards; `lan` without it |
+//! | `--services 12` | so many idle processes. Each has a state of ten files, and holds one of them open |
+//! | `--containers 12` | so many such containers. Needs root, runc, nft, umoci and busybox |
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::io::Write as _;
@@ -22,10 +29,37 @@ use serde_json::Value;
 /// What joining has stirred up comes to rest.
 const SETTLE: Duration = Duration::from_secs(20);
 const INSIDE: &str = "HEDGEROW_IDLE_INSIDE";
+/// What each service does. The only process that stays is [`PROGRAM`].
+const SCRIPT: &str =
+    "for n in 1 2 3 4 5 6 7 8 9; do echo $n > data/$n; done; exec sleep 999999 3>> data/log";
+const PROGRAM: &str = "sleep";
+const MAKE_IMAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/tests/cli/containers/image.sh");
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
+struct Options {
+    boards: usize,
+    processes: usize,
+    containers: usize,
+    preset: String,
+    window: Duration,
+    /// Whether each board has a network namespace.
+    apart: bool,
+}
+
 struct Board(PathBuf, Child);
+
+/// What a board holds at one moment, and what it has used until then.
+#[derive(Default)]
+struct Usage {
+    rss_kib: f64,
+    pss_kib: f64,
+    /// Two readings of the processor time of each process, in milliseconds. The first one has steps of 10 ms, and the
+    /// second one lacks the threads and children that have ended.
+    cpu_ms: BTreeMap<u32, [f64; 2]>,
+    sent: f64,
+    received: f64,
+}
 
 impl Drop for Board {
     fn drop(&mut self) {
@@ -36,12 +70,19 @@ impl Drop for Board {
 
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let option = |name: &str, default: f64| {
+    let option = |name: &str, default: &str| {
         let at = words.iter().position(|word| word == name);
-        at.and_then(|at| words.get(at + 1)?.parse().ok()).unwrap_or(default)
+        at.and_then(|at| words.get(at + 1)).map_or(default, String::as_str).to_owned()
     };
-    let apart = std::env::var_os(INSIDE).is_some();
-    if !apart && rustix::process::geteuid().is_root() {
+    let options = Options {
+        boards: option("--boards", "5").parse()?,
+        processes: option("--services", "0").parse()?,
+        containers: option("--containers", "0").parse()?,
+        preset: option("--preset", "lan"),
+        window: Duration::try_from_secs_f64(option("--minutes", "10").parse::<f64>()? * 60.0)?,
+        apart: std::env::var_os(INSIDE).is_some(),
+    };
+    if !options.apart && rustix::process::geteuid().is_root() {
         // The bridge, too, is in a namespace of its own, and vanishes with it.
         let mut again = Command::new("unshare");
         again.arg("--net").arg(std::env::current_exe()?).args(&words).env(INSIDE, "1");
@@ -49,20 +90,54 @@ fn main() -> Result<()> {
     }
     let folder = std::env::temp_dir().join(format!("hedgerow-idle-{}", std::process::id()));
     fs::create_dir(&folder)?;
-    let (boards, services) = (option("--boards", 5.0) as usize, option("--services", 0.0) as usize);
-    let measured = measure(&folder, boards, services, option("--minutes", 10.0) * 60.0, apart);
-    // Services end with their leases, a second or two after their boards.
-    sleep(Duration::from_secs(services.min(1) as u64 * 5));
+    let measured = measure(&folder, &options);
+    if options.processes + options.containers > 0 {
+        // Services end with their leases.
+        sleep(Duration::from_secs(7));
+    }
+    for home in fs::read_dir(&folder)?.flatten() {
+        let _ = fs::read_link(home.path().join("run/live")).map(fs::remove_dir_all);
+    }
     fs::remove_dir_all(&folder)?;
     measured
 }
 
-fn measure(at: &Path, count: usize, services: usize, window: f64, apart: bool) -> Result<()> {
-    if apart {
+fn measure(at: &Path, options: &Options) -> Result<()> {
+    let boards = found_mesh(at, options)?;
+    let further = run_services(at, &boards, options)?;
+    sleep(SETTLE);
+    eprintln!("measuring");
+    let (began, before) = (Instant::now(), look_at(&boards));
+    sleep(options.window);
+    let (seconds, after) = (began.elapsed().as_secs_f64(), look_at(&boards));
+    let Options { boards: count, processes, containers, preset, apart, .. } = options;
+    are_protected(&boards[0], processes + containers)?;
+    println!(
+        "{count} boards, {processes} processes, {containers} containers, {preset}, {seconds:.0} s"
+    );
+    println!("board    RSS KiB  PSS KiB  processes  CPU ms/s  sent B/s  received B/s");
+    for (number, (old, new)) in (1..).zip(before.iter().zip(&after)) {
+        let rate =
+            |bytes| if *apart { format!("{:.0}", bytes / seconds) } else { "unknown".into() };
+        let (sent, received) = (rate(new.sent - old.sent), rate(new.received - old.received));
+        let (rss, pss, processes) = (new.rss_kib, new.pss_kib, new.cpu_ms.len());
+        let cpu = new.cpu_ms_since(old) / seconds;
+        println!(
+            "board-{number} {rss:>8} {pss:>8} {processes:>10} {cpu:>9.2} {sent:>9} {received:>13}"
+        );
+    }
+    if let Some(kib) = further {
+        println!("each further process service, with its standby: PSS {kib:.0} KiB");
+    }
+    Ok(())
+}
+
+fn found_mesh(at: &Path, options: &Options) -> Result<Vec<Board>> {
+    if options.apart {
         run("ip link add bridge type bridge && ip link set bridge up")?;
     }
     let mut boards: Vec<Board> = Vec::new();
-    for number in 1..=count {
+    for number in 1..=options.boards {
         let home = at.join(format!("board-{number}"));
         match boards.first() {
             None => drop(hedgerow(&home, "init idle")?),
@@ -71,74 +146,119 @@ fn measure(at: &Path, count: usize, services: usize, window: f64, apart: bool) -
                 hedgerow(&home, &format!("join {}", ticket["ticket"].as_str().ok_or("none")?))?;
             }
         }
-        boards.push(start(home, number, apart)?);
+        boards.push(start(home, number, options)?);
         for Board(home, _) in &boards {
             let up =
                 |status: Value| if status["up"] == number { Ok(()) } else { Err("alone".into()) };
             patiently(|| hedgerow(home, "status").and_then(up))?;
         }
     }
-    for number in 0..services {
-        let file = at.join(format!("{number}.toml"));
-        fs::write(&file, format!("name = \"s{number}\"\ncommand = [\"/bin/sleep\", \"99999\"]\n"))?;
-        patiently(|| hedgerow(&boards[0].0, &format!("run {}", file.display())))?;
-    }
-    sleep(SETTLE);
-    let (began, before) = (Instant::now(), look_at(&boards));
-    sleep(Duration::from_secs_f64(window));
-    let (seconds, after) = (began.elapsed().as_secs_f64(), look_at(&boards));
-    println!("{count} boards, {services} services, {seconds:.0} s");
-    println!("board    RSS KiB  PSS KiB  processes  CPU ms/s  sent B/s  received B/s");
-    for (number, (old, new)) in (1..).zip(before.iter().zip(&after)) {
-        let rate = |at: usize| (new[at] - old[at]) / seconds;
-        let bytes = |at| if apart { format!("{:.0}", rate(at)) } else { "unknown".to_owned() };
-        let (rss, pss, processes, sent, received) = (new[0], new[1], new[2], bytes(4), bytes(5));
-        let cpu = rate(3);
-        println!(
-            "board-{number} {rss:>8} {pss:>8} {processes:>10} {cpu:>9.2} {sent:>9} {received:>13}"
-        );
-    }
-    Ok(())
+    Ok(boards)
 }
 
-/// RSS, PSS, processes, milliseconds of processor time, bytes sent and received by each board.
-fn look_at(boards: &[Board]) -> Vec<[f64; 6]> {
-    let tick_ms = 1000.0 / rustix::param::clock_ticks_per_second() as f64;
-    let number = |text: &str, at| {
-        text.split_whitespace().nth(at).and_then(|word| word.parse().ok()).unwrap_or(0.0)
-    };
-    let after = |text: &str, key| text.split_once(key).map_or("", |(_, rest)| rest).to_owned();
-    let one = |Board(home, child): &Board| {
-        let mut sum = [0.0; 6];
-        for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let read = |file| fs::read_to_string(process.path().join(file)).unwrap_or_default();
-            // The agent and its shims name their folder; a service does not.
-            // As a whole word, or as a folder above something: board-1 is not board-11.
-            let home = home.to_string_lossy();
-            let line = read("cmdline");
-            let whole = line.split('\0').any(|word| word == home);
-            if !whole && !line.contains(&format!("{home}/")) {
-                continue;
-            }
-            let (memory, stat) = (read("smaps_rollup"), after(&read("stat"), ") "));
-            sum[0] += number(&after(&memory, "Rss:"), 0);
-            sum[1] += number(&after(&memory, "Pss:"), 0);
-            sum[2] += 1.0;
-            sum[3] += (number(&stat, 11) + number(&stat, 12)) * tick_ms;
+/// Returns the memory of the whole mesh for each process after the first one of each board, in KiB.
+fn run_services(at: &Path, boards: &[Board], options: &Options) -> Result<Option<f64>> {
+    let run_all = |numbers: std::ops::Range<usize>, keys: &str, folder: &str| {
+        for number in numbers.clone() {
+            let file = at.join(format!("{number}.toml"));
+            let command = format!(r#"["/bin/sh", "-c", "cd {folder}; {SCRIPT}"]"#);
+            fs::write(&file, format!("name = \"s{number}\"\ncommand = {command}\n{keys}\n"))?;
+            patiently(|| hedgerow(&boards[0].0, &format!("run {}", file.display())))?;
         }
-        let devices = fs::read_to_string(format!("/proc/{}/net/dev", child.id()));
-        let wire = after(&devices.unwrap_or_default(), "wire:");
-        (sum[4], sum[5]) = (number(&wire, 8), number(&wire, 0));
-        sum
+        patiently(|| are_protected(&boards[0], numbers.end))?;
+        Result::Ok(look_at(boards).iter().map(|usage| usage.pss_kib).sum::<f64>())
+    };
+    let (first, all) = (options.processes.min(boards.len()), options.processes);
+    let before = run_all(0..first, r#"state = "data""#, ".")?;
+    let after = run_all(first..all, r#"state = "data""#, ".")?;
+    if options.containers > 0 {
+        run(&format!("{MAKE_IMAGE} {} ''", at.display()))?;
+        // A container has one drill a day, and the first one would fall into the measurement.
+        let keys = "image = \"./image/\"\nvolumes = [\"data:/data\"]\ndrill = \"off\"";
+        run_all(all..all + options.containers, keys, "/")?;
+    }
+    Ok((all > first).then(|| (after - before) / (all - first) as f64))
+}
+
+/// Fails unless so many services run, each with a ready standby if the mesh has another board.
+fn are_protected(Board(home, _): &Board, count: usize) -> Result<()> {
+    let status = hedgerow(home, "status")?;
+    let works =
+        |it: &&Value| it["state"] == "running" && (it["ready"] == true || status["up"] == 1);
+    let found = status["workloads"].as_array().into_iter().flatten().filter(works).count();
+    if found == count {
+        Ok(())
+    } else {
+        Err(format!("{found} of {count} services are protected").into())
+    }
+}
+
+fn look_at(boards: &[Board]) -> Vec<Usage> {
+    let names = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let ids = names.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let parents: BTreeMap<u32, u32> =
+        ids.map(|id| (id, number(&read(id, "stat"), ") ", 1) as u32)).collect();
+    let one = |Board(home, agent): &Board| {
+        // Shims and their writers are no children of the agent. They name its folder of sockets.
+        let sockets = home.join("run/live").canonicalize().unwrap_or_else(|_| home.clone());
+        let names_it = |id: &u32| {
+            read(*id, "cmdline").split('\0').any(|it| Path::new(it).starts_with(&sockets))
+        };
+        let tops: Vec<u32> = parents.keys().copied().filter(names_it).chain([agent.id()]).collect();
+        let mut usage = Usage::default();
+        for &id in parents.keys() {
+            let mut above = std::iter::successors(Some(id), |id| parents.get(id).copied());
+            if above.any(|id| tops.contains(&id)) && read(id, "comm").trim() != PROGRAM {
+                usage.add(id);
+            }
+        }
+        let devices = read(agent.id(), "net/dev");
+        (usage.sent, usage.received) = (number(&devices, "wire:", 8), number(&devices, "wire:", 0));
+        usage
     };
     boards.iter().map(one).collect()
 }
 
-fn start(home: PathBuf, number: usize, apart: bool) -> Result<Board> {
+impl Usage {
+    fn add(&mut self, process: u32) {
+        let (memory, stat) = (read(process, "smaps_rollup"), read(process, "stat"));
+        self.rss_kib += number(&memory, "Rss:", 0);
+        self.pss_kib += number(&memory, "Pss:", 0);
+        let ticks: f64 = (11..15).map(|at| number(&stat, ") ", at)).sum();
+        let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+        let times = threads.filter_map(|it| fs::read_to_string(it.path().join("schedstat")).ok());
+        let ns: f64 = times.map(|text| number(&text, "", 0)).sum();
+        let tick_ms = 1000.0 / rustix::param::clock_ticks_per_second() as f64;
+        self.cpu_ms.insert(process, [ticks * tick_ms, ns / 1e6]);
+    }
+
+    /// The larger of the two readings counts.
+    fn cpu_ms_since(&self, old: &Self) -> f64 {
+        let used = |at: usize| {
+            let before = |id| old.cpu_ms.get(id).map_or(0.0, |ms| ms[at]);
+            self.cpu_ms.iter().map(|(id, ms)| ms[at] - before(id)).sum::<f64>()
+        };
+        used(0).max(used(1))
+    }
+}
+
+/// Empty if the process has ended.
+fn read(process: u32, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default()
+}
+
+/// The number that is so many words behind `key`; 0 if there is none.
+fn number(text: &str, key: &str, at: usize) -> f64 {
+    let word = text.split_once(key).and_then(|(_, rest)| rest.split_whitespace().nth(at));
+    word.and_then(|word| word.parse().ok()).unwrap_or(0.0)
+}
+
+fn start(home: PathBuf, number: usize, options: &Options) -> Result<Board> {
+    let (apart, preset) = (options.apart, &options.preset);
     let host = if apart { format!("10.77.0.{number}") } else { "127.0.0.1".to_owned() };
     let (own, program, parent) = (home.display(), program()?, std::process::id());
     let up = format!(
-        "read -r go; exec {} --home {own} up --no-mdns --parent {parent} --preset lan --name \
+        "read -r go; exec {} --home {own} up --no-mdns --parent {parent} --preset {preset} --name \
          board-{number} --listen /ip4/{host}/udp/0/quic-v1 --listen /ip4/{host}/tcp/0",
         program.display()
     );
