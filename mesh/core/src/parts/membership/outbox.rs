@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::base::bounded::List;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
+use crate::state::voters::SignedTable;
 use crate::wire::gossip::{FACTS_MAX, Fact, Facts};
 
 /// Facts that wait for one link. If there are more, the oldest ones are dropped, and the digest repairs that.
@@ -15,6 +16,10 @@ pub const QUEUE_MAX: usize = 2048;
 const URGENT_PAUSE: Duration = Duration::from_millis(10);
 /// The most large facts in one message. A `Joined` takes up to 12 KiB, and the message must fit a frame.
 const LARGE_MAX: usize = 8;
+/// A table with more rows than this is large. A link carries only the newest large table, and only after a pause of
+/// [`PAUSE_PER_ROW`] for each further row. Otherwise a burst of changes would send each board the whole table hundreds of times.
+const SMALL_ROWS_MAX: usize = 64;
+const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 
 /// The news that waits to be sent.
 #[derive(Default, Debug)]
@@ -28,6 +33,28 @@ struct Queue {
     flush_at: Time,
     /// No message leaves before this time, however urgent it is.
     free_at: Time,
+    /// The large table that waits, and when the next one may leave.
+    table: Option<Box<SignedTable>>,
+    table_at: Time,
+}
+
+impl Queue {
+    fn add(&mut self, fact: Fact, now: Time) {
+        self.flush_at = if is_urgent(&fact) { self.free_at } else { self.flush_at }.max(now);
+        if self.facts.len() == QUEUE_MAX {
+            self.facts.pop_front();
+        }
+        self.facts.push_back(fact);
+    }
+
+    /// Lets the large table that waits leave with the other facts.
+    fn release_table(&mut self, now: Time) {
+        if let Some(told) = self.table.take() {
+            let further = told.announcement.table.rows.len() - SMALL_ROWS_MAX;
+            self.table_at = now + PAUSE_PER_ROW * u32::try_from(further).unwrap_or(u32::MAX);
+            self.add(Fact::Table(told), now);
+        }
+    }
 }
 
 /// Whether others wait for this fact: which board runs a service, and where it can be reached. In a planned
@@ -40,13 +67,25 @@ impl Outbox {
     /// Adds a fact for one link. It leaves at once if the link was quiet or the fact is urgent. Otherwise it
     /// leaves with others, `coalesce` after the last message.
     pub fn push(&mut self, to: NodeId, fact: Fact, now: Time) {
-        let new = || Queue { facts: VecDeque::new(), flush_at: now, free_at: now };
+        let new = || Queue {
+            facts: VecDeque::new(),
+            flush_at: now,
+            free_at: now,
+            table: None,
+            table_at: now,
+        };
         let queue = self.links.entry(to).or_insert_with(new);
-        queue.flush_at = if is_urgent(&fact) { queue.free_at } else { queue.flush_at }.max(now);
-        if queue.facts.len() == QUEUE_MAX {
-            queue.facts.pop_front();
+        match fact {
+            Fact::Table(told) if told.announcement.table.rows.len() > SMALL_ROWS_MAX => {
+                let electorate = |told: &SignedTable| told.announcement.table.electorate();
+                // A board learns of the next voters from the table that the present ones have signed.
+                if queue.table.as_ref().is_some_and(|old| electorate(old) != electorate(&told)) {
+                    queue.release_table(now);
+                }
+                queue.table = Some(told);
+            }
+            fact => queue.add(fact, now),
         }
-        queue.facts.push_back(fact);
     }
 
     /// Forgets a link and the facts that wait for it.
@@ -58,6 +97,9 @@ impl Outbox {
     pub fn flush(&mut self, now: Time, coalesce: Duration) -> Vec<(NodeId, Facts)> {
         let mut messages = Vec::new();
         for (link, queue) in &mut self.links {
+            if now >= queue.table_at {
+                queue.release_table(now);
+            }
             if queue.facts.is_empty() || now < queue.flush_at {
                 continue;
             }
@@ -86,13 +128,17 @@ impl Outbox {
             queue.flush_at = if urgent { queue.free_at } else { now + coalesce };
             messages.push((*link, Facts { facts }));
         }
-        self.links.retain(|_, queue| !queue.facts.is_empty() || now < queue.flush_at);
+        self.links
+            .retain(|_, queue| !queue.facts.is_empty() || now < queue.flush_at.max(queue.table_at));
         messages
     }
 
     /// The time when [`Outbox::flush`] next has something to send.
     pub fn due(&self) -> Option<Time> {
-        self.links.values().filter(|queue| !queue.facts.is_empty()).map(|q| q.flush_at).min()
+        let facts = self.links.values().filter(|queue| !queue.facts.is_empty()).map(|q| q.flush_at);
+        facts
+            .chain(self.links.values().filter(|queue| queue.table.is_some()).map(|q| q.table_at))
+            .min()
     }
 }
 
@@ -105,6 +151,25 @@ mod tests {
 
     const COALESCE: Duration = Duration::from_millis(100);
     const LINK: NodeId = PublicKey([1; 32]);
+
+    #[test]
+    fn a_link_carries_only_the_newest_large_table_and_only_after_a_pause() {
+        let table = |number| {
+            let rows =
+                vec![crate::state::table::samples::row("kv", LINK, None); SMALL_ROWS_MAX + 500];
+            let mut table = crate::state::table::Table { rows, ..Default::default() };
+            table.version.number = number;
+            Fact::Table(Box::new(Announcement { master: LINK, table }.into()))
+        };
+        let sent = |number| vec![(LINK, Facts { facts: List::capped([table(number)]) })];
+        let mut outbox = Outbox::default();
+        outbox.push(LINK, table(1), at(0));
+        assert_eq!(outbox.flush(at(0), COALESCE), sent(1));
+        outbox.push(LINK, table(2), at(20));
+        outbox.push(LINK, table(3), at(40));
+        assert_eq!((outbox.flush(at(499), COALESCE), outbox.due()), (Vec::new(), Some(at(500))));
+        assert_eq!(outbox.flush(at(500), COALESCE), sent(3));
+    }
 
     #[test]
     fn urgent_news_waits_only_for_a_short_pause() {
