@@ -168,6 +168,12 @@ impl<'a> ServiceBuilder<'a> {
         })?;
         let mut spec = self.spec(name.clone());
         if let Some(count) = self.shards {
+            if count == 0 {
+                return Err(SpecError::from(
+                    hedgerow_core::service::placement::PlacementError::Count(0),
+                )
+                .into());
+            }
             (spec.later.placement.count, spec.later.placement.is_sharded) = (count, true);
         }
         spec.check()?;

@@ -372,6 +372,10 @@ pub enum Finding {
     BoardUse(Box<BoardUse>),
     /// What an instance counts on its boards.
     InstanceUse(InstanceUse),
+    /// A constraint of a service, and how many boards that are up meet it, of how many.
+    Constraint(String, usize, usize),
+    /// The service that this one should be near, and whether it exists.
+    Near(String, bool),
 }
 
 /// What the standby of a service could do.

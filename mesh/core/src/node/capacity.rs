@@ -8,10 +8,11 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::capacity::{BoardUse, InstanceUse, Shortage, Survival};
 use crate::interface::effects::Effects;
+use crate::interface::reason::Finding;
 use crate::policy::capacity::{Capacity, Load};
 use crate::policy::placement::Placer;
 use crate::service::order::Instance;
-use crate::service::placement::{Need, mib};
+use crate::service::placement::{Constraint, Need, Placement, mib};
 use crate::state::table::Row;
 use crate::trust::record::NodeRecord;
 
@@ -62,6 +63,19 @@ impl Node {
     pub(super) fn instance_use(&self, row: &Row) -> Option<InstanceUse> {
         let instance = row.instance();
         Some(instance_use(&instance, self.placer()?.need(&instance, self.specs.get(&row.spec))))
+    }
+
+    /// What the file of an instance says about its boards. A misspelt name shows here.
+    pub(super) fn wishes(&self, row: &Row) -> Vec<Finding> {
+        let Some(spec) = self.specs.get(&row.spec) else { return Vec::new() };
+        let Placement { constraints, near, .. } = &spec.later.placement;
+        let constraint = |it: &Constraint| {
+            let meet = self.members.up().filter(|(_, member)| it.holds_for(&member.record));
+            Finding::Constraint(it.to_string(), meet.count(), self.members.up().count())
+        };
+        let exists = self.directory.newest().is_some_and(|it| !it.table.rows_of(near).is_empty());
+        let near = (!near.is_empty()).then(|| Finding::Near(near.to_string(), exists));
+        constraints.iter().map(constraint).chain(near).collect()
     }
 
     /// What fills a board. None if it runs no services.

@@ -464,6 +464,7 @@ impl Node {
         }
         findings.extend(standby);
         findings.extend(self.instance_use(row).filter(|_| !row.retiring).map(Finding::InstanceUse));
+        findings.extend(self.wishes(row));
         findings.extend(view.copy_age_ms.map(Finding::CopyAge));
         if let Some((_, here)) = self.failover.assignments().find(|(known, _)| **known == instance)
         {

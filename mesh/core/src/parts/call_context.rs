@@ -9,6 +9,7 @@ use crate::base::machine::Time;
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
+use crate::policy::placement::meets_conditions;
 use crate::service::order::Instance;
 use crate::state::directory::Directory;
 use crate::state::holdings::Holdings;
@@ -21,7 +22,7 @@ use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::Myself;
 use crate::trust::record::Board;
 use crate::wire::gossip::{Entries, Fact, Facts, News};
-use crate::wire::{Message, WIRE_GROWS};
+use crate::wire::{Message, WIRE_GROWS, WIRE_PLACES};
 
 /// The data of one call. Every part reads all of it. Only `membership` writes `members` and `directory`, and
 /// only `copies` writes `holdings`. The known voters of the directory change through this context. Other parts
@@ -69,6 +70,19 @@ impl CallContext<'_> {
         leaves
             || self.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.wants_standby())
             || is_asked_for()
+    }
+
+    /// Whether the present standby stays if no board replaces it. One that the file excludes goes, since it would take over. It
+    /// stays while the file excludes the active too, because the instance needs a standby to move.
+    pub(crate) fn keeps_standby(&self, row: &Row) -> bool {
+        let is_excluded = |node: &NodeId| {
+            let both = self.specs.get(&row.spec).zip(self.members.get(node));
+            both.is_some_and(|(spec, member)| !meets_conditions(spec, member))
+        };
+        let must_go = row.standby.as_ref().is_some_and(is_excluded)
+            && !is_excluded(&row.active)
+            && self.members.below(WIRE_PLACES).next().is_none();
+        self.wants_standby(row) && !must_go
     }
 
     /// Whether a forgotten board has this place in a row.

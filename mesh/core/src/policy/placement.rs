@@ -11,6 +11,7 @@ use core::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::fitness::Requirements;
+pub(crate) use self::fitness::meets_conditions;
 use self::refusals::{Refusal, Refusals};
 use super::capacity::{Capacity, Load, Loads};
 use super::paths::{is_metered, is_relayed};

@@ -84,7 +84,7 @@ impl Survival {
                 heavy => format!(" and {heavy} slots"),
             };
             let (names, mib) = (named(&self.without_standby), self.missing.memory_mib);
-            gaps.push(format!("no standby is up for {names} ({mib} MiB{slots} are missing: add a board, or stop a service)"));
+            gaps.push(format!("no standby is up for {names} (other boards that fit must have {mib} MiB{slots} free; {} says what they lack)", terms.ps));
         }
         if !self.not_ready.is_empty() {
             gaps.push(format!(

@@ -145,6 +145,11 @@ impl Explain for CommandError {
                 "`{other}` has the address {address}, and the two services may run on different boards: choose \
                  another address"
             ),
+            Self::NoRoom(reasons) if !reasons.contains(" full (") => write!(
+                f,
+                "no board has room for the service: {reasons}. Add a board that fits, or change the conditions in its {file}; \
+                 {nodes} lists the boards"
+            ),
             Self::NoRoom(reasons) => write!(
                 f,
                 "no board has room for the service: {reasons}. Add a board, stop another service, \

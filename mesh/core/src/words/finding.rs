@@ -23,6 +23,13 @@ impl Explain for Finding {
             Self::Standby(standby, finding) => write!(f, "{standby} {finding}"),
             Self::BoardUse(used) => write!(f, "{used}"),
             Self::InstanceUse(used) => write!(f, "{used}"),
+            Self::Constraint(text, meet, of) => {
+                write!(f, "`{text}` holds for {meet} of {of} boards")
+            }
+            Self::Near(other, true) => write!(f, "it should run near `{other}`"),
+            Self::Near(other, false) => {
+                write!(f, "it should run near `{other}`, but no service has that name")
+            }
             Self::CopyAge(ms) => {
                 write!(f, "the newest state that another board confirmed is {ms} ms old")
             }

@@ -11,7 +11,7 @@ use crate::orders::amount::Bytes;
 use crate::orders::placing::{Placing, PlacingError};
 
 #[derive(Deserialize, Debug)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table such as { memory = \"512 MiB\" }")]
 pub(super) struct ReserveTable {
     memory: Bytes,
 }

@@ -83,10 +83,11 @@ async fn a_board_without_room_or_without_a_disk_is_named() {
     let warnings = shed.status().await.unwrap().warnings.join(" ");
     assert!(warnings.contains("a reboot deletes /dev/shm/"), "{warnings}");
 
-    let Err(MeshError::Refused { code, message }) = barn.service("two").host(Idle).await else {
-        panic!("there is no room for a second service")
+    let two = barn.service("two").shards(64).host(Idle).await;
+    let Err(MeshError::Refused { code, message }) = two else {
+        panic!("one board has no room for 64 instances")
     };
     assert_eq!(code, "no-room");
-    assert!(message.contains("1 full (class low runs 1 service)"), "{message}");
+    assert!(message.contains("1 full ("), "{message}");
     assert!(message.contains("(tmpfs)"), "{message}");
 }

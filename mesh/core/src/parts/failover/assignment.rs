@@ -211,7 +211,7 @@ impl Assignment {
             !row.retiring && self.run == Run::Running && ctx.now.since(since) >= SHED_AFTER;
         (has_waited || ctx.is_forgotten(row.standby))
             && row.standby.is_some_and(is_settled)
-            && !ctx.wants_standby(row)
+            && !ctx.keeps_standby(row)
     }
 
     /// Whether the instance may run for longer by the grants of a former standby than by those of the master.

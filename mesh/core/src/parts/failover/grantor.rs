@@ -73,7 +73,7 @@ impl Failover {
         let (lease, as_master) = match snapshot.reign {
             // A grant as standby may outlive this board's reign, so it comes first. While another board is
             // being filled, the active needs grants of a master.
-            _ if stands && row.fill.is_none() && ctx.wants_standby(&row) => (asked, false),
+            _ if stands && row.fill.is_none() && ctx.keeps_standby(&row) => (asked, false),
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
             _ if stands => (asked, false),
             _ => return,

@@ -333,15 +333,19 @@ impl Failover {
         let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
         let passed = Passed { done, ..passed };
         let (by, epoch) = (passed.by, passed.epoch);
+        let is_due = !matches!(passed.done, Done::MovedTo(_));
         let mut seq = u64::default();
         if matches!(order.action, Action::Checkpoint(_)) {
             tell(ctx, asker, Ok(()));
         } else {
             let (order, signed) = (Box::new(order.clone()), Box::new(signed.clone()));
-            let stage = Stage::WithBoard(OnItsWay { passed, order, signed, was_named: false });
+            let stage =
+                Stage::WithBoard(OnItsWay { passed, order, signed, was_named: false, is_due });
             seq = self.order_queue.open(ctx, asker, stage);
         }
-        if by == ctx.me.id() {
+        if !is_due {
+            self.approach_target(ctx, snapshot, seq);
+        } else if by == ctx.me.id() {
             let progress = self.carry_out(ctx, snapshot, (order, signed.pace()), epoch);
             self.order_queue.on_progress(ctx, seq, progress);
         } else {
@@ -367,7 +371,7 @@ impl Failover {
         ctx.send(board, Prepare { seq, order });
     }
 
-    /// Makes the board to which an order moves an instance the standby. The active waits for that.
+    /// Makes the board to which an order moves an instance the standby. Only then does the active get the order.
     fn approach_target(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -381,6 +385,9 @@ impl Failover {
         let (Done::MovedTo(to), Some(row), Some(_)) = (way.passed.done, row, snapshot.reign) else {
             return;
         };
+        if way.is_due {
+            return;
+        }
         let mut was_named = way.was_named;
         let progress = match self.make_standby(ctx, snapshot, (row, to), &mut was_named) {
             Ok(true) => Progress::Silent,
@@ -391,6 +398,8 @@ impl Failover {
             self.order_queue.open.get_mut(&id).map(|it| &mut it.stage)
         {
             way.was_named = was_named;
+            way.is_due = matches!(progress, Progress::Silent);
+            ctx.links.want_until(way.passed.by, ctx.now + ORDER_PATIENCE, ctx.now);
         }
         self.order_queue.on_progress(ctx, id, progress);
     }
@@ -401,6 +410,9 @@ impl Failover {
         let mut mine = Vec::new();
         for (seq, open) in &self.order_queue.open {
             let Stage::WithBoard(way) = &open.stage else { continue };
+            if !way.is_due {
+                continue;
+            }
             if way.passed.by == me {
                 mine.push((*seq, way.order.clone(), way.signed.pace(), way.passed.epoch));
             } else {

@@ -82,7 +82,14 @@ pub(super) fn decide_scale(
 ) -> Searched {
     let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
     let (rows, name) = (table.rows_of(service), service.to_string());
-    let Some(first) = rows.first() else { return Err(CommandError::NoService(name)) };
+    let Some(first) = rows.first() else {
+        let whole =
+            |row: &Row| format!("`{name}` is one instance of a service: scale `{}`", row.service);
+        return Err(table
+            .find(service)
+            .map(whole)
+            .map_or(CommandError::NoService(name.clone()), CommandError::Refused));
+    };
     if first.removing {
         return Err(CommandError::BeingRemoved(name));
     }

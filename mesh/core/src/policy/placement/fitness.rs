@@ -4,6 +4,11 @@ use crate::service::spec::ServiceSpec;
 use crate::state::members::Member;
 use crate::trust::record::{Board, Fidelity};
 
+/// Whether a board meets what the file of a service asks for, apart from keeping its memory.
+pub(crate) fn meets_conditions(spec: &ServiceSpec, member: &Member) -> bool {
+    Requirements { spec, keeps_memory: false, beside: None }.unfit(member).is_none()
+}
+
 /// What a service requires of its boards.
 #[derive(Clone, Copy)]
 pub(super) struct Requirements<'a> {

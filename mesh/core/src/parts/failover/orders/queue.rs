@@ -148,6 +148,8 @@ pub(super) struct OnItsWay {
     pub(super) signed: Box<SignedOrder>,
     /// For a move to a chosen board: whether the row has named that board.
     pub(super) was_named: bool,
+    /// Whether the board may get the order. A move to a chosen board waits until the master has checked that board.
+    pub(super) is_due: bool,
 }
 
 /// The numbers of orders begin with the incarnation of the board, followed by so many bits.

@@ -44,7 +44,8 @@ fn pass_on_a_move(board: &mut Surroundings, failover: &mut Failover, by: NodeId)
     let passed = Passed { instance, epoch: Epoch(3), by, done: Done::Moved };
     let root = board.ctx(0).me.belonging.root;
     let order = Box::new(signed.verify(&root, CellId::default()).unwrap());
-    let stage = Stage::WithBoard(OnItsWay { was_named: false, passed, order, signed });
+    let stage =
+        Stage::WithBoard(OnItsWay { was_named: false, is_due: true, passed, order, signed });
     failover.order_queue.open(&board.ctx(0), Asker::Here(OP), stage)
 }
 
