@@ -98,7 +98,7 @@ impl Simulation {
     /// A simulation of a seed: five boards and a random schedule of faults. The services are called s0, s1
     /// and s2. With [`Schedule::Chaos`] there is always an s0.
     pub fn seed(seed: u64, schedule: Schedule) -> Self {
-        let mut plan = swarm::plan(seed, BOARDS, schedule);
+        let mut plan = swarm::plan_with(seed, BOARDS, schedule, false);
         // Operators' orders that throw writes away are removed, because a check of your own could not know
         // about them.
         plan.schedule.retain(|timed| {

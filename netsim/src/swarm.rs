@@ -114,6 +114,11 @@ const KINDS: [Kind; 10] = [
 
 /// The plan of a seed.
 pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
+    plan_with(seed, boards, family, true)
+}
+
+/// Without `places`, each service has one instance and asks nothing of its boards.
+pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places: bool) -> Plan {
     let mut options = Stream::new(seed, Purpose::Options, 0, 0);
     let faulty = match family {
         Schedule::Swarm => options.between(30, 150) * SECOND,
@@ -152,7 +157,9 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     cued::add(&mut plan, heal_at, family);
     cued::add_duels(&mut plan, heal_at, family);
     copies::add(&mut plan, heal_at);
-    placing::add(&mut plan, heal_at);
+    if places {
+        placing::add(&mut plan, heal_at);
+    }
     shutdowns::add(&mut plan, heal_at, family);
     if family == Schedule::Swarm {
         relays::add(&mut plan, heal_at);
