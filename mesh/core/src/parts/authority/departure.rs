@@ -10,6 +10,7 @@ use crate::base::id::NodeId;
 use crate::parts::call_context::CallContext;
 use crate::state::change::{Change, ChangeOf};
 use crate::state::members::Member;
+use crate::state::table::Version;
 use crate::wire::authority::{Depart, Departure, Intent, Word};
 use crate::wire::gossip::Standing;
 
@@ -52,7 +53,9 @@ impl Authority {
         let votes = self.table.voters.contains(&node);
         let replacing = self.new_voters(ctx).next().is_some();
         if votes && !self.can_do_without(ctx, &node) {
-            return Some(if replacing { Word::Wait } else { Word::Needed });
+            // A voter that has restarted may keep the newest table back for a moment (rule `voters-extend-lease`).
+            let catches_up = self.has_majority_without(ctx, &node, Version::default());
+            return Some(if replacing || catches_up { Word::Wait } else { Word::Needed });
         }
         if intent == Intent::Asks {
             return Some(Word::Go);
@@ -68,12 +71,16 @@ impl Authority {
 
     /// Whether a majority of the voters answers without this board, and none of that majority is leaving.
     pub(super) fn can_do_without(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+        self.has_majority_without(ctx, node, self.table.version)
+    }
+
+    fn has_majority_without(&self, ctx: &CallContext<'_>, node: &NodeId, durable: Version) -> bool {
         let me = ctx.me.id();
         let Role::Leader(reign) = &self.role else { return false };
         let recent = ctx.now - self.preset.heartbeat * 2;
         let there = |other: &NodeId| {
             let peer = reign.peer(other);
-            *other == me || (peer.durable >= self.table.version && peer.heard > Some(recent))
+            *other == me || (peer.durable >= durable && peer.heard > Some(recent))
         };
         let stays =
             |other: &NodeId| !self.table.is_draining_or_leaving(other) && !has_left(ctx, other);
