@@ -90,7 +90,7 @@ struct Draft {
     entry: Entry,
     folder: Folder,
     is_kept: bool,
-    _lock: File,
+    lock: File,
 }
 
 impl Why {
@@ -234,7 +234,7 @@ impl Aside {
             disk: None,
         };
         let entry = Entry { folder: self.home.join(SET_ASIDE).join(&id), id, note };
-        let mut draft = Draft { entry, folder, is_kept: false, _lock: lock };
+        let mut draft = Draft { entry, folder, is_kept: false, lock };
         draft.name(name, None)?;
         all.sync().map(|()| draft)
     }
@@ -269,6 +269,8 @@ impl Drop for Draft {
             // What stays is listed, and can be pruned.
             let _ = self.entry.remove_note();
         }
+        // Closing is not enough: a child process has a copy of the descriptor until its program starts.
+        let _ = flock(&self.lock, FlockOperation::Unlock);
     }
 }
 
