@@ -30,6 +30,17 @@ fn seen(from: &UdpSocket, by: &UdpSocket) -> Option<SocketAddr> {
     through(from, by.local_addr().unwrap(), by)
 }
 
+/// As [`seen`], for the first packet between two hosts. A new link may lose the first ARP request, and the next one follows a
+/// second later.
+fn first_seen(from: &UdpSocket, by: &UdpSocket) -> SocketAddr {
+    seen(from, by).unwrap_or_else(|| {
+        let sender = (0..4).find_map(|_| seen(from, by)).unwrap();
+        // The earlier packets may still arrive.
+        while by.recv_from(&mut [0]).is_ok() {}
+        sender
+    })
+}
+
 #[test]
 fn each_nat_maps_and_filters_as_its_name_says() {
     // Keeps the port; one port for all peers; lets another port in; lets another address in.
@@ -51,11 +62,11 @@ fn each_nat_maps_and_filters_as_its_name_says() {
         for (name, skipped) in [("first", 0), ("second", 1)] {
             let host = site.host(name).unwrap();
             let inner = socket(&host, 4711);
-            let outer = seen(&inner, &peer).unwrap();
+            let outer = first_seen(&inner, &peer);
             let enters = |from| through(from, outer, &inner).is_some();
             assert!(enters(&peer), "{nat}");
             let (port, address) = (enters(&other_port), enters(&other_host));
-            let same = seen(&inner, &socket(&two, 3)).unwrap() == outer;
+            let same = first_seen(&inner, &socket(&two, 3)) == outer;
             let found = [outer.port() == 4711, same, port, address];
             assert_eq!(found[skipped..], expected[skipped..], "{nat}, {name} host");
             if name == "second" {
@@ -89,7 +100,7 @@ fn links_delay_lose_and_limit() {
     let Some(lab) = Lab::or_skip() else { return };
     let (a, b) = (host(&lab, Nat::Public, "a"), host(&lab, Nat::Public, "b"));
     let (from, to) = (socket(&a, 1), socket(&b, 1));
-    seen(&from, &to).unwrap();
+    first_seen(&from, &to);
     // The time of each arrival. A packet has 4,000 bits.
     let burst = |at: &Host, link| {
         at.site().set_link(link);
