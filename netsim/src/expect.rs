@@ -163,7 +163,7 @@ pub enum Expect {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         boards: Option<usize>,
     },
-    /// Until now, whenever an instance of a service ended, at least this many others ran.
+    /// Since the start of the run, whenever an instance of a service ended, at least this many others ran.
     NeverFewer {
         /// Its name.
         service: String,
@@ -175,9 +175,9 @@ pub enum Expect {
         /// Its name.
         service: String,
     },
-    /// Until now, no instance has ended on a board that had power.
+    /// Since the start of the run, no instance has ended on a board that had power.
     NoRestarts,
-    /// Until now, no board has run more heavy instances than its 1, 2 or 4. If all boards run, none would after one death.
+    /// Since the start of the run, no board has run more heavy instances than its 1, 2 or 4. If all boards run, none would after one death.
     HeavyWithinSlots,
     /// Every running member says whether the mesh survives the next death, and deaths on paper give the same answer.
     Survives {

@@ -54,7 +54,7 @@ struct Repair {
 
 impl Failover {
     /// As master: takes the next step that makes `to` the standby of a row. Returns whether the active can hand over to it.
-    /// `was_named` remembers whether the row has named that board: if it does not name it any more, the board was of no use.
+    /// `was_named` remembers whether the row has named that board. If the row drops that board, the board was of no use.
     pub(super) fn make_standby(
         &mut self,
         ctx: &CallContext<'_>,
