@@ -92,7 +92,10 @@ pub(crate) const SERVICE: Keys = Keys {
         ("dns_opt", ONLY_DNS),
         ("dns_search", ONLY_DNS),
         ("domainname", "use `hostname`"),
-        ("external_links", "only the services of this file reach each other by name"),
+        (
+            "external_links",
+            "put both services into one network, where they find each other by name",
+        ),
         ("gpus", "name the devices of the GPU in `devices`"),
         ("ipc", OWN_NAMESPACES),
         ("isolation", "it is for Windows"),

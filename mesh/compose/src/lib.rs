@@ -9,7 +9,7 @@ mod file;
 mod keys;
 mod limits;
 mod mounts;
-mod names;
+mod networks;
 mod placement;
 mod ports;
 mod service;
@@ -118,7 +118,6 @@ pub fn read_again(
     if let Some(include) = file.get("include") {
         return Err(include.error("Hedgerow reads one file: copy the services to this one"));
     }
-    names::check_networks(&file, &mut warnings)?;
     warn_of_override(path, &mut warnings);
     let Some(all) = file.get("services") else {
         return Err(file.error("there is no `services`: write all services below this key"));
@@ -131,18 +130,11 @@ pub fn read_again(
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
     }
     let mut volumes = Volumes::find(folder, options, &file, (&binds, before), &mut warnings)?;
-    let mut ports = Vec::new();
     let mut containers = Vec::new();
     for ((key, node), (name, binds)) in services.iter().zip(&binds) {
         let mut container = service::read(key, node, &paths, &mut warnings)?;
-        names::check_links(node, &mut warnings)?;
-        let others = names::others(node, &mut warnings)?.into_iter();
-        container.aliases = others.filter(|other| *other != name).map(str::to_owned).collect();
         let runs = |name: &str| services.iter().any(|(other, _)| other.name == name);
         container.after = service::after(node, all, &runs, &mut warnings)?;
-        if let Some(list) = node.get("ports").filter(|_| !container.host_network) {
-            container.ports = ports::read(name, list, &mut ports, &mut warnings)?;
-        }
         for bind in binds {
             let source = volumes.source(name, bind, &mut warnings)?;
             container.change_options(|options| bind.add_to(options, source.volume().is_some()));
@@ -152,6 +144,8 @@ pub fn read_again(
         volumes.mount_inner(binds, &mut container.mounts, &mut warnings);
         containers.push(container);
     }
+    networks::connect(&file, &services, &mut containers, &mut warnings)?;
+    let ports = ports::read(&services, &mut containers, &mut warnings)?;
     let containers = Containers { containers, ..Containers::default() };
     check_order(&services, &containers)?;
     let placement = placement::read(&services, &containers, &mut warnings)?;

@@ -1,144 +1,188 @@
 //! The ports of the services.
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
-use hedgerow_core::service::containers::ContainerPort;
+use hedgerow_core::service::containers::{Container, ContainerPort};
+use hedgerow_core::service::networks::{BINDINGS_MAX, Binding, Protocol};
 use hedgerow_core::service::spec::PORTS_MAX;
 
 use crate::Port;
-use crate::error::{ComposeError, Place};
+use crate::error::ComposeError;
 use crate::keys::PORT;
 use crate::warnings::Warnings;
-use crate::yaml::{Node, Value};
+use crate::yaml::{Key, Node, Value};
 
 type Range = RangeInclusive<u16>;
-/// The address on the board, the ports in the container, and the published ports.
-type Entry<'a> = (&'a str, Range, Option<Range>);
 
-/// Reads the `ports` of one service. `all` gets them, too.
-pub(crate) fn read(
-    service: &str,
-    list: &Node,
-    all: &mut Vec<Port>,
-    warnings: &mut Warnings,
-) -> Result<Vec<ContainerPort>, ComposeError> {
-    let mut own: Vec<ContainerPort> = Vec::new();
-    for item in list.items() {
-        let (address, numbers, published) = match item.value {
-            Value::Map(_) => long(item, warnings)?,
-            _ => short(item)?,
-        };
-        if !is_for_others(item, address, warnings) {
-            continue;
-        }
-        let count = numbers.len();
-        let published = match published {
-            None => vec![None; count],
-            // Docker takes any free port of the range for one port of a container.
-            Some(range) if range.len() == count || count == 1 => {
-                range.take(count).map(Some).collect()
-            }
-            Some(_) => return Err(item.error("both ranges must have the same length")),
-        };
-        for (number, published) in numbers.zip(published) {
-            let name = format!("{service}_{number}").replace(|c: char| !c.is_alphanumeric(), "_");
-            if !own.iter().any(|port| port.number == number) {
-                if all.iter().any(|port| port.name == name) {
-                    return Err(item.error(format!(
-                        "two ports would be called `{name}`: rename the service `{service}`"
-                    )));
-                }
-                own.push(ContainerPort { name: name.clone(), number });
-                all.push(Port { name: name.clone(), published: Vec::new() });
-            }
-            publish(&item.at, &name, published, all)?;
-        }
-        let published = all.iter().map(|port| port.published.len()).sum();
-        if all.len().max(published) > PORTS_MAX {
-            return Err(item.error(format!(
-                "a service of the mesh has {PORTS_MAX} ports at most, for all containers together: leave out those that nobody uses, or write `network_mode: host`"
-            )));
-        }
-    }
-    Ok(own)
+/// One item of `ports`.
+struct Entry {
+    /// The address on the board. None: all addresses.
+    host: Option<IpAddr>,
+    /// The ports in the container.
+    numbers: Range,
+    published: Option<Range>,
+    protocol: Protocol,
 }
 
-/// The same number over TCP and UDP is one port: boards answer on both.
-fn publish(
-    at: &Place,
-    name: &str,
-    published: Option<u16>,
-    all: &mut [Port],
-) -> Result<(), ComposeError> {
-    let Some(number) = published else { return Ok(()) };
-    for port in all {
-        match (port.name == name, port.published.contains(&number)) {
-            (true, false) => port.published.push(number),
-            (false, true) => {
-                return Err(at.error(format!(
-                    "port {number} is already the port of `{}`: use another number before the `:`",
-                    port.name
-                )));
+/// The ports of all containers.
+#[derive(Default)]
+struct Ports {
+    /// Those that every board answers on.
+    open: Vec<Port>,
+    /// The name of each port, with its container.
+    names: BTreeMap<String, String>,
+    bindings: Vec<Binding>,
+}
+
+/// Gives each container its ports, and returns those that every board answers on. `containers` are those of `services`.
+pub(crate) fn read(
+    services: &[(Key, Node)],
+    containers: &mut [Container],
+    warnings: &mut Warnings,
+) -> Result<Vec<Port>, ComposeError> {
+    let mut all = Ports::default();
+    for ((_, service), container) in services.iter().zip(containers) {
+        let list = service.get("ports").filter(|_| !container.networks("").is_empty());
+        for item in list.map_or(&[][..], Node::items) {
+            let entry = match item.value {
+                Value::Map(_) => long(item, warnings)?,
+                _ => short(item)?,
+            };
+            if entry.host.is_some() && entry.published.is_none() {
+                warnings.add(
+                    &item.at,
+                    "this port is not published: write its number behind the address",
+                );
+                continue;
             }
-            _ => {}
+            let count = entry.numbers.len();
+            let published = match entry.published.clone() {
+                None => vec![None; count],
+                // Docker takes any free port of the range for one port of a container.
+                Some(range) if range.len() == count || count == 1 => {
+                    range.take(count).map(Some).collect()
+                }
+                Some(_) => return Err(item.error("both ranges must have the same length")),
+            };
+            for pair in entry.numbers.clone().zip(published) {
+                all.add(container, pair, &entry).map_err(|problem| item.error(problem))?;
+            }
         }
     }
-    Ok(())
+    Ok(all.open)
+}
+
+impl Ports {
+    fn add(
+        &mut self,
+        container: &mut Container,
+        (number, published): (u16, Option<u16>),
+        entry: &Entry,
+    ) -> Result<(), String> {
+        let service = container.name.clone();
+        let name = format!("{service}_{number}").replace(|c: char| !c.is_alphanumeric(), "_");
+        if *self.names.entry(name.clone()).or_insert_with(|| service.clone()) != service {
+            return Err(format!(
+                "two ports would be called `{name}`: rename the service `{service}`"
+            ));
+        }
+        let port = ContainerPort { name: name.clone(), number };
+        if entry.host.is_some() {
+            container.change_options(|options| {
+                if !options.bound_ports.contains(&port) {
+                    options.bound_ports.push(port);
+                }
+            });
+        } else if !container.ports.contains(&port) {
+            container.ports.push(port);
+            self.open.push(Port { name: name.clone(), published: Vec::new() });
+        }
+        if let Some(published) = published {
+            self.bind(container, Binding::new(&name, published, entry.protocol, entry.host))?;
+        }
+        let published = self.open.iter().map(|port| port.published.len()).sum();
+        match self.names.len().max(published) > PORTS_MAX || self.bindings.len() > BINDINGS_MAX {
+            true => Err(format!(
+                "a service of the mesh has {PORTS_MAX} ports at most, for all containers together: leave out those that nobody uses, or write `network_mode: host`"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn bind(&mut self, container: &mut Container, new: Binding) -> Result<(), String> {
+        let overlaps = |old: &&Binding| {
+            (old.port, old.protocol) == (new.port, new.protocol)
+                && (old.host.is_none() || new.host.is_none() || old.host == new.host)
+        };
+        for old in self.bindings.iter().filter(overlaps) {
+            if old.name != new.name {
+                return Err(format!(
+                    "port {} is already the port of `{}`: use another number before the `:`",
+                    new.port, old.name
+                ));
+            }
+            if old.host.is_none() || old.host == new.host {
+                return Ok(());
+            }
+        }
+        // The specification has each number once, because boards of 0.3.0 answer there for both protocols.
+        let is_new = !self.open.iter().any(|port| port.published.contains(&new.port));
+        let own = self.open.iter_mut().find(|port| port.name == *new.name);
+        if let Some(own) = own.filter(|_| is_new && new.host.is_none()) {
+            own.published.push(new.port);
+        }
+        container.change_options(|options| options.bindings.push(new.clone()));
+        self.bindings.push(new);
+        Ok(())
+    }
 }
 
 /// `ADDRESS:PUBLISHED:NUMBER/PROTOCOL`
-fn short(item: &Node) -> Result<Entry<'_>, ComposeError> {
+fn short(item: &Node) -> Result<Entry, ComposeError> {
     let text = item.text()?;
-    let (numbers, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    check_protocol(item, protocol)?;
-    let Some((before, number)) = numbers.rsplit_once(':') else {
-        return Ok(("", range(item, numbers)?, None));
-    };
-    let (address, published) = match before.rsplit_once(':') {
-        Some((address, published)) => (address, published),
-        // An address without a published port: `127.0.0.1::80`.
-        None => ("", before),
-    };
-    let published = (!published.is_empty()).then(|| range(item, published)).transpose()?;
-    Ok((address, range(item, number)?, published))
+    let (numbers, name) = text.split_once('/').unwrap_or((text, "tcp"));
+    let (before, numbers) = numbers.rsplit_once(':').unwrap_or(("", numbers));
+    let (address, published) = before.rsplit_once(':').unwrap_or(("", before));
+    Ok(Entry {
+        protocol: protocol(item, name)?,
+        numbers: range(item, numbers)?,
+        published: (!published.is_empty()).then(|| range(item, published)).transpose()?,
+        host: host(item, address)?,
+    })
 }
 
-fn long<'a>(item: &'a Node, warnings: &mut Warnings) -> Result<Entry<'a>, ComposeError> {
+fn long(item: &Node, warnings: &mut Warnings) -> Result<Entry, ComposeError> {
     PORT.check(item, warnings)?;
     let target = item.get("target").ok_or_else(|| {
         item.error("`target` is missing: the port on which the program in the container listens")
     })?;
-    if let Some(protocol) = item.get("protocol") {
-        check_protocol(protocol, protocol.text()?)?;
-    }
-    let address = item.get("host_ip").map_or(Ok(""), Node::text)?;
-    let published = item.get("published").map(|node| range(node, node.text()?)).transpose()?;
-    Ok((address, range(target, target.text()?)?, published))
+    Ok(Entry {
+        protocol: item.get("protocol").map_or(Ok(Protocol::Tcp), |it| protocol(it, it.text()?))?,
+        numbers: range(target, target.text()?)?,
+        published: item.get("published").map(|node| range(node, node.text()?)).transpose()?,
+        host: item.get("host_ip").map_or(Ok(None), |it| host(it, it.text()?))?,
+    })
 }
 
-fn check_protocol(at: &Node, protocol: &str) -> Result<(), ComposeError> {
-    match protocol {
-        "tcp" | "udp" => Ok(()),
-        other => {
-            Err(at.error(format!("`{other}` is no protocol for a port: write `tcp` or `udp`")))
-        }
+fn protocol(at: &Node, name: &str) -> Result<Protocol, ComposeError> {
+    match &*name.to_lowercase() {
+        "tcp" => Ok(Protocol::Tcp),
+        "udp" => Ok(Protocol::Udp),
+        _ => Err(at.error(format!("`{name}` is no protocol for a port: write `tcp` or `udp`"))),
     }
 }
 
-/// Boards answer on all their addresses. People bind a port to loopback to hide it, so such a port stays closed.
-fn is_for_others(at: &Node, address: &str, warnings: &mut Warnings) -> bool {
-    let bare = address.trim_matches(['[', ']']);
-    let is_hidden = bare == "localhost" || bare.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let text = match bare {
-        "" | "0.0.0.0" | "::" => return true,
-        _ if is_hidden => {
-            "hides this port: only the containers reach it. Remove the address to open it to all computers"
-        }
-        _ => "has no effect: all computers of the network can reach this port",
-    };
-    warnings.add(&at.at, format_args!("the address `{address}` {text}"));
-    !is_hidden
+fn host(at: &Node, address: &str) -> Result<Option<IpAddr>, ComposeError> {
+    match address.trim_matches(['[', ']']) {
+        "" => Ok(None),
+        "localhost" => Ok(Some(Ipv4Addr::LOCALHOST.into())),
+        bare => match bare.parse::<IpAddr>() {
+            Ok(ip) => Ok(Some(ip).filter(|ip| !ip.is_unspecified())),
+            Err(_) => Err(at.error(format!("`{address}` is no IP address: write one, such as `127.0.0.1:8080:80`, or leave it out"))),
+        },
+    }
 }
 
 /// One number, or a range such as `3000-3005`.

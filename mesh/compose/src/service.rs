@@ -52,7 +52,6 @@ pub(crate) fn read(
         user: text("user")?,
         hostname: text("hostname")?,
         restart: restart(service)?,
-        host_network: host_network(service, warnings)?,
         privileged: flag("privileged")?,
         cap_add: capabilities("cap_add")?,
         cap_drop: capabilities("cap_drop")?,
@@ -208,23 +207,6 @@ fn restart(service: &Node) -> Result<RestartContainer, ComposeError> {
         Some("on-failure") => Ok(RestartContainer::OnFailure),
         Some("no" | "none" | "false") => Ok(RestartContainer::No),
         _ => Err(node.error("write `always`, `unless-stopped`, `on-failure` or `\"no\"`")),
-    }
-}
-
-fn host_network(service: &Node, warnings: &mut Warnings) -> Result<bool, ComposeError> {
-    let Some(node) = service.get("network_mode") else { return Ok(false) };
-    match node.text()? {
-        "host" => {
-            if let Some(ports) = service.get("ports") {
-                let text = "`ports` has no effect with `network_mode: host`: the program listens on the board itself";
-                warnings.add(&ports.at, text);
-            }
-            Ok(true)
-        }
-        "bridge" | "default" => Ok(false),
-        other => Err(node.error(format!(
-            "Hedgerow cannot use the network `{other}`: leave `network_mode` out, or write `host`"
-        ))),
     }
 }
 

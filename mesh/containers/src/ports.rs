@@ -36,6 +36,7 @@ impl Ports {
                     is_here: false,
                     hosts: Vec::new(),
                     is_unsteady: false,
+                    dial: Default::default(),
                 };
                 let place = number(&port.name).map(|number| PublishedView {
                     service: plan.service.clone(),
@@ -44,6 +45,7 @@ impl Ports {
                     port: number,
                     target: Some(target),
                     addresses: Vec::new(),
+                    scope: Default::default(),
                 });
                 places.extend(place.map(|place| (planned.container.name.clone(), place)));
             }

@@ -9,6 +9,7 @@ mod departure;
 mod door;
 mod facts;
 mod moves;
+mod neighbours;
 mod paths;
 mod recover;
 mod remote;
@@ -42,6 +43,7 @@ use crate::parts::membership::{Membership, Notice};
 use crate::parts::ops::{Ops, Purpose};
 use crate::parts::topics::Topics;
 use crate::parts::{copies, failover};
+use crate::service::networks::are_neighbours;
 use crate::service::order::SignedOrder;
 use crate::state::directory::Directory;
 use crate::state::holdings::Holdings;
@@ -286,7 +288,8 @@ impl Node {
 
     /// A number that rises whenever a service may be reached somewhere else.
     pub fn moves(&self) -> u64 {
-        self.directory.moves()
+        // The order of a neighbour may come after its report.
+        self.directory.moves() + self.specs.arrivals()
     }
 
     /// When to call [`Node::handle_timeout`] next. None: only after the next input.
@@ -686,18 +689,23 @@ fn give_spec(ctx: &mut CallContext<'_>, authority: &Authority, to: NodeId, hash:
     }
 }
 
-/// Whether a member may have the order with that hash, which holds passwords: it has a part in the service, or it
-/// is a voter or about to become one (rule `orders-for-their-boards`).
+/// Whether a member may have the order with that hash, which holds passwords: it has a part in the service or in
+/// one that shares a network with it, or it is a voter or about to become one (rule `orders-for-their-boards`).
 fn may_have_spec(
     ctx: &CallContext<'_>,
     authority: &Authority,
     node: &NodeId,
     hash: &SpecHash,
 ) -> bool {
-    let has_part = |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(*node));
+    let is_neighbour = |row: &Row| {
+        let both = ctx.specs.members(&row.spec).zip(ctx.specs.members(hash));
+        both.is_some_and(|(one, other)| are_neighbours(one, other))
+    };
     let may = |table: &Table| {
-        let mut rows = table.rows.iter().filter(|row| row.spec == *hash);
-        table.electorate().contains(node) || rows.any(has_part)
+        let mut own = table.rows.iter().filter(|row| row.boards().any(|it| it == *node));
+        let is_named = || table.rows.iter().any(|row| row.spec == *hash);
+        table.electorate().contains(node)
+            || own.any(|row| row.spec == *hash || (is_neighbour(row) && is_named()))
     };
     let announced = ctx.directory.newest().map(|newest| &newest.table);
     // The table of a board that was a voter once is old.

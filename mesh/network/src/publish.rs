@@ -288,6 +288,7 @@ mod tests {
             port: 80,
             target: None,
             addresses: vec![ip(address)],
+            scope: Default::default(),
         };
         let sockets = |hosts: &[IpAddr], places: &[PublishedView]| {
             wanted(hosts, places).into_keys().map(|(_, ip)| ip.to_string()).collect::<Vec<_>>()

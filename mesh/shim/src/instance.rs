@@ -459,7 +459,7 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Largest kill bound: a minute.
 pub const KILL_BOUND_MS_MAX: u32 = 60_000;
 /// Most ports of one instance.
-pub const PORTS_MAX: usize = 16;
+pub const PORTS_MAX: usize = 64;
 /// Most bytes of command and environment together.
 pub const COMMAND_BYTES_MAX: usize = 32 * 1024;
 /// Longest instance folder: Unix socket paths have 108 bytes, `/control.sock` and a NUL take 14.

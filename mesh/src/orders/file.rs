@@ -3,6 +3,7 @@
 //! An unknown key is an error, because a key with a typo would have no effect otherwise. Keys that are
 //! planned but not supported are refused by name for the same reason.
 
+mod access;
 mod health;
 pub(super) mod image;
 mod placement;
@@ -13,6 +14,7 @@ use std::path::Path;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
+use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
     ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, Commit, ENV_MAX, Engine, KeepStates, Later, Limits,
     OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
@@ -22,6 +24,7 @@ use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
 use toml::Spanned;
 
+use self::access::{Network, Used};
 use self::health::HealthTable;
 use self::image::Keep;
 use self::placement::{Keys, ReserveTable};
@@ -73,6 +76,8 @@ struct File {
     #[serde(default)]
     heavy: bool,
     spare: Option<Spanned<u64>>,
+    networks: Option<Spanned<List<Network, NETWORKS_MAX>>>,
+    uses: Option<Spanned<List<Used, USES_MAX>>>,
     #[serde(default, rename = "bundle", deserialize_with = "no_bundle")]
     _bundle: (),
 }
@@ -140,6 +145,10 @@ struct PortEntry {
     #[serde(default)]
     port: u16,
     publish: Option<u16>,
+    #[serde(default)]
+    loopback: bool,
+    #[serde(default)]
+    proxy_protocol: bool,
 }
 
 #[derive(Deserialize, Debug)]
@@ -328,6 +337,7 @@ impl Spans {
 }
 
 fn specification(file: File) -> Result<ServiceSpec, TooMany> {
+    let access = access::of(&file);
     let replicate = file.replicate.map(Spanned::into_inner);
     let labels: Vec<_> = file.place.labels.into_iter().collect();
     let env: Vec<_> = file.env.map(Spanned::into_inner).unwrap_or_default().into_iter().collect();
@@ -387,6 +397,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             secrets: None,
             update_by_move: file.update == Some(UpdateBy::Move),
             placement: Default::default(),
+            access,
             drill_ms: file.drill.map(|every| every.0),
         },
     })
@@ -405,7 +416,7 @@ fn wrong_kind(file: &File) -> Option<(Range<usize>, String)> {
             let told = "a container has no `state`: name what is copied in `volumes`";
             Some((state.span(), told.to_owned()))
         }
-        _ => None,
+        _ => access::wrong(file),
     }
 }
 

@@ -59,7 +59,9 @@ impl Secrets {
         mut spec: ServiceSpec,
         file: Option<&Path>,
     ) -> Result<ServiceSpec> {
-        if self.0.is_empty() && spec.later.containers.is_empty() {
+        // The boards of other services in a network get the order, too.
+        let has_neighbours = !spec.later.access.networks.is_empty();
+        if self.0.is_empty() && spec.later.containers.is_empty() && !has_neighbours {
             return Ok(spec);
         }
         let folder = file.and_then(Path::parent).unwrap_or(Path::new(""));

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
-use hedgerow_core::interface::views::NO_EPOCH;
+use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope};
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -164,9 +164,11 @@ impl Everywhere {
                         is_here: true,
                         hosts: Vec::new(),
                         is_unsteady: false,
+                        dial: Dial::to(&spec, &publish.name),
                     }
                 }),
                 addresses: Vec::new(),
+                scope: Scope::default(),
             }));
         }
         all

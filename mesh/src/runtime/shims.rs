@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::Report;
+use hedgerow_core::service::networks::entrance;
 use hedgerow_core::service::spec::{OnIsolation, PORTS_MAX, ServiceSpec};
 use hedgerow_core::trust::record::Name;
 use hedgerow_shim::handle::Handle;
@@ -48,6 +49,11 @@ impl Shims {
             let number = if port.port == 0 { free.next().unwrap_or_default() } else { port.port };
             (port.name.to_string(), number)
         });
+        let given = job.spec.env.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        let used = job.spec.later.access.uses.iter().map(|(name, port)| {
+            let variable = format!("{name}_{port}").to_ascii_uppercase().replace(['-', '.'], "_");
+            (variable, entrance(&job.instance.to_string(), (name, *port)).to_string())
+        });
         Ok(instance::Instance {
             service: job.instance.service.to_string(),
             ordinal: job.instance.ordinal,
@@ -55,7 +61,7 @@ impl Shims {
             spec: run.digest.to_string(),
             node: self.node.to_string(),
             command,
-            env: job.spec.env.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
+            env: given.chain(used).collect(),
             ports: ports.collect(),
             folder: job.folder.clone(),
             kill_bound_ms: u32::try_from(run.kill_bound.as_millis()).unwrap_or(u32::MAX),

@@ -6,7 +6,7 @@
 use core::fmt;
 use core::marker::PhantomData;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Deserializer, Error as _};
 use serde::{Deserialize, Serialize};
 
 use super::bounded::Blob;
@@ -20,15 +20,31 @@ pub const SIGNED_BYTES_MAX: usize = 4096;
 pub trait Signable: Serialize + DeserializeOwned {
     /// The purpose of the signature. It is part of the signed bytes.
     const DOMAIN: Domain;
+    /// The bytes that an encoding may have beyond the limit in its [`Signed`] type. Released types keep their limit there.
+    const EXTRA_BYTES: usize = 0;
 }
 
 /// The encoding of a `T` and a signature. The signature is not verified yet: see [`Signed::open`].
 #[derive(Serialize, Deserialize)]
+#[serde(bound(serialize = "", deserialize = "T: Signable"))]
 pub struct Signed<T, const MAX: usize = SIGNED_BYTES_MAX> {
-    bytes: Blob<MAX>,
+    #[serde(deserialize_with = "read_bytes::<T, MAX, _>")]
+    bytes: Bytes,
     signature: Signature,
     #[serde(skip)]
     value: PhantomData<fn() -> T>,
+}
+
+type Bytes = Blob<{ codec::DECODE_BYTES_MAX }>;
+
+fn read_bytes<'de, T: Signable, const MAX: usize, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Bytes, D::Error> {
+    let (bytes, max) = (Bytes::deserialize(from)?, MAX + T::EXTRA_BYTES);
+    match bytes.len() {
+        len if len > max => Err(D::Error::custom(codec::CodecError::TooLarge { len, max })),
+        _ => Ok(bytes),
+    }
 }
 
 /// Why a signed value was not accepted.
@@ -60,9 +76,15 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
     ) -> Result<Self, codec::CodecError> {
         let bytes = codec::encode(&(value, later))?;
         let signature = key.sign(T::DOMAIN, &bytes);
-        let bytes = Blob::try_from(bytes)
-            .map_err(|over| codec::CodecError::TooLarge { len: over.len, max: over.max })?;
+        let too_large = codec::CodecError::TooLarge { len: bytes.len(), max: MAX + T::EXTRA_BYTES };
+        let bytes = Bytes::try_from(bytes).ok().filter(|it| it.len() <= MAX + T::EXTRA_BYTES);
+        let bytes = bytes.ok_or(too_large)?;
         Ok(Self { bytes, signature, value: PhantomData })
+    }
+
+    /// Whether the encoding needs the [extra bytes](Signable::EXTRA_BYTES).
+    pub(crate) fn is_large(&self) -> bool {
+        self.bytes.len() > MAX
     }
 
     /// The value, if `key` signed it.

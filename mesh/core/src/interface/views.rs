@@ -326,6 +326,49 @@ pub struct PublishedView {
     /// The addresses that move with the service. The node answers there, too, when it has one of them.
     #[serde(skip)]
     pub addresses: Vec<std::net::IpAddr>,
+    /// Where the port answers.
+    #[serde(flatten)]
+    pub scope: Scope,
+}
+
+/// Where a published port answers. The default is all addresses, for TCP and UDP.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Scope {
+    /// The only protocol.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<crate::service::networks::Protocol>,
+    /// The only address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<std::net::IpAddr>,
+    /// For a port on loopback: the boards that answer on it.
+    #[serde(skip)]
+    pub boards: Vec<NodeId>,
+}
+
+/// How a client is connected to a target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Dial {
+    /// Whether its board takes all clients through a tunnel, with their addresses.
+    pub takes_tunnel: bool,
+    /// For a process on this board: whether all clients come from loopback.
+    pub loopback: bool,
+    /// For a process on this board: whether a connection begins with a header of the PROXY protocol.
+    pub proxy_protocol: bool,
+}
+
+impl Dial {
+    /// The way to a port of a service on this board.
+    pub fn to(spec: &crate::service::spec::ServiceSpec, port: &str) -> Self {
+        let has = |names: &[crate::trust::record::Name]| names.iter().any(|name| **name == *port);
+        let access = &spec.later.access;
+        Self {
+            takes_tunnel: false,
+            loopback: has(&access.loopback),
+            proxy_protocol: has(&access.proxy_protocol),
+        }
+    }
 }
 
 /// The present place of a service.
@@ -335,7 +378,7 @@ pub struct Target {
     pub node: NodeId,
     /// The epoch that the service runs under.
     pub epoch: u64,
-    /// `host:port` of the service's own port.
+    /// `host:port` of the service's own port. Empty: the port of a container that answers on single addresses only.
     pub address: String,
     /// Whether it is this node.
     pub is_here: bool,
@@ -345,6 +388,9 @@ pub struct Target {
     /// Whether its containers still start or keep failing. Its port may then accept clients that nobody answers.
     #[serde(skip)]
     pub is_unsteady: bool,
+    /// How a client is connected.
+    #[serde(skip)]
+    pub dial: Dial,
 }
 
 /// The states of a service that boards have in their stores.

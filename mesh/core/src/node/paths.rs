@@ -6,7 +6,8 @@ use super::{Node, Phase};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::effects::Effects;
-use crate::interface::io::{PublishedView, Target};
+use crate::interface::io::PublishedView;
+use crate::interface::views::Scope;
 use crate::policy::paths::{self, PathNews};
 use crate::service::order::{Endpoint, Serving};
 use crate::trust::record::NodeRecord;
@@ -55,23 +56,12 @@ impl Node {
             port: 0,
             target: self.target(serving, endpoint),
             addresses: Vec::new(),
+            scope: Scope::default(),
         };
         let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
         rows.filter_map(|row| self.directory.serving(&row.instance()))
             .filter(|serving| serving.runs && self.members.is_up(&serving.node))
             .flat_map(|serving| serving.endpoints.iter().map(move |it| view(serving, it)))
             .collect()
-    }
-
-    /// Where this node sends the clients of one port.
-    pub(super) fn target(&self, serving: &Serving, endpoint: &Endpoint) -> Option<Target> {
-        Some(Target {
-            node: serving.node,
-            epoch: serving.epoch.0,
-            address: self.forward_to(&serving.node, &endpoint.address)?,
-            is_here: serving.node == self.me.id(),
-            hosts: self.hosts_of(&serving.node).collect(),
-            is_unsteady: !serving.later.containers.is_fine(),
-        })
     }
 }

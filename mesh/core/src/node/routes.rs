@@ -2,13 +2,16 @@
 
 use super::Node;
 use crate::base::id::NodeId;
-use crate::interface::io::{PublishedView, Reply, ResolvedView};
+use crate::interface::io::{PublishedView, Reply, ResolvedView, Target};
 use crate::interface::reason::{CommandError, Reason};
-use crate::service::order::{Instance, Serving};
+use crate::interface::views::{Dial, Scope};
+use crate::service::networks::Binding;
+use crate::service::order::{Endpoint, Instance, Serving};
 use crate::service::spec::Publish;
 use crate::state::table::Row;
 use crate::trust::record::Name;
 use crate::trust::ticket::host_in;
+use crate::wire::WIRE_NETWORKS;
 
 impl Node {
     /// Where a service can be reached: at the first of its instances that serves. A name such as `web.2` means one instance.
@@ -27,7 +30,7 @@ impl Node {
     }
 
     /// The report of an instance that runs. The last report of a board that was declared down helps nobody.
-    fn running(&self, instance: &Instance) -> Option<&Serving> {
+    pub(super) fn running(&self, instance: &Instance) -> Option<&Serving> {
         self.directory.serving(instance).filter(|it| it.runs && self.members.is_up(&it.node))
     }
 
@@ -65,25 +68,68 @@ impl Node {
 
     /// The ports that this node answers on for services, and where each instance runs now.
     pub fn published(&self) -> Vec<PublishedView> {
-        let published = self.directory.published();
-        let view = |(instance, Publish { name, port }): (&Instance, &Publish)| {
-            let target = self.running(instance).and_then(|serving| {
-                let endpoint = serving.endpoints.iter().find(|endpoint| endpoint.name == *name)?;
-                self.target(serving, endpoint)
+        let mut all = Vec::new();
+        for (instance, reach, offer) in self.directory.ways() {
+            let open = reach.published.iter().filter(|_| offer.bindings.is_empty());
+            let open = open.map(|Publish { name, port }| (name, *port, Scope::default()));
+            let bound = offer.bindings.iter().filter_map(|binding| {
+                Some((&binding.name, binding.port, self.scope(instance, binding)?))
             });
-            let (service, name) = (instance.to_string(), name.to_string());
-            let addresses = self.directory.reach(instance).addresses;
-            let addresses = addresses.iter().map(|address| address.ip).collect();
-            PublishedView {
-                service,
-                ordinal: instance.ordinal,
-                name,
-                port: *port,
-                target,
-                addresses,
+            for (name, port, scope) in open.chain(bound) {
+                let target = self.running(instance).and_then(|serving| {
+                    match serving.endpoints.iter().find(|endpoint| endpoint.name == *name) {
+                        Some(endpoint) => self.target(serving, endpoint),
+                        None => scope.host.map(|_| self.target_at(serving, String::new())),
+                    }
+                });
+                all.push(PublishedView {
+                    service: instance.to_string(),
+                    ordinal: instance.ordinal,
+                    name: name.to_string(),
+                    port,
+                    target,
+                    addresses: reach.addresses.iter().map(|address| address.ip).collect(),
+                    scope,
+                });
             }
-        };
-        published.map(view).collect()
+        }
+        all
+    }
+
+    /// Where a binding answers. None: not on this board.
+    fn scope(&self, instance: &Instance, binding: &Binding) -> Option<Scope> {
+        let mut scope =
+            Scope { protocol: Some(binding.protocol), host: binding.host, ..Scope::default() };
+        if binding.host.is_some_and(|host| host.is_loopback()) {
+            let rows = self.directory.newest()?.table.rows_of(&instance.service);
+            scope.boards = rows.iter().flat_map(Row::boards).collect();
+            scope.boards.contains(&self.me.id()).then_some(())?;
+        }
+        Some(scope)
+    }
+
+    /// Where this node sends the clients of one port.
+    pub(super) fn target(&self, serving: &Serving, endpoint: &Endpoint) -> Option<Target> {
+        let mut target =
+            self.target_at(serving, self.forward_to(&serving.node, &endpoint.address)?);
+        if let Some(spec) = self.specs.get(&serving.spec).filter(|_| target.is_here) {
+            target.dial = Dial::to(spec, &endpoint.name);
+        }
+        Some(target)
+    }
+
+    pub(super) fn target_at(&self, serving: &Serving, address: String) -> Target {
+        let is_here = serving.node == self.me.id();
+        let wire = self.members.get(&serving.node).map_or(0, |it| it.record.board.wire.1);
+        Target {
+            node: serving.node,
+            epoch: serving.epoch.0,
+            address,
+            is_here,
+            hosts: self.hosts_of(&serving.node).collect(),
+            is_unsteady: !serving.later.containers.is_fine(),
+            dial: Dial { takes_tunnel: !is_here && wire >= WIRE_NETWORKS, ..Dial::default() },
+        }
     }
 
     /// The address to which this node forwards clients of a service on another board. A false member must not lead them to

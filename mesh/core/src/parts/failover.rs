@@ -43,6 +43,7 @@ mod forget;
 pub mod grantor;
 pub mod handover;
 mod keys;
+mod neighbours;
 mod order_decisions;
 pub mod orders;
 mod passed;
@@ -112,6 +113,8 @@ pub struct Failover {
     silent_until: Time,
     /// As master: when to look for rows without a standby.
     appoint_at: Time,
+    /// When to look for missing orders of neighbours.
+    neighbours_at: Time,
     /// As master: boards that were of no use as a standby.
     passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
     /// As master: what the boards that are being filled have said.
@@ -260,6 +263,7 @@ impl Failover {
             started_at: now,
             silent_until: if grants_ms > 0 { now + forgotten } else { now },
             appoint_at: now,
+            neighbours_at: now,
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
@@ -332,6 +336,7 @@ impl Failover {
         self.check_abilities(ctx, snapshot);
         self.watch_actives(ctx, snapshot);
         self.appoint(ctx, snapshot);
+        self.want_neighbours(ctx);
         self.forget_preparations(ctx.now);
         self.order_queue.expire(ctx);
         self.pass_on(ctx, snapshot);

@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::options::{Options, Propagation};
+use super::networks::NETWORKS_MAX;
 use crate::base::id::NodeId;
 
 /// The largest description, bytes.
-pub const CONTAINERS_BYTES_MAX: usize = 24 * 1024;
+pub const CONTAINERS_BYTES_MAX: usize = 96 * 1024;
 /// The most containers of one service.
-pub const CONTAINERS_MAX: usize = 16;
+pub const CONTAINERS_MAX: usize = 64;
 /// The command of a service with containers.
 pub const COMMAND: &str = "@containers";
 /// The state folder of a service with containers. It has one folder for each volume.
@@ -336,6 +337,14 @@ pub enum ContainersError {
     /// A container waits for one that is not there, or for itself in a circle.
     #[error("the container `{0}` waits for containers that never start")]
     Circle(String),
+    /// A container shares the network of one that has none of its own.
+    #[error(
+        "the container `{0}` shares the network of a container that the service lacks, or that shares one itself"
+    )]
+    NetworkOf(String),
+    /// The containers are in too many networks.
+    #[error("the containers of a service are in {NETWORKS_MAX} networks at most, not {0}")]
+    Networks(usize),
 }
 
 impl Containers {
@@ -363,7 +372,7 @@ impl Containers {
         }
     }
 
-    /// The containers without the places where people write passwords: environments, commands and files. The master needs no
+    /// The containers without the places where people write passwords: environments, commands, labels and files. The master needs no
     /// more than this.
     #[must_use]
     pub fn outline(mut self) -> Self {
@@ -373,6 +382,9 @@ impl Containers {
         self.seeds.clear();
         for container in &mut self.containers {
             container.env.clear();
+            if !container.options().labels.is_empty() {
+                container.change_options(|options| options.labels.clear());
+            }
             (container.entrypoint, container.command) = (None, None);
             container.health.iter_mut().for_each(|health| health.command.clear());
         }
@@ -415,6 +427,26 @@ impl Containers {
         mounts.any(|mount| !mount.read_only && mount.source.volume() == Some(volume))
     }
 
+    fn check_networks(&self) -> Result<(), ContainersError> {
+        let mut networks = BTreeSet::new();
+        for container in &self.containers {
+            let Options { network_of, networks: own, .. } = container.options();
+            networks.extend(own.into_keys());
+            let has_own = |name: String| {
+                self.containers
+                    .iter()
+                    .any(|it| it.name == name && it.options().network_of.is_none())
+            };
+            if !network_of.is_none_or(has_own) {
+                return Err(ContainersError::NetworkOf(container.name.clone()));
+            }
+        }
+        match networks.len() {
+            0..=NETWORKS_MAX => Ok(()),
+            count => Err(ContainersError::Networks(count)),
+        }
+    }
+
     fn check(&self) -> Result<(), ContainersError> {
         if !(1..=CONTAINERS_MAX).contains(&self.containers.len()) {
             return Err(ContainersError::Count(self.containers.len()));
@@ -440,6 +472,7 @@ impl Containers {
         if let Some(volume) = self.seeds.keys().find(|volume| !is_plain(volume)) {
             return Err(ContainersError::Volume(volume.clone()));
         }
+        self.check_networks()?;
         let order = self.in_order();
         let waits =
             self.containers.iter().find(|it| !order.iter().any(|first| first.name == it.name));

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{FLOATING_MAX, FloatingAddress};
 use super::drill::Drill;
+use super::networks::Offer;
 use super::placement::Need;
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
@@ -19,7 +20,7 @@ use crate::trust::record::Name;
 use crate::trust::ticket::{ChainError, Credential};
 
 /// The largest order in bytes, with the specification.
-pub const ORDER_BYTES_MAX: usize = 40 * 1024;
+pub const ORDER_BYTES_MAX: usize = 224 * 1024;
 /// The longest time between issue and expiry in seconds. Nonces are kept for this time.
 pub const ORDER_SECONDS_MAX: u64 = 300;
 
@@ -360,11 +361,14 @@ pub struct ServingLater {
     pub update: Option<Update>,
     /// Whether the containers have no volume to write to, so that any board can start them.
     pub without_data: bool,
-    /// How its containers do. Wire version 4 added this field and the next one.
+    /// How its containers do. Wire version 4 added this field and the next ones.
     pub containers: Condition,
     /// What the instance needs of a board.
-    #[serde(default, skip_serializing_if = "Need::is_default")]
+    #[serde(default)]
     pub need: Need,
+    /// Its ports and its networks.
+    #[serde(default, skip_serializing_if = "Offer::is_empty")]
+    pub offer: Offer,
 }
 
 /// How the containers of a running service do.
@@ -400,6 +404,10 @@ pub enum Update {
 }
 
 impl ServingLater {
+    pub(crate) fn ways(&self) -> (Reach, Offer) {
+        (self.reach.clone(), self.offer.clone())
+    }
+
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -436,6 +444,8 @@ impl Serving {
 
 impl Signable for Serving {
     const DOMAIN: Domain = Domain::Serving;
+    // Each port is there with its endpoint and its bindings.
+    const EXTRA_BYTES: usize = 28 * 1024;
 }
 
 /// For tests.

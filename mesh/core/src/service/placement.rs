@@ -159,10 +159,6 @@ impl Need {
             reserved => reserved,
         }
     }
-
-    pub(crate) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// Bytes as MiB, rounded up.

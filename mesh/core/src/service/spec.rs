@@ -6,9 +6,12 @@ use core::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
-use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
+use super::containers::{
+    CONTAINERS_BYTES_MAX, Container, Containers, ContainersError, VOLUMES, stop_grace,
+};
 use super::exit::Exit;
 use super::health::{Health, HealthError};
+use super::networks::Access;
 use super::placement::{Placement, PlacementError};
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
@@ -19,7 +22,7 @@ use crate::trust::secrets::Secrets;
 /// The most words of a command line.
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
-pub const PORTS_MAX: usize = 8;
+pub const PORTS_MAX: usize = 64;
 /// The most environment variables of one service.
 pub const ENV_MAX: usize = 32;
 
@@ -29,6 +32,12 @@ pub const ABOUT_BYTES_MAX: usize = 200;
 pub const HISTORY_MAX: usize = 100;
 /// The longest name of a user or group, bytes.
 pub const USER_BYTES_MAX: usize = 32;
+
+/// The limits of wire version 3.
+const WIRE_3_PORTS_MAX: usize = 8;
+const WIRE_3_CONTAINERS_MAX: usize = 16;
+const WIRE_3_CONTAINERS_BYTES_MAX: usize = 24 * 1024;
+const WIRE_3_ORDER_BYTES_MAX: usize = 40 * 1024;
 
 /// The command of a service that is a part of the program of its board.
 pub const HOSTED_COMMAND: &str = "@hosted";
@@ -98,9 +107,12 @@ pub struct Later {
     pub drill_ms: Option<u32>,
     /// Whether the standby tries this specification, so that the one before can go on if this one fails.
     pub update_by_move: bool,
-    /// How many instances the service has, and where they run. Wire version 4 added it, and it is written only if it is given.
-    #[serde(default, skip_serializing_if = "Placement::is_empty")]
+    /// How many instances the service has, and where they run. Wire version 4 added this field and the next one.
+    #[serde(default)]
     pub placement: Placement,
+    /// The networks of a process, and how boards connect clients to it.
+    #[serde(default, skip_serializing_if = "Access::is_empty")]
+    pub access: Access,
 }
 
 impl Later {
@@ -300,11 +312,29 @@ impl ServiceSpec {
     pub fn wire_version(&self) -> u16 {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
+            _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
             later if later.is_empty() => 1,
             later if *later == only_about => 2,
             later if later.placement.is_empty() => 3,
             _ => crate::wire::WIRE_PLACES,
         }
+    }
+
+    /// Whether boards of wire version 3 could not read this, or would give a container a network that it must not have.
+    fn exceeds_wire_3(&self) -> bool {
+        let Later { publish, containers: json, secrets, access, .. } = &self.later;
+        let containers = self.containers().unwrap_or_default().containers;
+        let mut options = containers.iter().map(Container::options);
+        // The encrypted part has the description, too.
+        let secret_bytes = secrets.as_ref().map_or(0, |it| it.encrypted.len());
+        // The operator and the other fields of an order take less than this.
+        let is_long = |bytes: Vec<u8>| bytes.len() + 128 > WIRE_3_ORDER_BYTES_MAX;
+        !access.is_empty()
+            || self.ports.len().max(publish.len()) > WIRE_3_PORTS_MAX
+            || containers.len() > WIRE_3_CONTAINERS_MAX
+            || (!json.is_empty() && json.len().max(secret_bytes) > WIRE_3_CONTAINERS_BYTES_MAX)
+            || codec::encode(self).is_ok_and(is_long)
+            || options.any(|it| it.no_network || it.network_of.is_some())
     }
 
     /// The containers of the service, if it has some.

@@ -17,6 +17,7 @@ use super::voters::{KnownVoters, SignedTable, VoterChange};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
+use crate::service::networks::Offer;
 use crate::service::order::{Instance, Order, Reach, Serving, SignedOrder};
 use crate::service::placement::Need;
 use crate::service::spec::Publish;
@@ -55,7 +56,7 @@ pub struct Directory {
     serving: BTreeMap<Instance, Statements>,
     /// How clients reach each instance wherever it runs, as the last believed statement says. This stays while another board
     /// takes over.
-    reach: BTreeMap<Instance, Reach>,
+    reach: BTreeMap<Instance, (Reach, Offer)>,
     /// What each instance needs, as the last believed statement says. This stays for as long as its row.
     needs: BTreeMap<Instance, Need>,
     /// How often something changed that can lead clients to another address.
@@ -259,7 +260,7 @@ impl Directory {
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
                 if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
-                    self.reach.insert(instance.clone(), statement.said.later.reach.clone());
+                    self.reach.insert(instance.clone(), statement.said.later.ways());
                     self.needs.insert(instance.clone(), statement.said.later.need);
                 }
                 if !statements.knows(&statement.said, row) {
@@ -272,12 +273,24 @@ impl Directory {
     /// The ports that every board answers on, with their services.
     pub fn published(&self) -> impl Iterator<Item = (&Instance, &Publish)> {
         let all = self.reach.iter();
-        all.flat_map(|(instance, reach)| reach.published.iter().map(move |one| (instance, one)))
+        all.flat_map(|(instance, (reach, _))| {
+            reach.published.iter().map(move |one| (instance, one))
+        })
     }
 
     /// How clients reach this instance wherever it runs.
     pub fn reach(&self, instance: &Instance) -> Reach {
-        self.reach.get(instance).cloned().unwrap_or_default()
+        self.reach.get(instance).map(|(reach, _)| reach.clone()).unwrap_or_default()
+    }
+
+    /// The bindings and the networks of an instance, as its active has told them.
+    pub(crate) fn offer(&self, instance: &Instance) -> Option<&Offer> {
+        self.reach.get(instance).map(|(_, offer)| offer)
+    }
+
+    /// What the actives have told about the ports of their instances.
+    pub(crate) fn ways(&self) -> impl Iterator<Item = (&Instance, &Reach, &Offer)> {
+        self.reach.iter().map(|(instance, (reach, offer))| (instance, reach, offer))
     }
 
     /// The instance that an operator means by the name of a service, or by a name such as `web.2`. Only the table tells them apart.
@@ -334,7 +347,7 @@ impl Directory {
         self.moves += 1;
         let statements = self.serving.entry(serving.instance.clone()).or_default();
         if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
-            self.reach.insert(serving.instance.clone(), serving.later.reach.clone());
+            self.reach.insert(serving.instance.clone(), serving.later.ways());
             self.needs.insert(serving.instance.clone(), serving.later.need);
         }
         statements.put(Statement { said: serving, signed }, row);
@@ -391,6 +404,7 @@ mod tests {
             why: Default::default(),
             endpoints: List::new(),
             later: crate::service::order::ServingLater {
+                offer: Offer::default(),
                 need: Default::default(),
                 without_data: false,
                 drill: None,

@@ -5,8 +5,10 @@
 //! always use the table that it finds.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use super::table::Table;
+use crate::service::networks::Member;
 use crate::service::order::{Action, SignedOrder};
 use crate::service::spec::ServiceSpec;
 
@@ -25,6 +27,10 @@ pub type SpecHash = [u8; 32];
 #[derive(Clone, Default, Debug)]
 pub struct Specs {
     known: BTreeMap<SpecHash, (SignedOrder, ServiceSpec)>,
+    /// The members of networks in each order that has some. Reading them from the order takes long.
+    members: BTreeMap<SpecHash, Arc<[Member]>>,
+    /// The number of orders that have come.
+    arrivals: u64,
     /// The hashes of the newest orders, oldest first.
     newest: VecDeque<SpecHash>,
 }
@@ -48,7 +54,12 @@ impl Specs {
         if self.known.len() >= SPECS_MAX && !self.known.contains_key(&hash) {
             return None;
         }
+        let members = spec.members();
+        if !members.is_empty() {
+            self.members.insert(hash, members.into());
+        }
         if self.known.insert(hash, (signed, *spec)).is_none() {
+            self.arrivals += 1;
             self.newest.push_back(hash);
             if self.newest.len() > NEWEST_MAX {
                 self.newest.pop_front();
@@ -62,12 +73,23 @@ impl Specs {
         if self.known.len() > SPECS_MAX / 2 {
             let newest = &self.newest;
             self.known.retain(|hash, _| named(hash) || newest.contains(hash));
+            self.members.retain(|hash, _| self.known.contains_key(hash));
         }
     }
 
     /// The specification in the order with that hash.
     pub fn get(&self, hash: &SpecHash) -> Option<&ServiceSpec> {
         self.known.get(hash).map(|(_, spec)| spec)
+    }
+
+    /// The members of networks in the order with that hash. None: it has none, or is not known.
+    pub(crate) fn members(&self, hash: &SpecHash) -> Option<&Arc<[Member]>> {
+        self.members.get(hash)
+    }
+
+    /// A number that rises with each new order.
+    pub(crate) fn arrivals(&self) -> u64 {
+        self.arrivals
     }
 
     /// The order with that hash, to pass it on.

@@ -149,6 +149,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// The boards that have a part in the instance.
+    pub(crate) fn boards(&self) -> impl Iterator<Item = NodeId> {
+        [Some(self.active), self.standby, self.fill].into_iter().flatten()
+    }
+
     /// The service and the number of this row.
     pub fn instance(&self) -> Instance {
         Instance { service: self.service.clone(), ordinal: self.ordinal }

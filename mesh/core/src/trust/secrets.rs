@@ -22,7 +22,7 @@ use crate::service::containers::CONTAINERS_BYTES_MAX;
 use crate::service::spec::{ENV_MAX, ServiceSpec, Word};
 
 /// The largest encrypted part, bytes.
-pub const SECRETS_BYTES_MAX: usize = 32 * 1024;
+pub const SECRETS_BYTES_MAX: usize = 120 * 1024;
 
 /// The encrypted part of a specification.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub struct Secrets {
     pub origin: NodeId,
     /// Names the key.
     pub id: Digest16,
-    encrypted: Blob<SECRETS_BYTES_MAX>,
+    pub(crate) encrypted: Blob<SECRETS_BYTES_MAX>,
 }
 
 /// The key for the secrets of one specification. It is never printed.

@@ -40,8 +40,17 @@ async fn instance(ordinal: u8) -> PublishedView {
         ordinal: ordinal.into(),
         name: "http".to_owned(),
         port: 80,
-        target: Some(Target { node, epoch: 1, address, is_here: false, hosts, is_unsteady: false }),
+        target: Some(Target {
+            node,
+            epoch: 1,
+            address,
+            is_here: false,
+            hosts,
+            is_unsteady: false,
+            dial: Default::default(),
+        }),
         addresses: Vec::new(),
+        scope: Default::default(),
     }
 }
 

@@ -7,6 +7,7 @@ use hedgerow_core::service::containers::{
     Propagation, Source, VOLUMES,
 };
 use hedgerow_core::service::health::Check;
+use hedgerow_core::service::networks::Attachment;
 use hedgerow_core::service::spec::{ServiceSpec, Word};
 use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
@@ -111,6 +112,9 @@ pub(super) fn contain(
         ..Container::default()
     };
     volumes.iter().try_for_each(|text| add_mount(&mut container, text))?;
+    let networks = std::mem::take(&mut spec.later.access.networks);
+    let networks = networks.iter().map(|name| (name.to_string(), Attachment::default()));
+    container.change_options(|options| options.networks = networks.collect());
     if let Check::Command(words) = spec.later.health.check.clone() {
         let health = std::mem::take(&mut spec.later.health);
         container.health = Some(ContainerHealth {

@@ -11,6 +11,7 @@ use crate::base::signed::Signed;
 use crate::parts::call_context::CallContext;
 use crate::service::drill::Drill;
 use crate::service::exit::Exit;
+use crate::service::networks::Offer;
 use crate::service::order::{Condition, Endpoint, Instance, Reach, Serving, ServingLater};
 use crate::service::spec::PORTS_MAX;
 use crate::trust::record::Name;
@@ -143,6 +144,10 @@ impl Failover {
                 without_data: assignment.without_data == Some(assignment.started_by),
                 containers: assignment.containers.clone(),
                 need: assignment.need(ctx),
+                offer: match ctx.specs.get(&assignment.row.spec) {
+                    Some(spec) => Offer::of(spec),
+                    None => ctx.directory.offer(instance).cloned().unwrap_or_default(),
+                },
             },
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {

@@ -111,6 +111,7 @@ impl Outbox {
                     Fact::Table(_) | Fact::Chosen(_) | Fact::Recovered(_) | Fact::Forgotten(_) => {
                         LARGE_MAX
                     }
+                    Fact::Serving(signed) if signed.is_large() => LARGE_MAX,
                     Fact::Joined(_) => 1,
                     _ => 0,
                 };

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Container, is_false};
+use super::{Container, ContainerPort, is_false};
+use crate::service::networks::{Attachment, Binding};
 
 /// The entry begins with this. The names of capabilities are in upper case.
 const PREFIX: &str = "options=";
@@ -30,6 +31,54 @@ pub struct Options {
     /// The mounts that pass on later mounts, by their target.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub propagation: BTreeMap<String, Propagation>,
+    /// The mount options of each tmpfs, by its target: `uid=1000`, `exec`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tmpfs: BTreeMap<String, Vec<String>>,
+    /// The targets of those paths of the board that are made as folders if the board lacks them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub create: BTreeSet<String>,
+    /// The targets of mounts of docker's socket that get the read-only API in its place.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub docker_api: BTreeSet<String>,
+    /// Whether its first process is one that passes on signals and collects ended processes.
+    #[serde(skip_serializing_if = "is_false")]
+    pub init: bool,
+    /// Whether its program gets a terminal.
+    #[serde(skip_serializing_if = "is_false")]
+    pub tty: bool,
+    /// Whether the standard input of its program stays open.
+    #[serde(skip_serializing_if = "is_false")]
+    pub stdin_open: bool,
+    /// Its NIS domain name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub domainname: Option<String>,
+    /// Its labels, which the Docker API shows. They may hold passwords.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Further ports that the Docker API shows, such as `80/tcp`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub expose: BTreeSet<String>,
+    /// Its networks. Empty: the default network of its service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<String, Attachment>,
+    /// The container whose network it shares. No board of 0.3.0 gets an order with this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_of: Option<String>,
+    /// Whether it has only loopback. No board of 0.3.0 gets an order with this.
+    #[serde(skip_serializing_if = "is_false")]
+    pub no_network: bool,
+    /// The domains in which it looks for short names. Empty: those of the board.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_search: Vec<String>,
+    /// The options of its resolver. Empty: those of the board.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_options: Vec<String>,
+    /// Where its published ports answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bindings: Vec<Binding>,
+    /// Its ports that answer on single addresses only. They are no ports of the specification, so 0.3.0 does not open them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub bound_ports: Vec<ContainerPort>,
 }
 
 /// Which later mounts pass between a source and its container. With `R`, that includes the mounts below the source.

@@ -1,0 +1,224 @@
+//! How a service is reached: the networks that it shares with other services, and where its published ports answer.
+//!
+//! Each network has a name in the whole mesh, and nobody creates it: services that name the same network reach each other.
+
+use core::fmt;
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::containers::Container;
+use super::spec::{PORTS_MAX, ServiceSpec};
+use crate::base::bounded::List;
+use crate::trust::record::Name;
+
+/// The most networks of one service.
+pub const NETWORKS_MAX: usize = 32;
+/// The most ports of other services that one process uses.
+pub const USES_MAX: usize = 16;
+/// The most bindings of one service: each port may have one for TCP and one for UDP.
+pub const BINDINGS_MAX: usize = 2 * PORTS_MAX;
+/// A name that begins with this continues the name of its service: `_back` of `shop` is the network `shop_back`, as with docker.
+pub const OWN: char = '_';
+/// The network of a container that names none.
+pub const DEFAULT: &str = "_default";
+
+/// The place of a container in one network.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Attachment {
+    /// Further names of the container in this network.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+    /// The address of the container. None: any free one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
+    /// The addresses of the network, with the length of the prefix. None: any free range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subnet: Option<(Ipv4Addr, u8)>,
+    /// The address of the router. None: the first free one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Ipv4Addr>,
+    /// Whether the network has no route to other computers.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_internal: bool,
+}
+
+/// The protocol of a port.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Protocol {
+    /// Connections.
+    Tcp,
+    /// Datagrams.
+    Udp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Tcp { "TCP" } else { "UDP" })
+    }
+}
+
+/// A published port for one protocol, and the address on which it answers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Binding {
+    /// The name of the port of the service.
+    pub name: Name,
+    /// The port that clients use.
+    pub port: u16,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// None: all addresses of all boards. A loopback address answers on the boards of the service only.
+    pub host: Option<IpAddr>,
+}
+
+impl Binding {
+    /// A name that is too long is cut.
+    pub fn new(name: &str, port: u16, protocol: Protocol, host: Option<IpAddr>) -> Self {
+        Self { name: Name::capped(name), port, protocol, host }
+    }
+}
+
+/// The networks of a process, and how boards connect clients to it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Access {
+    /// The networks in which it offers its ports, and finds other services.
+    pub networks: List<Name, NETWORKS_MAX>,
+    /// The names and ports in those networks to which it connects.
+    pub uses: List<(Name, u16), USES_MAX>,
+    /// The ports whose clients all come from loopback.
+    pub loopback: List<Name, PORTS_MAX>,
+    /// The ports whose connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: List<Name, PORTS_MAX>,
+}
+
+impl Access {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// What the active tells all members about the ports and the networks of its service.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Offer {
+    /// Where the published ports answer. Empty: on all addresses, for TCP and UDP.
+    pub bindings: List<Binding, BINDINGS_MAX>,
+    /// A hash of each network. It only tells boards which orders to ask for: the signed order decides.
+    pub networks: List<u32, NETWORKS_MAX>,
+}
+
+impl Offer {
+    pub(crate) fn of(spec: &ServiceSpec) -> Self {
+        let containers = spec.containers().unwrap_or_default().containers;
+        let members = spec.members();
+        let mut networks: Vec<u32> = members.iter().flat_map(Member::hints).collect();
+        networks.sort_unstable();
+        networks.dedup();
+        Self {
+            bindings: List::capped(containers.iter().flat_map(|it| it.options().bindings)),
+            networks: List::capped(networks),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A container or a process that others in its networks can reach.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Member {
+    /// The name of the container, or of the service of a process.
+    pub name: String,
+    /// Its networks, each with all names that it has there, in lower case.
+    pub networks: BTreeMap<String, Vec<String>>,
+}
+
+impl Member {
+    /// A container of this service. None: the container has no network of its own.
+    pub fn of(service: &str, container: &Container) -> Option<Self> {
+        let name = &container.name;
+        let usual = [name.clone(), format!("{name}.{service}"), format!("{service}-{name}-1")];
+        let usual = usual.iter().chain(&container.aliases).chain(&container.hostname);
+        let names = |(network, place): (String, Attachment)| {
+            (network, usual.clone().chain(&place.aliases).map(|it| it.to_lowercase()).collect())
+        };
+        let networks: BTreeMap<_, _> = container.networks(service).into_iter().map(names).collect();
+        (!networks.is_empty()).then(|| Self { name: name.clone(), networks })
+    }
+
+    /// The networks that both members are in.
+    pub fn shared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
+        self.networks.keys().filter(|network| other.networks.contains_key(*network))
+    }
+
+    /// Whether the member has this name in this network. As with docker, the name of the network may follow.
+    pub fn is_called(&self, network: &str, name: &str) -> bool {
+        let short = name.rsplit_once('.').filter(|(_, end)| end.eq_ignore_ascii_case(network));
+        let is_its = |name: &str| {
+            self.networks.get(network).into_iter().flatten().any(|it| it.eq_ignore_ascii_case(name))
+        };
+        is_its(name) || short.is_some_and(|(name, _)| is_its(name))
+    }
+
+    pub(crate) fn hints(&self) -> impl Iterator<Item = u32> {
+        self.networks.keys().map(|network| u32::from_le_bytes(hash(&[network])))
+    }
+}
+
+/// Whether a member of one service shares a network with a member of the other.
+pub fn are_neighbours(one: &[Member], other: &[Member]) -> bool {
+    one.iter().any(|one| other.iter().any(|other| one.shared(other).next().is_some()))
+}
+
+/// The address at which a process reaches a port that it [uses](Access::uses). It depends on nothing else, so it stays when the
+/// agent restarts. Its port is below those that the kernel gives out.
+pub fn entrance(instance: &str, (name, port): (&str, u16)) -> SocketAddrV4 {
+    let [a, b, c, d] = hash(&[instance, name, &port.to_string()]);
+    SocketAddrV4::new(Ipv4Addr::new(127, a | 128, b, c.clamp(1, 254)), 29_000 + u16::from(d))
+}
+
+/// The same bytes for the same texts, in each release.
+pub fn hash(texts: &[&str]) -> [u8; 4] {
+    let hash = blake3::hash(texts.join("\0").as_bytes());
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+impl Container {
+    /// Its networks, by their names in the mesh. Empty: it has no network of its own.
+    pub fn networks(&self, service: &str) -> BTreeMap<String, Attachment> {
+        let mut options = self.options();
+        if self.host_network || options.no_network || options.network_of.is_some() {
+            return BTreeMap::new();
+        }
+        if options.networks.is_empty() {
+            options.networks.insert(DEFAULT.to_owned(), Attachment::default());
+        }
+        let whole = |name: String| match name.starts_with(OWN) {
+            true => format!("{service}{name}"),
+            false => name,
+        };
+        options.networks.into_iter().map(|(name, place)| (whole(name), place)).collect()
+    }
+}
+
+impl ServiceSpec {
+    /// The containers that have a network, or the process if it names one.
+    pub fn members(&self) -> Vec<Member> {
+        if let Some(all) = self.containers() {
+            return all.containers.iter().filter_map(|it| Member::of(&self.name, it)).collect();
+        }
+        let (name, networks) = (self.name.to_string(), &self.later.access.networks);
+        let networks = networks.iter().map(|network| (network.to_string(), vec![name.clone()]));
+        let member = Member { networks: networks.collect(), name };
+        Some(member).filter(|member| !member.networks.is_empty()).into_iter().collect()
+    }
+}
