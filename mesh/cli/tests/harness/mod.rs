@@ -5,6 +5,7 @@
 pub(crate) mod board;
 pub(crate) mod containers;
 pub(crate) mod demo;
+pub(crate) mod docker;
 pub(crate) mod floating;
 pub(crate) mod kills;
 pub(crate) mod loopback;

@@ -1,0 +1,129 @@
+//! A real Docker engine at a place of a [`Lan`], with Compose.
+//!
+//! The engine has its own socket, files, mounts and processes, and all of that ends with the test. No other engine is ever
+//! asked. Its programs are those that `.ci/setup` has unpacked into the cache of the checks, whatever else is installed.
+//!
+//! To run it by hand, as root:
+//!
+//! ```sh
+//! CI=true .ci/setup
+//! unshare --net --mount --pid --fork --mount-proc bash     # leaving this shell ends the engine
+//! export PATH=~/.cache/hedgerow/docker/bin:$PATH DOCKER_HOST=unix:///run/test/docker.sock
+//! sleep infinity | mesh/cli/tests/harness/dockerd.sh /run/test by-hand &
+//! docker info && docker-compose up
+//! ```
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use super::board::{Ended, Place, finish, until};
+use super::machine::skip;
+use super::network::Lan;
+
+/// A running engine.
+pub(crate) struct Docker {
+    engine: Child,
+    programs: PathBuf,
+    /// The name of the control group of its containers.
+    group: String,
+    place: Place,
+}
+
+impl Docker {
+    /// Starts an engine in the network of this place. None if it is not installed, with a message.
+    pub(crate) fn start(lan: &Lan, at: usize) -> Option<Self> {
+        Self::start_through(lan, at, &[])
+    }
+
+    /// The same, started by the program that `through` names.
+    pub(crate) fn start_through(lan: &Lan, at: usize, through: &[&str]) -> Option<Self> {
+        let Some(programs) = programs() else {
+            skip("the Docker engine for tests is not installed (as root: CI=true .ci/setup)");
+            return None;
+        };
+        let place = Place::new();
+        let group = format!("docker-of-{}", place.0.file_name().unwrap().display());
+        let log = fs::File::create(place.0.join("log")).unwrap();
+        let mut command = lan.enter(at);
+        command.args(through).args(["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]);
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/harness/dockerd.sh"));
+        command.arg(&place.0).arg(&group).env("PATH", path_with(&programs));
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+        let mut docker = Self { engine: command.spawn().unwrap(), programs, group, place };
+        until("the Docker engine answers", || {
+            assert!(docker.engine.try_wait().unwrap().is_none(), "{}", docker.log());
+            docker.place.0.join("docker.sock").exists()
+                && finish(docker.command(&["version"]), "").code == Some(0)
+        });
+        Some(docker)
+    }
+
+    /// Lets a command find `docker` and `docker-compose`, and only this engine.
+    pub(crate) fn offer_to(&self, command: &mut Command) {
+        for (name, _) in std::env::vars_os() {
+            if ["DOCKER_", "COMPOSE_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
+                command.env_remove(name);
+            }
+        }
+        command.env("PATH", path_with(&self.programs)).env("DOCKER_CONFIG", &self.place.0);
+        command.env("DOCKER_HOST", format!("unix://{}/docker.sock", self.place.0.display()));
+    }
+
+    /// `docker` with these arguments.
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(self.programs.join("docker"));
+        self.offer_to(command.args(words));
+        command
+    }
+
+    /// Runs `docker`, which must succeed, and returns its output.
+    pub(crate) fn run(&self, words: &[&str]) -> String {
+        self.must(self.command(words)).out
+    }
+
+    /// Runs `docker compose` for this file. It must succeed.
+    pub(crate) fn compose(&self, file: &Path, words: &[&str]) -> Ended {
+        let mut command = Command::new(self.programs.join("docker-compose"));
+        self.offer_to(command.arg("--file").arg(file).args(words));
+        self.must(command)
+    }
+
+    /// What the engine has logged.
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.place.0.join("log")).unwrap_or_default()
+    }
+
+    fn must(&self, command: Command) -> Ended {
+        let line = format!("{command:?}");
+        let ended = finish(command, "");
+        assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
+        ended
+    }
+}
+
+impl Drop for Docker {
+    fn drop(&mut self) {
+        // This closes the input of the script. The kernel ends all other processes of the engine before the script is gone.
+        let _ = self.engine.wait();
+        let root = Path::new("/sys/fs/cgroup");
+        let controllers = fs::read_dir(root).into_iter().flatten().flatten().map(|it| it.path());
+        for group in controllers.chain([root.to_owned()]).map(|it| it.join(&self.group)) {
+            for container in fs::read_dir(&group).into_iter().flatten().flatten() {
+                let _ = fs::remove_dir(container.path());
+            }
+            let _ = fs::remove_dir(group);
+        }
+    }
+}
+
+/// The folder in which `.ci/setup` has put the programs.
+fn programs() -> Option<PathBuf> {
+    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home)?;
+    Some(cache.join("hedgerow/docker/bin")).filter(|it| it.join("docker-compose").exists())
+}
+
+fn path_with(programs: &Path) -> String {
+    format!("{}:{}:/usr/sbin:/sbin", programs.display(), std::env::var("PATH").unwrap_or_default())
+}
