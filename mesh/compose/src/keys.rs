@@ -35,6 +35,9 @@ pub(crate) const SERVICE: Keys = Keys {
         "develop",
         "devices",
         "dns",
+        "dns_opt",
+        "dns_search",
+        "domainname",
         "entrypoint",
         "env_file",
         "environment",
@@ -65,10 +68,12 @@ pub(crate) const SERVICE: Keys = Keys {
         "secrets",
         "security_opt",
         "shm_size",
+        "stdin_open",
         "stop_grace_period",
         "stop_signal",
         "sysctls",
         "tmpfs",
+        "tty",
         "ulimits",
         "user",
         "volumes",
@@ -89,9 +94,6 @@ pub(crate) const SERVICE: Keys = Keys {
         ("cpuset", "use `cpus`"),
         ("credential_spec", "it is for Windows"),
         ("device_cgroup_rules", "name each device in `devices`"),
-        ("dns_opt", ONLY_DNS),
-        ("dns_search", ONLY_DNS),
-        ("domainname", "use `hostname`"),
         (
             "external_links",
             "put both services into one network, where they find each other by name",
@@ -109,9 +111,7 @@ pub(crate) const SERVICE: Keys = Keys {
         ("post_start", "put the command into the image, or into `entrypoint`"),
         ("pre_stop", "put the command into the image, or into `entrypoint`"),
         ("runtime", "Hedgerow uses the runtime of the board"),
-        ("stdin_open", "the container has no terminal"),
         ("storage_opt", NO_DISK_LIMITS),
-        ("tty", "the container has no terminal"),
         ("userns_mode", OWN_NAMESPACES),
         ("uts", OWN_NAMESPACES),
     ],
@@ -119,7 +119,6 @@ pub(crate) const SERVICE: Keys = Keys {
 
 const NO_DISK_LIMITS: &str = "Hedgerow does not limit the use of disks";
 const OWN_NAMESPACES: &str = "each container is on its own";
-const ONLY_DNS: &str = "name the servers in `dns`, and write host names with their domain";
 
 /// Those of `healthcheck`.
 pub(crate) const HEALTH: Keys = Keys {

@@ -1,6 +1,6 @@
 //! Makes a container of a service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use hedgerow_core::service::containers::{
@@ -15,6 +15,9 @@ use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
 use crate::{env_file, limits, words};
 
+/// The most ports that one range of `expose` gives. A proxy takes the lowest one.
+const EXPOSED_RANGE_MAX: usize = 64;
+
 /// The container, without its mounts and ports.
 pub(crate) fn read(
     name: &Key,
@@ -23,7 +26,7 @@ pub(crate) fn read(
     warnings: &mut Warnings,
 ) -> Result<Container, ComposeError> {
     SERVICE.check(service, warnings)?;
-    check_process(service, warnings)?;
+    check_logging(service, warnings)?;
     let text = |key| match service.get(key).map(Node::text) {
         // An unset variable leaves an empty text.
         Some(Ok("")) | None => Ok(None),
@@ -69,6 +72,18 @@ pub(crate) fn read(
         ..Container::default()
     };
     security(service, &mut container, warnings)?;
+    // An unset variable leaves an empty text.
+    let filled = |key| Ok(texts(key)?.into_iter().filter(|text| !text.is_empty()).collect());
+    let mut options = container.options();
+    options.init = flag("init")?;
+    options.tty = flag("tty")?;
+    options.stdin_open = flag("stdin_open")?;
+    options.domainname = text("domainname")?;
+    options.labels = labels(service, paths, warnings)?;
+    options.expose = exposed(service, warnings)?;
+    options.dns_search = filled("dns_search")?;
+    options.dns_options = filled("dns_opt")?;
+    container.change_options(|it| *it = options);
     limits::read(service, &mut container, warnings).map(|()| container)
 }
 
@@ -116,12 +131,8 @@ pub(crate) fn after(
     Ok(all)
 }
 
-/// Says which settings have no effect that have one in most files, but not in all.
-fn check_process(service: &Node, warnings: &mut Warnings) -> Result<(), ComposeError> {
-    if let Some(node) = service.get("init").filter(|node| node.flag() != Ok(false)) {
-        let text = "`init` has no effect: the program is the first process of its container";
-        warnings.add(&node.at, text);
-    }
+/// Warns of a driver that would send the logs to another computer.
+fn check_logging(service: &Node, warnings: &mut Warnings) -> Result<(), ComposeError> {
     let driver = service.get("logging").and_then(|logging| logging.get("driver"));
     if let Some(node) = driver
         && !matches!(node.text()?, "json-file" | "local" | "journald" | "none" | "")
@@ -189,6 +200,48 @@ fn environment(
             None => {
                 let text = "has no value, neither here nor outside: the container does not get it";
                 warnings.add(&at, format_args!("`{name}` {text}"));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Those of `labels` come before those of `label_file`.
+fn labels(
+    service: &Node,
+    paths: &Paths<'_>,
+    warnings: &mut Warnings,
+) -> Result<BTreeMap<String, String>, ComposeError> {
+    let mut all = BTreeMap::new();
+    for item in service.get("label_file").map_or(&[][..], Node::items) {
+        let path = paths.absolute(&item.at, item.text()?)?;
+        if !path.exists() {
+            return Err(item.error(format!("there is no file {}: create it", path.display())));
+        }
+        all.extend(env_file::read(&path, paths.variables, warnings)?);
+    }
+    if let Some(node) = service.get("labels") {
+        let pairs = node.pairs(&['='])?.into_iter();
+        all.extend(pairs.map(|(_, name, value)| (name, value.unwrap_or_default())));
+    }
+    Ok(all)
+}
+
+/// The ports of `expose`, as docker names them: `80/tcp`.
+fn exposed(service: &Node, warnings: &mut Warnings) -> Result<BTreeSet<String>, ComposeError> {
+    let mut all = BTreeSet::new();
+    for item in service.get("expose").map_or(&[][..], Node::items) {
+        let text = item.text()?.trim().to_ascii_lowercase();
+        let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        match (first.parse::<u16>(), last.parse::<u16>(), protocol) {
+            (Ok(first), Ok(last), "tcp" | "udp" | "sctp") if first <= last => {
+                let ports = (first..=last).take(EXPOSED_RANGE_MAX);
+                all.extend(ports.map(|port| format!("{port}/{protocol}")));
+            }
+            _ => {
+                let advice = "write a port of the container, such as `80` or `53/udp`";
+                warnings.add(&item.at, format_args!("`{text}` has no effect: {advice}"));
             }
         }
     }

@@ -107,11 +107,10 @@ fn a_key_without_effect_is_named() {
     for (lines, expected) in [
         ("cpu_shares: 512", "4:5: `cpu_shares` has no effect: use `cpus`"),
         ("security_opt: [seccomp=own.json]", "4:20: `seccomp=own.json` has no effect"),
-        ("tty: true", "4:5: `tty` has no effect: the container has no terminal"),
+        ("expose: ['80:80']", "4:14: `80:80` has no effect: write a port of the container"),
         ("frobnicate: 1", "4:5: `frobnicate` is unknown and has no effect"),
         ("user: ${NOBODY}", "4:11: the variable `NOBODY` has no value"),
         ("build: .", "4:12: `build` has no effect: build `nginx` first"),
-        ("init: true", "4:11: `init` has no effect"),
         ("logging: {driver: syslog}", "4:23: `driver` has no effect"),
         ("scale: 0", "4:12: the container runs once, not 0 times. To leave it out"),
         ("scale: 65", "4:12: the container runs once, not 65 times. A service has 1 to 64"),
@@ -142,6 +141,22 @@ fn a_key_without_effect_is_named() {
     }
     let internal = read("internal", service("") + "networks: {back: {internal: true}}").unwrap();
     assert!(internal.warnings[0].contains("`internal` has no effect"));
+}
+
+#[test]
+fn labels_come_from_files_and_keys_and_exposed_ports_have_a_protocol() {
+    let file = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("web.labels");
+    fs::write(&file, "a=file\nb.c=file\n").unwrap();
+    let lines = format!(
+        "label_file: {}\nlabels: [a=x=y, bare]\nexpose: [80, 53-54/UDP]\ndns_search: lan",
+        file.display()
+    );
+    let options = read("labels", service(&lines)).unwrap().containers.containers[0].options();
+    let labels: Vec<_> = options.labels.iter().map(|(name, it)| format!("{name}:{it}")).collect();
+    assert_eq!(labels, ["a:x=y", "b.c:file", "bare:"]);
+    assert_eq!(Vec::from_iter(options.expose), ["53/udp", "54/udp", "80/tcp"]);
+    assert_eq!(options.dns_search, ["lan"]);
+    assert!(read("labels", service("label_file: none")).unwrap_err().contains("there is no file"));
 }
 
 #[test]
