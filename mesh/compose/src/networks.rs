@@ -216,8 +216,10 @@ fn share(
     let named = |service: &Node| {
         let mode = service.get("network_mode")?;
         let name = owner_in(mode.text().ok()?)?;
-        let is_it = |it: &Container| it.name == name || it.aliases.iter().any(|it| it == name);
-        Some(containers.iter().position(is_it).ok_or_else(|| {
+        let has =
+            |it: &(Key, Node)| it.1.get("container_name").is_some_and(|it| it.text() == Ok(name));
+        let found = services.iter().position(|(key, _)| key.name == name);
+        Some(found.or_else(|| services.iter().position(has)).ok_or_else(|| {
             mode.error(format!("`{name}` does not run in this file. Containers that share a network must be in one file: move it here"))
         }))
     };

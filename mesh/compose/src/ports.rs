@@ -133,7 +133,16 @@ impl Ports {
         if let Some(own) = own.filter(|_| is_new && new.host.is_none()) {
             own.published.push(new.port);
         }
-        container.change_options(|options| options.bindings.push(new.clone()));
+        // What still overlaps is for one address, and the new one is for all.
+        self.bindings.retain(|old| !overlaps(&old));
+        container.change_options(|options| {
+            options.bindings.retain(|old| !overlaps(&old));
+            options.bindings.push(new.clone());
+            let is_bound = |name: &str| {
+                options.bindings.iter().any(|it| *it.name == *name && it.host.is_some())
+            };
+            options.bound_ports.retain(|port| is_bound(&port.name));
+        });
         self.bindings.push(new);
         Ok(())
     }
@@ -148,7 +157,7 @@ fn short(item: &Node) -> Result<Entry, ComposeError> {
     Ok(Entry {
         protocol: protocol(item, name)?,
         numbers: range(item, numbers)?,
-        published: (!published.is_empty()).then(|| range(item, published)).transpose()?,
+        published: given(item, published)?,
         host: host(item, address)?,
     })
 }
@@ -161,7 +170,7 @@ fn long(item: &Node, warnings: &mut Warnings) -> Result<Entry, ComposeError> {
     Ok(Entry {
         protocol: item.get("protocol").map_or(Ok(Protocol::Tcp), |it| protocol(it, it.text()?))?,
         numbers: range(target, target.text()?)?,
-        published: item.get("published").map(|node| range(node, node.text()?)).transpose()?,
+        published: item.get("published").map_or(Ok(None), |it| given(it, it.text()?))?,
         host: item.get("host_ip").map_or(Ok(None), |it| host(it, it.text()?))?,
     })
 }
@@ -183,6 +192,11 @@ fn host(at: &Node, address: &str) -> Result<Option<IpAddr>, ComposeError> {
             Err(_) => Err(at.error(format!("`{address}` is no IP address: write one, such as `127.0.0.1:8080:80`, or leave it out"))),
         },
     }
+}
+
+/// The ports on the board. None: any free one.
+fn given(at: &Node, text: &str) -> Result<Option<Range>, ComposeError> {
+    (!matches!(text, "" | "0")).then(|| range(at, text)).transpose()
 }
 
 /// One number, or a range such as `3000-3005`.

@@ -54,8 +54,7 @@ fn sensors_keep_their_volumes_and_their_configuration() {
     assert_eq!(after, ["mosquitto", "influxdb"]);
     assert_eq!(published(&compose.ports)[0], ("mosquitto_1883", &[1883][..]));
     assert_eq!(compose.ports.len(), 3, "the port of the database is for loopback");
-    assert_eq!(compose.warnings.len(), 1);
-    assert!(compose.warnings[0].contains("compose.yaml:35:9: the address `127.0.0.1`"));
+    assert_eq!(compose.warnings, [""; 0]);
 }
 
 #[test]
