@@ -13,6 +13,7 @@
 //! variables are those of the calling process, and files are read with blocking calls.
 
 mod amount;
+mod builds;
 mod choices;
 mod containers;
 mod error;
@@ -58,6 +59,7 @@ pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
 pub use crate::board::tickets::TicketEntry;
 pub use crate::runtime::data::Leftover;
+pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_core::service::order::Pace;
 
 /// The time between two questions about an instance.

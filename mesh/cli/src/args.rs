@@ -122,9 +122,8 @@ pub(crate) enum Command {
     },
     /// Run a service, or change a running service to the present content of its file.
     Run {
-        /// The service file (TOML), a compose file (.yaml), or `-` to read a service file from standard input.
-        #[arg(required_unless_present = "image")]
-        file: Option<PathBuf>,
+        #[command(flatten)]
+        files: crate::service::FileArgs,
         /// A path outside of the compose file's folder whose content belongs to the service and is copied to its standby.
         #[arg(long, value_name = "PATH")]
         state: Vec<PathBuf>,
@@ -592,24 +591,35 @@ mod tests {
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImageArgs {
     /// Run one container of this image, such as redis:7, or an archive or folder with an image, such as ./redis.tar.
-    #[arg(long, conflicts_with = "file")]
+    #[arg(long, conflicts_with = "FileArgs")]
     pub(crate) image: Option<String>,
     /// The name of the service. The default is the name of the image.
-    #[arg(long, requires = "image", conflicts_with = "file")]
+    #[arg(long, requires = "image", conflicts_with = "FileArgs")]
     pub(crate) name: Option<String>,
     /// A volume and its place in the container, such as data:/data. It is copied to the standby.
-    #[arg(long = "volume", value_name = "NAME:PATH", requires = "image", conflicts_with = "file")]
+    #[arg(
+        long = "volume",
+        value_name = "NAME:PATH",
+        requires = "image",
+        conflicts_with = "FileArgs"
+    )]
     pub(crate) volumes: Vec<String>,
     /// A folder with which a new volume begins, such as db=/srv/old/db. Also for a file with containers.
     #[arg(long = "import", value_name = "VOLUME=PATH")]
     pub(crate) imports: Vec<String>,
     /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.
-    #[arg(short, long = "port", value_name = "PORT", requires = "image", conflicts_with = "file")]
+    #[arg(
+        short,
+        long = "port",
+        value_name = "PORT",
+        requires = "image",
+        conflicts_with = "FileArgs"
+    )]
     pub(crate) ports: Vec<String>,
     /// An environment variable of the container.
-    #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "file")]
+    #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "FileArgs")]
     pub(crate) env: Vec<String>,
     /// The command of the container, in place of that of the image.
-    #[arg(last = true, requires = "image", conflicts_with = "file")]
+    #[arg(last = true, requires = "image", conflicts_with = "FileArgs")]
     pub(crate) command: Vec<String>,
 }

@@ -102,9 +102,9 @@ fn run(context: &Context, command: Command) -> Outcome {
             client(see::ping(context, &node, count, interval.0))
         }
         Command::Events { follow } => client(see::events(context, follow)),
-        Command::Run { file, state, local, set_aside, choices, image } => {
+        Command::Run { files, state, local, set_aside, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, file, (options, choices, set_aside), image))
+            client(service::run(context, files, (options, choices, set_aside), image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),

@@ -4,18 +4,18 @@
 //! daemon, so they also work on an isolated board.
 
 mod choices;
+mod files;
 pub(crate) mod logs;
 pub(crate) mod placement;
 pub(crate) mod progress;
 pub(crate) mod see;
-
-use std::path::PathBuf;
 
 use hedgerow::control::schema::InstanceView;
 use hedgerow::orders::{Error, ImageService, Pace, Run, Source, Started, Stopped};
 pub(crate) use hedgerow_compose::Options;
 
 pub(crate) use self::choices::Choices;
+pub(crate) use self::files::FileArgs;
 use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::exit::Outcome;
@@ -30,21 +30,24 @@ use crate::{text, which};
 /// time.
 pub(crate) async fn run(
     context: &Context,
-    file: Option<PathBuf>,
+    files: FileArgs,
     (options, choices, set_aside): (Options, Choices, bool),
     image: ImageArgs,
 ) -> Outcome {
     let ImageArgs { image, name, volumes, imports, ports, env, command } = image;
-    let mut run = Run::new(file.map(Source::File).unwrap_or_else(|| {
+    let build = files.build;
+    let mut run = Run::new(if let Some(image) = image {
         let mut service = ImageService::default();
-        (service.image, service.name) = (image.unwrap_or_default(), name);
+        (service.image, service.name) = (image, name);
         (service.volumes, service.ports) = (volumes, ports);
         (service.env, service.command) = (env, command);
         Source::Image(service)
-    }));
+    } else {
+        files.source()?
+    });
     run.placing = choices.placing();
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
-    run.set_aside = set_aside;
+    (run.set_aside, run.build) = (set_aside, build);
     match show_stuck(context, context.orders().run(&run).await)? {
         Started::Running(instance) if instance.is_everywhere() => context.show(&instance, |it| {
             let head =

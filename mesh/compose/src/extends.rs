@@ -1,66 +1,72 @@
-//! `extends`: a service that begins with the keys of another one.
+//! `extends`: a service that begins with the keys of another one, of the same file or of another file.
 
-use crate::budget::Budget;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use crate::error::ComposeError;
-use crate::yaml::{Node, Value};
+use crate::merge::{merge_services, settled};
+use crate::project::Loader;
+use crate::variables::Variables;
+use crate::yaml::Node;
 
-/// The service with the keys of those that it extends.
+/// The most services that extend each other in a row.
+const CHAIN_MAX: usize = 64;
+
+/// The `services` of each file that was needed so far. None: the file that is being read.
+type Known = BTreeMap<Option<PathBuf>, Node>;
+
+/// Gives each service of the file the keys of those that it extends.
 pub(crate) fn resolve(
-    service: &Node,
-    services: &Node,
-    budget: &Budget,
-) -> Result<Node, ComposeError> {
-    let mut whole = service.clone();
-    let mut names = Vec::new();
-    let mut current = service;
-    while let Some(extends) = current.get("extends") {
-        if let Some(file) = extends.get("file") {
-            return Err(file.error(
-                "Hedgerow reads one file: copy the service from the other file to this one",
-            ));
+    file: &mut Node,
+    loader: &mut Loader<'_>,
+    variables: &Variables<'_>,
+) -> Result<(), ComposeError> {
+    let Some(services) = file.get_mut("services") else { return Ok(()) };
+    let mut known = Known::from([(None, services.clone())]);
+    for (_, service) in services.entries_mut() {
+        let mut bases = bases(service, &mut known, loader, variables)?.into_iter().rev();
+        let Some(mut whole) = bases.next() else { continue };
+        for next in bases.chain([service.clone()]) {
+            whole = merge_services(settled(whole), next, loader.budget)?;
         }
-        let name = extends.get("service").unwrap_or(extends).text()?;
-        let Some(base) = services.get(name) else {
-            return Err(extends.error(format!("there is no service `{name}` in this file")));
-        };
-        if names.contains(&name) {
-            return Err(extends.error(format!("`{name}` extends itself in a circle")));
-        }
-        names.push(name);
-        budget.spend_at(base.bytes() + whole.bytes(), &extends.at)?;
-        whole = merge(base, &whole, "")?;
-        current = base;
+        whole.remove("extends");
+        *service = whole;
     }
-    Ok(whole)
+    Ok(())
 }
 
-/// `own` goes before `base`. Maps and lists get the entries of both.
-fn merge(base: &Node, own: &Node, key: &str) -> Result<Node, ComposeError> {
-    let value = match (&base.value, &own.value) {
-        // A command is one whole.
-        (Value::List(_), Value::List(_)) if matches!(key, "command" | "entrypoint" | "test") => {
-            own.value.clone()
-        }
-        (Value::List(first), Value::List(second)) => {
-            Value::List(first.iter().chain(second).cloned().collect())
-        }
-        (Value::Map(first), Value::Map(second)) => {
-            let mut all = second.clone();
-            for (key, value) in first {
-                match all.iter_mut().find(|(other, _)| other.name == key.name) {
-                    Some((_, own)) => *own = merge(value, own, &key.name)?,
-                    None => all.push((key.clone(), value.clone())),
-                }
+/// The service that this one extends, the one that that one extends, and so on.
+fn bases(
+    service: &Node,
+    known: &mut Known,
+    loader: &mut Loader<'_>,
+    variables: &Variables<'_>,
+) -> Result<Vec<Node>, ComposeError> {
+    let (mut bases, mut seen, mut file) = (Vec::new(), Vec::new(), None);
+    while let Some(extends) = bases.last().unwrap_or(service).get("extends") {
+        if let Some(other) = extends.get("file") {
+            let path = loader.file(other)?;
+            file = Some(path.clone());
+            if !known.contains_key(&file) {
+                known.insert(file.clone(), loader.services_of(&path, variables)?);
             }
-            Value::Map(all)
         }
-        (Value::List(_), Value::Map(_)) | (Value::Map(_), Value::List(_)) => {
-            let line = base.at.line;
-            return Err(own.error(format!(
-                "`{key}` is a list in one service and keys in the other (line {line}): write both in the same way"
-            )));
+        let name = extends.get("service").unwrap_or(extends).text()?;
+        let Some(base) = known[&file].get(name) else {
+            let file = file.map_or("this file".to_owned(), |it| it.display().to_string());
+            return Err(extends.error(format!("there is no service `{name}` in {file}")));
+        };
+        let link = (file.clone(), name.to_owned());
+        if seen.contains(&link) {
+            return Err(extends.error(format!("`{name}` extends itself in a circle")));
         }
-        _ => own.value.clone(),
-    };
-    Ok(Node { at: own.at.clone(), value })
+        if seen.len() == CHAIN_MAX {
+            let problem = format!("more than {CHAIN_MAX} services extend each other in a row");
+            return Err(extends.error(problem));
+        }
+        seen.push(link);
+        loader.budget.spend_at(base.bytes(), &extends.at)?;
+        bases.push(base.clone());
+    }
+    Ok(bases)
 }

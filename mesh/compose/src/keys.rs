@@ -18,6 +18,10 @@ pub(crate) const FILE: Keys = Keys {
     no_effect: &[("models", "Hedgerow runs containers only")],
 };
 
+/// Those of an item of `include`.
+pub(crate) const INCLUDE: Keys =
+    Keys { known: &["path", "project_directory", "env_file"], no_effect: &[] };
+
 /// Those of a service.
 pub(crate) const SERVICE: Keys = Keys {
     known: &[
@@ -201,7 +205,7 @@ impl Keys {
 }
 
 /// How many letters must be added, removed or replaced to make one word of the other.
-fn mistakes(word: &str, other: &str) -> usize {
+pub(crate) fn mistakes(word: &str, other: &str) -> usize {
     // `Ports`, `env-file` and `envFile` are one mistake.
     let plain = |word: &str| word.to_ascii_lowercase().replace(['-', '_', ' '], "");
     if plain(word) == plain(other) {

@@ -2,17 +2,22 @@
 //! that is copied to the standby.
 
 mod budget;
+mod builds;
 mod env_file;
 mod error;
 mod extends;
 mod file;
+mod files;
 mod keys;
 mod limits;
+mod merge;
 mod mounts;
 mod networks;
 mod placement;
 mod ports;
+mod project;
 mod service;
+mod settings;
 mod units;
 mod variables;
 mod volumes;
@@ -23,10 +28,14 @@ mod yaml;
 use std::path::{Path, PathBuf};
 
 use budget::Budget;
+pub use builds::{Build, BuildWhen};
 pub use error::{ComposeError, Place};
+pub use files::Files;
 use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers, Mount};
 use hedgerow_core::service::placement::Placement;
 use mounts::Paths;
+use project::Project;
+pub use settings::Settings;
 use variables::Variables;
 use volumes::{Volumes, is_plain};
 use warnings::Warnings;
@@ -47,6 +56,10 @@ pub struct Compose {
     pub imports: Vec<Import>,
     /// The replicas, the constraints and the reserved memory. Boards of release 0.3.0 can read only the default.
     pub placement: Placement,
+    /// The images that docker or podman can build, each after those of the containers that start before its own.
+    pub builds: Vec<Build>,
+    /// What stands below `x-hedgerow`. The other fields do not contain it.
+    pub settings: Option<Settings>,
     /// One sentence for each key that has no effect, with its line.
     pub warnings: Vec<String>,
 }
@@ -79,7 +92,8 @@ pub struct Options {
     pub local: Vec<PathBuf>,
 }
 
-/// Reads the compose file with its `.env` and its `env_file`s. `environment` are the variables of the caller.
+/// Reads the compose files that [`Files::at`] finds for this path, with all files that they name.
+/// `environment` are the variables of the caller.
 ///
 /// # Errors
 /// The file cannot be read, or the mesh cannot run it as its author wants.
@@ -102,29 +116,29 @@ pub fn read_again(
     options: &Options,
     before: &Containers,
 ) -> Result<Compose, ComposeError> {
-    let whole = Place::whole(path);
-    let mut warnings = Warnings::default();
-    let absolute = std::path::absolute(path)
-        .map_err(|error| whole.error(format!("cannot find this file: {error}")))?;
-    let absolute = mounts::plain(&absolute);
-    let folder = absolute.parent().unwrap_or(&absolute);
-    let budget = Budget::default();
-    let mut file = yaml::parse(path, &file::read_text(path, &budget)?, &budget)?;
-    let variables =
-        Variables::read(path.parent().unwrap_or(path), environment, &budget, &mut warnings)?;
-    variables.fill(&mut file, &mut warnings)?;
+    read_files(&Files::at(path, environment)?, environment, options, before)
+}
 
-    keys::FILE.check(&file, &mut warnings)?;
-    if let Some(include) = file.get("include") {
-        return Err(include.error("Hedgerow reads one file: copy the services to this one"));
-    }
-    warn_of_override(path, &mut warnings);
+/// As [`read_again`], for the files of a project.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_files(
+    files: &Files,
+    environment: &dyn Fn(&str) -> Option<String>,
+    options: &Options,
+    before: &Containers,
+) -> Result<Compose, ComposeError> {
+    let (budget, mut warnings) = (Budget::default(), Warnings::default());
+    let Project { file, ref folder, folders, variables, name, is_named } =
+        project::load(files, environment, &budget, &mut warnings)?;
     let Some(all) = file.get("services") else {
         return Err(file.error("there is no `services`: write all services below this key"));
     };
     let services = services(all, &variables, &mut warnings)?;
+    let settings = settings::read(&file)?;
 
-    let paths = Paths { folder, variables: &variables };
+    let paths = Paths { folder, folders: &folders, variables: &variables };
     let mut binds = Vec::new();
     for (key, service) in &services {
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
@@ -149,30 +163,30 @@ pub fn read_again(
     let containers = Containers { containers, ..Containers::default() };
     check_order(&services, &containers)?;
     let placement = placement::read(&services, &containers, &mut warnings)?;
-    let given = given_name(&file, &variables)?;
-    let is_named = given.is_some();
-    let of_folder = || folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let name = service_name(&given.unwrap_or_else(of_folder));
-    let (imports, warnings) = (volumes.imports(), warnings.0);
-    Ok(Compose { name, is_named, containers, ports, imports, placement, warnings })
+    let builds = builds::read(&services, &containers, &file, &paths, &mut warnings)?;
+    let (name, imports, warnings) = (service_name(&name), volumes.imports(), warnings.0);
+    Ok(Compose {
+        name,
+        is_named,
+        containers,
+        ports,
+        imports,
+        placement,
+        builds,
+        settings,
+        warnings,
+    })
 }
 
-/// The name of the project, if a variable or the file gives one.
-fn given_name(file: &Node, variables: &Variables<'_>) -> Result<Option<String>, ComposeError> {
-    match variables.get("COMPOSE_PROJECT_NAME").filter(|name| !name.is_empty()) {
-        None => file.get("name").map(|name| name.text().map(str::to_owned)).transpose(),
-        name => Ok(name),
-    }
-}
-
-/// The services that run, with the keys of those that they extend.
+/// The services that run.
 fn services(
     all: &Node,
     variables: &Variables<'_>,
     warnings: &mut Warnings,
 ) -> Result<Vec<(Key, Node)>, ComposeError> {
     let profiles = variables.get("COMPOSE_PROFILES").unwrap_or_default();
-    let is_on = |profile: &String| profiles.split(',').any(|on| on == "*" || on == profile);
+    let is_on =
+        |profile: &String| profiles.split(',').map(str::trim).any(|on| on == "*" || on == profile);
     let mut found = Vec::new();
     for (key, service) in all.map()? {
         let name = &key.name;
@@ -181,7 +195,6 @@ fn services(
                 "`{name}` cannot be the name of a service: use up to 63 letters, digits, `-`, `_` and `.`, beginning with a letter or digit"
             )));
         }
-        let service = extends::resolve(service, all, variables.budget)?;
         let profiles = service.get("profiles").map_or(Ok(Vec::new()), Node::texts)?;
         match profiles.first() {
             Some(profile) if !profiles.iter().any(is_on) => {
@@ -189,7 +202,10 @@ fn services(
                 let advice = format!("Set COMPOSE_PROFILES={profile} to run it");
                 warnings.add(&key.at, format_args!("`{name}` {text} `{profile}`. {advice}"));
             }
-            _ => found.push((key.clone(), service)),
+            _ if placement::is_scaled_to_zero(service) => {
+                warnings.add(&key.at, format_args!("`{name}` is left out: it has 0 replicas"));
+            }
+            _ => found.push((key.clone(), service.clone())),
         }
     }
     match found.len() {
@@ -198,19 +214,6 @@ fn services(
         count => Err(all.error(format!(
             "the file has {count} services, and one service of the mesh has {CONTAINERS_MAX} containers at most: split the file"
         ))),
-    }
-}
-
-/// Docker reads a second file without being asked.
-fn warn_of_override(path: &Path, warnings: &mut Warnings) {
-    for name in ["compose.override", "docker-compose.override"] {
-        for end in ["yaml", "yml"] {
-            let other = path.with_file_name(format!("{name}.{end}"));
-            if other.exists() {
-                let text = "this file is not read: copy its settings to the other one";
-                warnings.add(&Place::whole(&other), text);
-            }
-        }
     }
 }
 

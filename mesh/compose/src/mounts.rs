@@ -6,6 +6,7 @@ use hedgerow_core::service::containers::{Options, Propagation};
 
 use crate::error::{ComposeError, Place};
 use crate::keys::MOUNT;
+use crate::project::Folders;
 use crate::units::bytes;
 use crate::variables::Variables;
 use crate::warnings::Warnings;
@@ -52,6 +53,7 @@ pub(crate) enum Origin {
 pub(crate) struct Paths<'a> {
     /// The folder of the compose file.
     pub(crate) folder: &'a Path,
+    pub(crate) folders: &'a Folders,
     pub(crate) variables: &'a Variables<'a>,
 }
 
@@ -68,7 +70,7 @@ impl Paths<'_> {
                 })?;
                 Path::new(&home).join(rest.trim_start_matches('/'))
             }
-            None => self.folder.join(text),
+            None => self.folders.of(at).unwrap_or(self.folder).join(text),
         };
         Ok(plain(&path))
     }

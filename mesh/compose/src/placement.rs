@@ -19,14 +19,14 @@ pub(crate) fn read(
 ) -> Result<Placement, ComposeError> {
     let (mut placement, mut constraints) = (Placement::default(), Vec::new());
     for (_, service) in services {
-        if let Some(node) = deploy(service, &["replicas"]).or_else(|| service.get("scale")) {
+        if let Some(node) = replicas(service) {
             placement.count = count(node, all, warnings)?;
         }
         if let Some(node) = deploy(service, &["mode"]).filter(|it| it.text() == Ok("global")) {
             warnings.add(
                 &node.at,
-                "`global` has no effect: the container runs on one board. To run it on every board, write a service file \
-                 with `image` and `everywhere = true`",
+                "`global` has no effect: the container runs on one board. To run it on every board, write \
+                 `everywhere: true` below `x-hedgerow`",
             );
         }
         placement.reserve_bytes =
@@ -53,6 +53,14 @@ pub(crate) fn read(
     Ok(placement)
 }
 
+pub(crate) fn is_scaled_to_zero(service: &Node) -> bool {
+    replicas(service).is_some_and(|node| node.number() == Ok(0_u32))
+}
+
+fn replicas(service: &Node) -> Option<&Node> {
+    deploy(service, &["replicas"]).or_else(|| service.get("scale"))
+}
+
 fn deploy<'a>(service: &'a Node, path: &[&str]) -> Option<&'a Node> {
     path.iter().try_fold(service.get("deploy")?, |node, key| node.get(key))
 }
@@ -64,7 +72,6 @@ fn count(node: &Node, all: &Containers, warnings: &mut Warnings) -> Result<u16, 
     let written = mounts.find_map(|it| it.source.volume().filter(|_| !it.read_only));
     let why = match (u16::try_from(given), written) {
         (Ok(1), _) => return Ok(0),
-        (Ok(0), _) => "To leave it out, give it a profile".to_owned(),
         _ if all.containers.len() > 1 => {
             "The containers of a file share one board: for replicas, move this one to a file of its own".to_owned()
         }

@@ -13,7 +13,7 @@ use crate::mounts::{Paths, size_of};
 use crate::units::milliseconds;
 use crate::warnings::Warnings;
 use crate::yaml::{Key, Node, Value};
-use crate::{env_file, limits, words};
+use crate::{builds, env_file, limits, words};
 
 /// The most ports that one range of `expose` gives. A proxy takes the lowest one.
 const EXPOSED_RANGE_MAX: usize = 64;
@@ -35,7 +35,7 @@ pub(crate) fn read(
     let flag = |key| service.get(key).map_or(Ok(false), Node::flag);
     let texts = |key| service.get(key).map_or(Ok(Vec::new()), Node::texts);
     let size = |key| service.get(key).map_or(Ok(0), size_of);
-    let entrypoint = command(service, "entrypoint")?;
+    let entrypoint = command(service, "entrypoint", warnings)?;
     // With an entry point of its own, docker does not use the command of the image.
     let instead = entrypoint.is_some().then(Vec::new);
     let capabilities = |key| {
@@ -47,8 +47,8 @@ pub(crate) fn read(
     };
     let mut container = Container {
         name: name.name.clone(),
-        image: Image { name: image(name, service, warnings)?, digest: String::new() },
-        command: command(service, "command")?.or(instead),
+        image: Image { name: builds::image(name, service, paths)?, digest: String::new() },
+        command: command(service, "command", warnings)?.or(instead),
         entrypoint,
         env: environment(service, paths, warnings)?,
         working_dir: text("working_dir")?,
@@ -142,30 +142,15 @@ fn check_logging(service: &Node, warnings: &mut Warnings) -> Result<(), ComposeE
     Ok(())
 }
 
-fn image(name: &Key, service: &Node, warnings: &mut Warnings) -> Result<String, ComposeError> {
-    match (service.get("image"), service.get("build")) {
-        (Some(image), build) => {
-            let image = image.text()?;
-            if let Some(build) = build {
-                warnings.add(&build.at, format_args!("`build` has no effect: build `{image}` first"));
-            }
-            Ok(image.trim().to_owned())
-        }
-        (None, Some(build)) => Err(build.error(format!(
-            "Hedgerow runs finished images: build this one with `docker build -t {0} .`, and write `image: {0}` instead of `build`",
-            name.name.to_ascii_lowercase()
-        ))),
-        (None, None) => Err(name
-            .at
-            .error(format!("the service `{}` has no `image`: add one, such as `image: redis:7`", name.name))),
-    }
-}
-
 /// A command, as a list or in one line.
-fn command(service: &Node, key: &str) -> Result<Option<Vec<String>>, ComposeError> {
+fn command(
+    service: &Node,
+    key: &str,
+    warnings: &mut Warnings,
+) -> Result<Option<Vec<String>>, ComposeError> {
     let Some(node) = service.get(key) else { return Ok(None) };
     match &node.value {
-        Value::Text(line) => words::split(line).map_err(|problem| node.error(problem)),
+        Value::Text(line) => words::read(line, &node.at, warnings),
         _ => node.texts(),
     }
     .map(Some)
@@ -176,16 +161,7 @@ fn environment(
     paths: &Paths<'_>,
     warnings: &mut Warnings,
 ) -> Result<BTreeMap<String, String>, ComposeError> {
-    let mut all = BTreeMap::new();
-    for item in service.get("env_file").map_or(&[][..], Node::items) {
-        let node = item.get("path").unwrap_or(item);
-        let path = paths.absolute(&node.at, node.text()?)?;
-        if path.exists() {
-            all.extend(env_file::read(&path, paths.variables, warnings)?);
-        } else if item.get("required").map_or(Ok(true), Node::flag)? {
-            return Err(node.error(format!("there is no file {}: create it", path.display())));
-        }
-    }
+    let mut all = env_file::of_service(service, paths, warnings)?;
     let Some(node) = service.get("environment") else { return Ok(all) };
     for (at, name, value) in node.pairs(&['='])? {
         if name.is_empty() || name.contains(char::is_whitespace) {
@@ -218,7 +194,7 @@ fn labels(
         if !path.exists() {
             return Err(item.error(format!("there is no file {}: create it", path.display())));
         }
-        all.extend(env_file::read(&path, paths.variables, warnings)?);
+        env_file::add(&path, paths.variables, &mut all, warnings)?;
     }
     if let Some(node) = service.get("labels") {
         let pairs = node.pairs(&['='])?.into_iter();
@@ -386,7 +362,10 @@ fn health(
             match words.next().as_deref() {
                 Some("NONE") => Vec::new(),
                 Some("CMD") if words.len() > 0 => words.collect(),
-                Some("CMD-SHELL") if words.len() == 1 => words.flat_map(shell).collect(),
+                // Further words are the arguments of the shell, from `$0` on.
+                Some("CMD-SHELL") if words.len() > 0 => {
+                    words.next().into_iter().flat_map(shell).chain(words).collect()
+                }
                 _ => {
                     return Err(test.error(
                         "begin the list with `CMD`, as in `[\"CMD\", \"curl\", \"-f\", \"http://localhost\"]`, or write the command as one text",

@@ -1,7 +1,7 @@
 //! Variables of the caller and of the `.env` file, and texts that contain them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::budget::Budget;
 use crate::env_file;
@@ -11,33 +11,51 @@ use crate::yaml::{Node, Value};
 
 /// The most defaults that lie one in the other, as in `${A:-${B:-c}}`.
 const DEPTH_MAX: usize = 32;
+pub(crate) const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The variables that a compose file can use.
 pub(crate) struct Variables<'a> {
     /// Those of the caller. They go before those of the file.
     caller: &'a dyn Fn(&str) -> Option<String>,
     file: BTreeMap<String, String>,
+    /// The value of `COMPOSE_PROJECT_NAME`, as soon as the name is decided.
+    pub(crate) project_name: Option<String>,
     pub(crate) budget: &'a Budget,
 }
 
 impl<'a> Variables<'a> {
-    /// Reads the file `.env` of this folder, if there is one.
-    pub(crate) fn read(
+    pub(crate) fn new(caller: &'a dyn Fn(&str) -> Option<String>, budget: &'a Budget) -> Self {
+        Self { caller, file: BTreeMap::new(), project_name: None, budget }
+    }
+
+    /// Adds the file `.env` of this folder, if there is one.
+    pub(crate) fn add_folder(
+        &mut self,
         folder: &Path,
-        caller: &'a dyn Fn(&str) -> Option<String>,
-        budget: &'a Budget,
         warnings: &mut Warnings,
-    ) -> Result<Self, ComposeError> {
-        let mut all = Self { caller, file: BTreeMap::new(), budget };
-        let path = folder.join(".env");
-        if path.is_file() {
-            all.file = env_file::read(&path, &all, warnings)?;
+    ) -> Result<(), ComposeError> {
+        let path = Some(folder.join(".env")).filter(|path| path.is_file());
+        self.add_files(path.as_slice(), warnings)
+    }
+
+    /// Adds the variables that have no value yet. Among these files, the last one wins.
+    pub(crate) fn add_files(
+        &mut self,
+        paths: &[PathBuf],
+        warnings: &mut Warnings,
+    ) -> Result<(), ComposeError> {
+        let mut found = BTreeMap::new();
+        for path in paths {
+            env_file::add(path, self, &mut found, warnings)?;
         }
-        Ok(all)
+        found.append(&mut self.file);
+        self.file = found;
+        Ok(())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
-        (self.caller)(name).or_else(|| self.file.get(name).cloned())
+        let project = self.project_name.as_ref().filter(|_| name == PROJECT_NAME).cloned();
+        project.or_else(|| (self.caller)(name)).or_else(|| self.file.get(name).cloned())
     }
 
     /// Puts the variables into all values of the tree. Keys stay as they are.
@@ -159,18 +177,18 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// The place of the `}` that ends this. A default can contain `${…}` itself.
+/// The place of the `}` that ends this. A default can contain pairs of braces. If they do not match, it is the last one.
 fn closing(text: &str) -> Option<usize> {
     let mut depth = 0;
     for (place, c) in text.char_indices() {
         match c {
-            '{' if text[..place].ends_with('$') => depth += 1,
+            '{' => depth += 1,
             '}' if depth == 0 => return Some(place),
             '}' => depth -= 1,
             _ => {}
         }
     }
-    None
+    text.rfind('}')
 }
 
 /// The length of the variable's name with which the text begins.
@@ -204,6 +222,8 @@ mod tests {
             ("${NONE:-${A}}/${NONE-${ALSO:-b}}", "1/b"),
             ("${A:+yes}${NONE:+no}${EMPTY+set}", "yesset"),
             ("${A:?needed}", "1"),
+            (r#"${A:-{"a":1}} ${NONE:-{"a":1}}"#, r#"1 {"a":1}"#),
+            ("${NONE:-{a}", "{a"),
             ("costs 5$ or $5", "costs 5$ or $5"),
         ] {
             assert_eq!(expanded(text).as_deref(), Ok(result), "{text}");

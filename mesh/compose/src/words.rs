@@ -1,36 +1,69 @@
 //! Commands that stand in one line.
 
-/// Splits a command line into words as a shell does. It replaces nothing.
-pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
+use crate::error::{ComposeError, Place};
+use crate::warnings::Warnings;
+
+/// The words of a command line.
+pub(crate) fn read(
+    line: &str,
+    at: &Place,
+    warnings: &mut Warnings,
+) -> Result<Vec<String>, ComposeError> {
+    let (words, operator) = split(line).map_err(|problem| at.error(problem))?;
+    if let Some(operator) = operator {
+        let text = "as with Docker, because no shell reads it: write `sh -c \"…\"`";
+        warnings.add(at, format_args!("the command ends before the `{operator}`, {text}"));
+    }
+    Ok(words)
+}
+
+/// Splits a line as Docker does, which is nearly as a shell does. It replaces nothing, and stops at an operator of the shell,
+/// which it also returns.
+fn split(line: &str) -> Result<(Vec<String>, Option<char>), String> {
     let mut words = Vec::new();
     // None: between two words. `''` is a word, too.
     let mut word: Option<String> = None;
     let mut quote = None;
+    // The end of a substitution, which stays one word with all its quotes.
+    let mut until = None;
     let mut chars = line.chars();
     while let Some(c) = chars.next() {
         match (c, quote) {
             (c, Some(open)) if c == open => quote = None,
             ('\\', None | Some('"')) => match chars.next() {
-                Some('\n') | None => {}
-                // Between quotes, a shell keeps the backslash before most characters.
-                Some(c) if quote.is_some() && !matches!(c, '"' | '\\' | '$' | '`') => {
-                    word.get_or_insert_default().extend(['\\', c]);
-                }
+                None => {}
+                Some('n') => word.get_or_insert_default().push('\n'),
+                Some('t') => word.get_or_insert_default().push('\t'),
                 Some(c) => word.get_or_insert_default().push(c),
             },
-            ('"' | '\'', None) => {
+            ('"' | '\'', None) if until != Some(')') => {
                 quote = Some(c);
                 word.get_or_insert_default();
             }
-            (c, None) if c.is_whitespace() => words.extend(word.take()),
-            (c, _) => word.get_or_insert_default().push(c),
+            (' ' | '\t' | '\r' | '\n', None) if until.is_none() => words.extend(word.take()),
+            (';' | '&' | '|' | '<' | '>', None) if until.is_none() => {
+                // The number of `2>` belongs to the operator.
+                let is_number = |it: &String| it.starts_with(|c: char| c.is_ascii_digit());
+                words.extend(word.filter(|it| c != '>' || !is_number(it)));
+                return Ok((words, Some(c)));
+            }
+            _ => {
+                let word = word.get_or_insert_default();
+                until = match (c, until) {
+                    _ if quote.is_some() => until,
+                    ('`', None) => Some('`'),
+                    ('(', None) if word.ends_with('$') => Some(')'),
+                    _ => until.filter(|end| *end != c),
+                };
+                word.push(c);
+            }
         }
     }
-    match quote {
-        Some(open) => Err(format!("the closing {open} is missing in this command")),
+    match quote.or(until) {
+        Some(end) => Err(format!("the closing {end} is missing in this command")),
         None => {
             words.extend(word);
-            Ok(words)
+            Ok((words, None))
         }
     }
 }
@@ -40,15 +73,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_line_is_split_as_in_a_shell() {
+    fn a_command_line_is_split_as_docker_splits_it() {
         for (line, expected) in [
             ("redis-server --save 60 1", &["redis-server", "--save", "60", "1"][..]),
-            (r#"sh -c "echo \"hi\" \n; ls" "#, &["sh", "-c", r#"echo "hi" \n; ls"#]),
-            (r"--name='a b'c '' d\ e", &["--name=a bc", "", "d e"]),
-            ("a \\\n  b\n", &["a", "b"]),
+            (r#"sh -c "echo \"hi\" \n\d; ls" "#, &["sh", "-c", "echo \"hi\" \nd; ls"]),
+            (r"--name='a b\n'c '' d\ e", &[r"--name=a b\nc", "", "d e"]),
+            ("a `b c` $(d|'e') #f", &["a", "`b c`", "$(d|'e')", "#f"]),
+            ("a && b", &["a"]),
+            ("a b|c", &["a", "b"]),
+            ("a 2>x b", &["a"]),
             ("", &[]),
         ] {
-            assert_eq!(split(line).unwrap(), expected, "{line}");
+            assert_eq!(split(line).unwrap().0, expected, "{line}");
         }
         assert!(split("sh -c 'echo").unwrap_err().contains('\''));
     }

@@ -22,9 +22,10 @@ pub(crate) struct Node {
     pub(crate) value: Value,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum Value {
     /// Nothing after the colon, `null` or `~`.
+    #[default]
     Empty,
     Text(String),
     List(Vec<Node>),
@@ -36,31 +37,49 @@ pub(crate) enum Value {
 pub(crate) struct Key {
     pub(crate) at: Place,
     pub(crate) name: String,
+    /// The tag of its value.
+    pub(crate) tag: Option<Tag>,
 }
 
-/// Reads the text of `file`.
-pub(crate) fn parse(file: &Path, text: &str, budget: &Budget) -> Result<Node, ComposeError> {
-    let file = Arc::from(file);
+impl Key {
+    pub(crate) fn new(at: &Place, name: String) -> Self {
+        Self { at: at.clone(), name, tag: None }
+    }
+}
+
+/// What a value does to that of an earlier file, in place of the usual merge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Tag {
+    /// `!override` replaces it.
+    Override,
+    /// `!reset` removes it.
+    Reset,
+}
+
+/// Reads the documents in the text of `file`. Empty ones are left out.
+pub(crate) fn parse(
+    file: &Arc<Path>,
+    text: &str,
+    budget: &Budget,
+) -> Result<Vec<Node>, ComposeError> {
     let mut tree = Tree {
         text,
         events: Parser::new_from_str(text),
-        file,
+        file: file.clone(),
         anchors: HashMap::new(),
+        tags: HashMap::new(),
         budget,
         nodes: 0,
         depth: 0,
     };
-    let mut root = None;
+    let mut documents = Vec::new();
     while let Some((event, place)) = tree.next()? {
-        match event {
-            Event::DocumentStart { .. } if root.is_some() => {
-                return Err(place.error("a second document begins here: leave out the line `---`"));
-            }
-            event if event.is_node() => root = Some(tree.node(event, place)?),
-            _ => {}
+        if event.is_node() {
+            documents.push(tree.node(event, place)?);
         }
     }
-    root.ok_or_else(|| Place::whole(&tree.file).error("this file is empty"))
+    documents.retain(|it| !matches!(it.value, Value::Empty));
+    Ok(documents)
 }
 
 struct Tree<'a> {
@@ -68,6 +87,8 @@ struct Tree<'a> {
     events: Parser<'a, StrInput<'a>>,
     file: Arc<Path>,
     anchors: HashMap<usize, Node>,
+    /// The tags of the anchors that have one.
+    tags: HashMap<usize, Tag>,
     budget: &'a Budget,
     nodes: usize,
     depth: usize,
@@ -98,10 +119,20 @@ impl<'a> Tree<'a> {
         }
     }
 
+    /// The tag of the node that begins with this event.
+    fn tag(&self, event: &Event<'a>) -> Option<Tag> {
+        match event.tag().map(granit_parser::Tag::original).as_deref() {
+            Some("!override") => Some(Tag::Override),
+            Some("!reset") => Some(Tag::Reset),
+            _ => self.tags.get(&event.alias_id()?).copied(),
+        }
+    }
+
     /// The node that begins with this event.
     fn node(&mut self, event: Event<'a>, at: Place) -> Result<Node, ComposeError> {
         self.count(1, 0, &at)?;
         let anchor = event.anchor_id();
+        self.tags.extend(anchor.zip(self.tag(&event)));
         let value = match event {
             Event::Alias { anchor_id, .. } => {
                 let Some(node) = self.anchors.get(&anchor_id).cloned() else {
@@ -161,6 +192,7 @@ impl<'a> Tree<'a> {
         while let Some((event, at)) = self.next()? {
             match event {
                 Event::SequenceEnd { .. } => break,
+                event if self.tag(&event) == Some(Tag::Reset) => drop(self.node(event, at)?),
                 event => list.push(self.node(event, at)?),
             }
         }
@@ -179,6 +211,7 @@ impl<'a> Tree<'a> {
                 return Err(key.at.error("a key must be a text"));
             };
             let Some((event, at)) = self.next()? else { break };
+            let tag = self.tag(&event);
             let value = self.node(event, at)?;
             if name == "<<" {
                 merged.push(value);
@@ -189,7 +222,7 @@ impl<'a> Tree<'a> {
                     .at
                     .error(format!("`{name}` is there twice, first in line {line}: remove one")));
             }
-            map.push((Key { at: key.at, name }, value));
+            map.push((Key { at: key.at, name, tag }, value));
         }
         // Own keys come first, then those of the first map that has them.
         for node in merged {
@@ -262,6 +295,25 @@ impl Node {
         let Value::Map(map) = &self.value else { return None };
         let (_, node) = map.iter().find(|(other, _)| other.name == key)?;
         (!matches!(node.value, Value::Empty)).then_some(node)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &str) -> Option<&mut Self> {
+        self.entries_mut().iter_mut().find(|(other, _)| other.name == key).map(|(_, node)| node)
+    }
+
+    /// The entries of a map. Other values have none.
+    pub(crate) fn entries_mut(&mut self) -> &mut [(Key, Self)] {
+        match &mut self.value {
+            Value::Map(map) => map,
+            _ => &mut [],
+        }
+    }
+
+    /// Takes a key out of a map.
+    pub(crate) fn remove(&mut self, key: &str) -> Option<Self> {
+        let Value::Map(map) = &mut self.value else { return None };
+        let place = map.iter().position(|(other, _)| other.name == key)?;
+        Some(map.remove(place).1)
     }
 
     pub(crate) fn text(&self) -> Result<&str, ComposeError> {

@@ -34,7 +34,7 @@ fn service(lines: &str) -> String {
 
 #[test]
 fn an_error_names_the_place_and_what_to_write() {
-    let many: String = (1..=9).map(|port| format!("\n  - {port}000:80{port}")).collect();
+    let many: String = (1..=65).map(|port| format!("\n  - {port}:{port}")).collect();
     for (lines, expected) in [
         ("\tuser: root", "4:1: this line begins with a tab: use spaces only"),
         ("image: apache", "4:5: `image` is there twice, first in line 3: remove one"),
@@ -53,7 +53,7 @@ fn an_error_names_the_place_and_what_to_write() {
         ("dns: pi.hole", "4:10: `pi.hole` must be an IP address"),
         ("stop_grace_period: 30", "4:24: `30` must be a time with a unit, such as `30s`"),
         ("restart: sometimes", "4:14: write `always`"),
-        ("network_mode: service:vpn", "4:19: Hedgerow cannot use the network `service:vpn`"),
+        ("network_mode: service:vpn", "4:19: `vpn` does not run in this file"),
         ("env_file: none.env", "4:15: there is no file"),
         ("depends_on: [web]", "2:3: `web` never starts"),
         ("depends_on: [wbe]", "4:18: there is no service `wbe` in this file"),
@@ -62,7 +62,7 @@ fn an_error_names_the_place_and_what_to_write() {
         ("ports: [\"80000:80\"]", "4:13: `80000` is no port"),
         ("ports: [\"80:80/http\"]", "4:13: `http` is no protocol"),
         ("ports: [\"80:80\", \"80:81\"]", "4:22: port 80 is already the port of `web_80`"),
-        (&format!("ports:{many}"), "13:9: a service of the mesh has 8 ports at most"),
+        (&format!("ports:{many}"), "69:9: a service of the mesh has 64 ports at most"),
         ("volumes: [\"cache:/cache\"]", "4:15: the volume `cache` is not declared"),
         ("volumes: [\"data:cache\"]", "4:15: `cache` must be an absolute path in the container"),
         ("volumes: [\"site/html:/html\"]", "4:15: write `./site/html`"),
@@ -75,7 +75,7 @@ fn an_error_names_the_place_and_what_to_write() {
         ("secrets: [password]", "4:15: `password` is missing in `secrets`"),
         ("extra_hosts: [\"nas:nas.lan\"]", "4:19: `nas.lan` must be an IP address"),
         ("volumes_from: [db]", "4:19: Hedgerow does not know `volumes_from`"),
-        ("extends: {file: base.yaml, service: web}", "4:21: Hedgerow reads one file"),
+        ("extends: {file: base.yaml, service: web}", "4:21: there is no file base.yaml"),
         ("extends: app", "4:14: there is no service `app` in this file"),
         ("extends: web", "4:14: `web` extends itself in a circle"),
     ] {
@@ -85,17 +85,15 @@ fn an_error_names_the_place_and_what_to_write() {
     for (file, expected) in [
         ("", ": this file is empty"),
         ("web:\n  image: nginx", ":1:1: there is no `services`"),
-        ("services:\n  web:\n    build: .", ":3:12: Hedgerow runs finished images"),
         ("services:\n  web:\n    user: root", ":2:3: the service `web` has no `image`"),
         ("services:\n  -web:\n    image: nginx", ":2:3: `-web` cannot be the name"),
         ("services: {}", ":1:11: there is no service to run"),
-        ("include: [a.yaml]\nservices: {}", ":1:10: Hedgerow reads one file"),
+        ("include: [a.yaml]\nservices: {}", ":1:11: there is no file a.yaml"),
         ("services:\n  web: [", ":2:8: this is not YAML: "),
         (
             "services:\n  web:\n    image:\u{a0}nginx\n    user: me",
             ":3:1: this line contains a space",
         ),
-        ("a: 1\n---\nb: 1", ":2:1: a second document begins here"),
     ] {
         let error = read("wrong", file).expect_err(file);
         assert!(error.starts_with(&format!("compose.yaml{expected}")), "{file}\n{error}");
@@ -110,9 +108,8 @@ fn a_key_without_effect_is_named() {
         ("expose: ['80:80']", "4:14: `80:80` has no effect: write a port of the container"),
         ("frobnicate: 1", "4:5: `frobnicate` is unknown and has no effect"),
         ("user: ${NOBODY}", "4:11: the variable `NOBODY` has no value"),
-        ("build: .", "4:12: `build` has no effect: build `nginx` first"),
+        ("command: a && b", "4:14: the command ends before the `&`"),
         ("logging: {driver: syslog}", "4:23: `driver` has no effect"),
-        ("scale: 0", "4:12: the container runs once, not 0 times. To leave it out"),
         ("scale: 65", "4:12: the container runs once, not 65 times. A service has 1 to 64"),
         ("scale: 3\nvolumes: ['data:/x']", "4:12: the container runs once, not 3 times. Replicas"),
         ("deploy: {mode: global}", "4:20: `global` has no effect"),
@@ -139,8 +136,6 @@ fn a_key_without_effect_is_named() {
     for silent in ["labels: [a=b]", "x-note: 1", "logging: {driver: local}", "init: false"] {
         assert_eq!(read("silent", service(silent)).unwrap().warnings, [""; 0], "{silent}");
     }
-    let internal = read("internal", service("") + "networks: {back: {internal: true}}").unwrap();
-    assert!(internal.warnings[0].contains("`internal` has no effect"));
 }
 
 #[test]

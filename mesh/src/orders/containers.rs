@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use hedgerow_compose::Options;
+use hedgerow_compose::{Compose, Files};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerPort, Containers, Image, VOLUMES,
@@ -14,51 +14,82 @@ use hedgerow_core::service::spec::{
 };
 use hedgerow_core::trust::record::Name;
 
+use super::file::compose::{self, Given};
 use super::file::image::add_mount;
-use super::{Error, ImageService, Orders, Progress, Result, images, imports};
+use super::{Error, ImageService, Orders, Progress, Result, Run, Source, builds, images, imports};
 
-/// Whether a file is a compose file, by its name.
-pub(super) fn is_compose(path: &Path) -> bool {
-    path.extension().is_some_and(|end| end == "yaml" || end == "yml")
-}
-
-/// The service of a compose file.
+/// The compose files of a source. None: it is something else.
 ///
 /// # Errors
-/// The file is wrong, or an image is not found.
+/// The `.env` beside the file is wrong.
+pub(super) fn files_of(source: &Source) -> Result<Option<Files>> {
+    let is_compose =
+        |path: &Path| path.extension().is_some_and(|end| end == "yaml" || end == "yml");
+    Ok(match source {
+        Source::Compose(files) => Some(files.clone()),
+        Source::File(path) if is_compose(path) => Some(Files::at(path, &variable)?),
+        Source::File(_) | Source::Image(_) => None,
+    })
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// The service of a compose project, and whether it runs everywhere.
+///
+/// # Errors
+/// A file is wrong, or an image is not found.
 pub(super) async fn from_compose(
     orders: &Orders,
-    path: &Path,
-    (options, given): (&Options, &[String]),
-    memory: bool,
-) -> Result<ServiceSpec> {
-    let variable = |name: &str| std::env::var(name).ok();
-    let mut compose = hedgerow_compose::read(path, &variable, options)?;
+    files: &Files,
+    run: &Run,
+) -> Result<(ServiceSpec, bool)> {
+    let read =
+        |before: &Containers| hedgerow_compose::read_files(files, &variable, &run.compose, before);
+    let mut compose = read(&Containers::default())?;
     if let Some(view) = orders.find(&compose.name).await?
         && let Some(present) = orders.present(view).await?
     {
-        compose = hedgerow_compose::read_again(path, &variable, options, &present.containers)?;
+        compose = read(&present.containers)?;
     }
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }
+    // All mistakes come before the downloads and builds, which can take minutes.
+    let (mut spec, is_everywhere) = with_settings(orders, &compose, run).await?;
+    let path = files.first();
     imports::claim_name(orders, &compose, path).await?;
-    compose.containers.memory = memory;
-    let numbers = compose.ports.iter().map(|port| (port.name.clone(), port.published.clone()));
-    let numbers = numbers.collect::<Vec<_>>();
-    let folder = path.parent().unwrap_or(Path::new(""));
-    images::find(orders, &mut compose.containers, folder).await?;
-    imports::add(orders, &mut compose.containers, &compose.imports, given).await?;
-    let mut spec = specification(&compose.name, &compose.containers, &numbers)?;
-    if compose.placement != Placement::default() && !orders.all_can_place().await? {
+    let mut containers = Containers::parse(&spec.later.containers)?;
+    builds::find(orders, &mut containers, &compose.builds, run.build).await?;
+    images::find(orders, &mut containers, path.parent().unwrap_or(Path::new(""))).await?;
+    imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
+    spec.later.containers = Text::capped(&containers.to_json()?);
+    Ok((spec, is_everywhere))
+}
+
+/// The specification with the keys of `x-hedgerow`, and whether it runs everywhere. Its images have no digests.
+async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(ServiceSpec, bool)> {
+    let numbers = file.ports.iter().map(|port| (port.name.clone(), port.published.clone()));
+    let mut spec = specification(&file.name, &file.containers, &numbers.collect::<Vec<_>>())?;
+    if file.placement != Placement::default() && !orders.all_can_place().await? {
         orders.report(Progress::Warning(
             "replicas, constraints and reserved memory have no effect while the mesh has boards of an older release: update \
              them, and run this file again",
         ));
     } else {
-        spec.later.placement = compose.placement;
+        spec.later.placement = file.placement.clone();
     }
-    Ok(spec)
+    let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
+    let Given { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
+    if is_everywhere {
+        run.choices.refuse_for_everywhere(&run.imports, &run.placing)?;
+    }
+    let mut spec = run.choices.apply(spec)?;
+    if !has_interval {
+        spec.replicate.every_ms = interval_ms(spec.containers().is_some_and(|it| it.memory));
+    }
+    Ok((spec, is_everywhere))
 }
 
 /// The service of one image, as the options of `run` describe it.
@@ -137,8 +168,13 @@ pub(super) fn without_no_copy(spec: &ServiceSpec) -> Option<ServiceSpec> {
     (plain != *spec).then_some(plain)
 }
 
+/// The usual time between two copies. The containers stand still while their memory is written.
+fn interval_ms(memory: bool) -> u32 {
+    if memory { 5_000 } else { 1_000 }
+}
+
 /// Makes an order's specification.
-fn specification(
+pub(super) fn specification(
     name: &str,
     containers: &Containers,
     ports: &[(String, Vec<u16>)],
@@ -160,9 +196,8 @@ fn specification(
         state: Some(Text::capped(VOLUMES)),
         on_isolation: OnIsolation::Fence,
         ports: List::capped(own),
-        // The containers stand still while their memory is written.
         replicate: Replicate {
-            every_ms: if containers.memory { 5_000 } else { 1_000 },
+            every_ms: interval_ms(containers.memory),
             commit: Commit::Async,
             commit_timeout_ms: 0,
         },

@@ -80,6 +80,9 @@ pub enum Error {
     /// An image is nowhere.
     #[error(transparent)]
     Image(ImageError),
+    /// The image of a compose file cannot be built.
+    #[error("{0}")]
+    Build(String),
     /// The board could not download an image.
     #[error("{0}")]
     Download(String),
@@ -134,7 +137,7 @@ impl Error {
             Self::NoOperator { .. } => "no-operator",
             Self::DamagedCredential(_) => "rotten-credential",
             Self::OtherMesh(_) => "other-mesh",
-            Self::Image(_) | Self::Download(_) => "image",
+            Self::Image(_) | Self::Build(_) | Self::Download(_) => "image",
             Self::UpdateFirst { .. } => "update-first",
             Self::Conflict(_) => "conflict",
             Self::NotRunning { .. } => "not-running",

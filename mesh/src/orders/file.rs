@@ -4,6 +4,7 @@
 //! planned but not supported are refused by name for the same reason.
 
 mod access;
+pub(super) mod compose;
 mod health;
 pub(super) mod image;
 mod placement;
@@ -253,19 +254,8 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
         return Err(at(span, told));
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
-    let published = file.port.iter().find(|entry| entry.get_ref().publish.is_some());
-    let placement = keys.placement().map_err(|(span, told)| at(span, told))?;
-    let spans = Spans {
-        placement: keys,
-        name: file.name.span(),
-        command,
-        state: file.state.as_ref().map(Spanned::span),
-        replicate: file.replicate.as_ref().map(Spanned::span),
-        keep_states: file.keep_states.as_ref().map(Spanned::span),
-        port: published.map(Spanned::span).unwrap_or_default(),
-        address: file.address.as_ref().map(Spanned::span),
-        health: file.health.as_ref().map(Spanned::span),
-    };
+    let placement = keys.placement(Default::default()).map_err(|(span, told)| at(span, told))?;
+    let spans = Spans::new(&file, keys);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
     let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
@@ -314,6 +304,21 @@ struct Spans {
 }
 
 impl Spans {
+    fn new(file: &File, placement: Keys) -> Self {
+        let published = file.port.iter().find(|entry| entry.get_ref().publish.is_some());
+        Self {
+            placement,
+            name: file.name.span(),
+            command: file.command.as_ref().map(Spanned::span).unwrap_or_default(),
+            state: file.state.as_ref().map(Spanned::span),
+            replicate: file.replicate.as_ref().map(Spanned::span),
+            keep_states: file.keep_states.as_ref().map(Spanned::span),
+            port: published.map(Spanned::span).unwrap_or_default(),
+            address: file.address.as_ref().map(Spanned::span),
+            health: file.health.as_ref().map(Spanned::span),
+        }
+    }
+
     fn of(&self, error: &SpecError) -> Range<usize> {
         match error {
             SpecError::Name(_) => self.name.clone(),

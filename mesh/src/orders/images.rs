@@ -19,11 +19,11 @@ use tokio::task::spawn_blocking;
 use super::{Error, Orders, Progress, Result};
 
 /// The programs that may have images on this board. Both understand `save`.
-const ENGINES: [&str; 2] = ["docker", "podman"];
+pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
 /// The file in the data folder with the digest that each name had when its registry answered last.
 const DIGESTS: &str = "image-digests.json";
 
-/// Finds all images. Paths of files begin in `folder`.
+/// Finds all images that have no digest yet. Paths of files begin in `folder`.
 ///
 /// # Errors
 /// An image is nowhere.
@@ -33,7 +33,7 @@ pub(super) async fn find(
     folder: &Path,
 ) -> Result<()> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
-    for container in &mut containers.containers {
+    for container in containers.containers.iter_mut().filter(|it| it.image.digest.is_empty()) {
         let image = &mut container.image;
         let digest = match known.get(&image.name) {
             Some(digest) => digest.clone(),
@@ -113,21 +113,29 @@ async fn pull(orders: &Orders, image: Image, logins: Logins) -> Result<()> {
 /// Takes the image from docker or podman. None: they do not have it.
 async fn from_engine(orders: &Orders, name: &str) -> Result<Option<String>> {
     for engine in ENGINES {
-        // Beside the images of the board, since there must be room for the image anyway.
-        let unique = HEXLOWER.encode(&random_seed()[..8]);
-        let archive = Archive(orders.home.join(format!("{engine}-{unique}.tar")));
-        let mut save = Command::new(engine);
-        save.args(["save", "--output"]).arg(&archive.0).arg(name).kill_on_drop(true);
-        // Only the agent itself may report to systemd.
-        save.env_remove("NOTIFY_SOCKET");
-        save.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        if save.status().await.is_ok_and(|status| status.success()) {
+        if let Some(digest) = saved(orders, engine, name).await? {
             let note = format!("No registry gives {name}, so {engine} on this board gives it.");
             orders.report(Progress::Note(&note));
-            return import(orders, &archive.0).await.map(Some);
+            return Ok(Some(digest));
         }
     }
     Ok(None)
+}
+
+/// Takes the image from this one of the [`ENGINES`]. None: it does not have it.
+pub(super) async fn saved(orders: &Orders, engine: &str, name: &str) -> Result<Option<String>> {
+    // Beside the images of the board, since there must be room for the image anyway.
+    let unique = HEXLOWER.encode(&random_seed()[..8]);
+    let archive = Archive(orders.home.join(format!("{engine}-{unique}.tar")));
+    let mut save = Command::new(engine);
+    save.args(["save", "--output"]).arg(&archive.0).arg(name).kill_on_drop(true);
+    // Only the agent itself may report to systemd.
+    save.env_remove("NOTIFY_SOCKET");
+    save.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    match save.status().await.is_ok_and(|status| status.success()) {
+        true => import(orders, &archive.0).await.map(Some),
+        false => Ok(None),
+    }
 }
 
 /// A file that is removed at the end.

@@ -17,7 +17,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 
-use super::{Error, Orders, Progress, Result, Run, Source, Started, containers, imports};
+use super::{Error, Orders, Progress, Result, Run, Started, containers, imports};
 use crate::board::home::ORIGINS;
 use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
 
@@ -240,14 +240,14 @@ impl Orders {
     /// If a compose project has got a new name, the service with the former name has its data. Stops that one, so that the
     /// new one can have its ports.
     async fn stop_former(&self, spec: &ServiceSpec, run: &Run) -> Result<Option<Name>> {
-        let Source::File(file) = &run.source else { return Ok(None) };
+        let Some(files) = containers::files_of(&run.source)? else { return Ok(None) };
         // With this variable, people run one file several times.
         let is_meant = std::env::var_os("COMPOSE_PROJECT_NAME").is_some_and(|it| !it.is_empty());
-        if run.is_release || is_meant || !containers::is_compose(file) {
+        if run.is_release || is_meant {
             return Ok(None);
         }
         for view in self.board.instances().await?.into_iter().filter(|it| it.ordinal == 0) {
-            let Some(former) = self.former(view, spec, file).await? else { continue };
+            let Some(former) = self.former(view, spec, files.first()).await? else { continue };
             let volumes = volumes_of(&former.containers);
             let files = self.files(&former, &volumes.iter().collect::<Vec<_>>()).await;
             let full = volumes.iter().filter(|name| former.has_data(files.as_ref(), name));

@@ -8,7 +8,7 @@ use hedgerow_core::service::spec::{ServiceSpec, SpecError};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_PLACES;
 
-use super::{Bytes, Error, Orders, Progress, Run, Source, containers};
+use super::{Bytes, Error, Orders, Progress, Run, containers};
 
 /// How many instances a service has, and where they run. What is given replaces the setting of the file.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +110,7 @@ impl Orders {
             let has_several = count > 1 || self.instances_of(&spec.name).await?.len() > 1;
             spec.later.update_by_move &= !has_several && spare != Some(0);
         }
-        let is_compose = matches!(&run.source, Source::File(path) if containers::is_compose(path));
+        let is_compose = containers::files_of(&run.source)?.is_some();
         let Placing { replicas, shards, .. } = run.placing;
         // As with its other keys, a compose file runs although its replicas do not fit an option.
         if is_compose

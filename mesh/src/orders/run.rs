@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use hedgerow_compose::Options;
+use hedgerow_compose::{Files, Options};
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 
@@ -29,6 +29,8 @@ pub struct Run {
     pub compose: Options,
     /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
     pub set_aside: bool,
+    /// Whether each image with `build` in a compose file is built, also if it exists.
+    pub build: bool,
     /// Whether a signed release gives the order. It never removes another service.
     pub(crate) is_release: bool,
 }
@@ -41,6 +43,8 @@ pub enum Source {
     File(PathBuf),
     /// One container.
     Image(ImageService),
+    /// The compose files of one project.
+    Compose(Files),
 }
 
 /// A service that is one container. The texts are those of the options of `hedgerow run`.
@@ -83,6 +87,7 @@ impl Run {
             imports: Vec::new(),
             compose: Options::default(),
             set_aside: false,
+            build: false,
             is_release: false,
         }
     }
@@ -94,13 +99,18 @@ impl Orders {
     /// # Errors
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
-        let Run { source, choices, imports, compose, .. } = run;
+        let Run { source, choices, imports, .. } = run;
         let memory = choices.keep_memory();
         let (mut secrets, mut file) = (Secrets::default(), None);
-        let spec = match source {
+        let project = containers::files_of(source)?.map(Source::Compose);
+        let spec = match project.as_ref().unwrap_or(source) {
             Source::Image(image) => containers::from_image(self, image, imports, memory).await?,
-            Source::File(path) if containers::is_compose(path) => {
-                containers::from_compose(self, path, (compose, imports), memory).await?
+            Source::Compose(files) => {
+                let (spec, is_everywhere) = containers::from_compose(self, files, run).await?;
+                if is_everywhere {
+                    return everywhere::run(self, self.place(spec, run).await?).await;
+                }
+                spec
             }
             Source::File(path) if images::is_archive(path) => {
                 return Err(Error::Usage(format!(

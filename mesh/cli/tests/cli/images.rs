@@ -131,3 +131,52 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     let told = finish_within(missing, "", crate::harness::board::PATIENCE).failure(1, "image");
     assert!(told.contains("has no image"), "{told}");
 }
+
+/// Stands in for docker. It notes its builds, has an image after one, and fails for the target `broken`.
+const BUILDER: &str = r#"#!/bin/sh
+case "$*" in
+  version) ;;
+  *--target=broken*) echo 'no such stage' >&2; exit 1 ;;
+  build*) echo "$*" >>builds ;;
+  save*) [ -e builds ] && /bin/busybox cp hello.tar "$3" ;;
+esac
+"#;
+
+#[test]
+fn a_project_in_the_current_folder_is_built_once_and_has_its_settings() {
+    let Some(_network) = own_network() else { return };
+    let boards = mesh_of(1);
+    let folder = boards[0].home.parent().unwrap().to_owned();
+    save_image(&folder, &folder.join("hello.tar"));
+    for (name, text) in [
+        ("compose.yaml", "name: hello\nservices: {web: {build: .}}\nx-hedgerow: {about: old}"),
+        ("compose.override.yaml", "x-hedgerow: {about: greets, keep: memory}"),
+        ("broken.yaml", "services: {web: {build: {target: broken}}}"),
+        ("all.yaml", "name: all\nx-hedgerow: {everywhere: true}"),
+    ] {
+        fs::write(folder.join(name), text).unwrap();
+    }
+    let command = |words: &[&str]| {
+        let mut command = boards[0].command(&["-o", "json", "run"]);
+        command.args(words).current_dir(&folder).env("PATH", &folder);
+        finish_within(command, "", crate::harness::board::PATIENCE * 2)
+    };
+    let told = command(&[]).failure(1, "image");
+    assert!(told.contains("compose.yaml:2:25: docker or podman must build hello-web"), "{told}");
+
+    fs::write(folder.join("docker"), BUILDER.replace("/bin/busybox", BUSYBOX)).unwrap();
+    fs::set_permissions(folder.join("docker"), fs::Permissions::from_mode(0o755)).unwrap();
+    let builds = || fs::read_to_string(folder.join("builds")).unwrap().lines().count();
+    for (words, count) in [(&[][..], 1), (&["."], 1), (&["compose.yaml", "--build"], 2)] {
+        let ran = command(&[words, &["--keep", "volumes"]].concat()).json();
+        assert_eq!((&ran["state"], &ran["about"]), (&"running".into(), &"greets".into()), "{ran}");
+        assert_eq!(builds(), count, "{words:?}");
+    }
+    let told = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]).failure(1, "image");
+    assert!(told.contains("no such stage"), "{told}");
+    boards[0].json(&["rm", "hello"]);
+
+    let ran = command(&["-f", "compose.yaml", "-f", "all.yaml"]).json();
+    assert_eq!((&ran["instance"], &ran["state"]), (&"all".into(), &"running".into()), "{ran}");
+    assert!(boards[0].text(&["rm", "all"]).out.contains("stops on every board"));
+}

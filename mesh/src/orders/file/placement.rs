@@ -47,8 +47,11 @@ impl Keys {
         }
     }
 
-    pub(super) fn placement(&self) -> Result<Placement, (Range<usize>, String)> {
-        let mut placement = Placement::default();
+    /// The placement, changed by the keys.
+    pub(super) fn placement(
+        &self,
+        mut placement: Placement,
+    ) -> Result<Placement, (Range<usize>, String)> {
         self.given.apply(&mut placement).map(|()| placement).map_err(|error| {
             let span = match &error {
                 PlacingError::Both => self.count.clone(),

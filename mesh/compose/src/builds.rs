@@ -1,0 +1,246 @@
+//! `build`: the arguments with which docker or podman builds the image of a container.
+
+use hedgerow_core::service::containers::Containers;
+
+use crate::error::{ComposeError, Place};
+use crate::keys::Keys;
+use crate::merge::with_context;
+use crate::mounts::{Paths, size_of};
+use crate::variables::PROJECT_NAME;
+use crate::warnings::Warnings;
+use crate::yaml::{Key, Node};
+
+const BUILD: Keys = Keys {
+    known: &[
+        "additional_contexts",
+        "args",
+        "cache_from",
+        "cache_to",
+        "context",
+        "dockerfile",
+        "dockerfile_inline",
+        "extra_hosts",
+        "labels",
+        "network",
+        "no_cache",
+        "platforms",
+        "pull",
+        "secrets",
+        "shm_size",
+        "ssh",
+        "tags",
+        "target",
+    ],
+    no_effect: &[
+        ("entitlements", BY_HAND),
+        ("isolation", "it is for Windows"),
+        ("privileged", BY_HAND),
+        ("provenance", "boards do not read it"),
+        ("sbom", "boards do not read it"),
+        ("ulimits", BY_HAND),
+    ],
+};
+const BY_HAND: &str = "if the build needs it, run `docker compose build` first";
+
+/// An image that docker or podman can build.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Build {
+    /// The place of `build`.
+    pub at: Place,
+    /// The name that the image gets.
+    pub image: String,
+    /// When it is built.
+    pub when: BuildWhen,
+    /// What follows `docker build`. Its paths are absolute.
+    pub arguments: Vec<String>,
+    /// The Dockerfile, if the arguments want it on standard input.
+    pub input: Option<String>,
+}
+
+/// When an image is built without being asked for: `pull_policy`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BuildWhen {
+    /// Each time.
+    Always,
+    /// If docker or podman does not have it. No registry is asked.
+    NotLocal,
+    /// If docker or podman does not have it, and no registry gives it.
+    Nowhere,
+    /// If no registry gives it.
+    NotInRegistry,
+}
+
+/// The name of the image of a service.
+pub(crate) fn image(name: &Key, service: &Node, paths: &Paths<'_>) -> Result<String, ComposeError> {
+    let given = service.get("image").map(Node::text).transpose()?.map(str::trim);
+    match (given, service.get("build")) {
+        (None | Some(""), Some(_)) => {
+            let project = paths.variables.get(PROJECT_NAME).filter(|it| !it.is_empty());
+            let project = project.as_deref().unwrap_or("compose");
+            Ok(format!("{project}-{}", name.name.to_ascii_lowercase()))
+        }
+        (Some(image), _) => Ok(image.to_owned()),
+        (None, None) => Err(name.at.error(format!(
+            "the service `{}` has no `image`: add one, such as `image: redis:7`",
+            name.name
+        ))),
+    }
+}
+
+/// All builds, in the order in which their containers start.
+pub(crate) fn read(
+    services: &[(Key, Node)],
+    all: &Containers,
+    file: &Node,
+    paths: &Paths<'_>,
+    warnings: &mut Warnings,
+) -> Result<Vec<Build>, ComposeError> {
+    let mut builds = Vec::new();
+    for container in all.in_order() {
+        let found = services.iter().find(|(key, _)| key.name == container.name);
+        let Some((service, node)) = found.and_then(|(_, it)| Some((it, it.get("build")?))) else {
+            continue;
+        };
+        let (node, image) = (with_context(node.clone()), container.image.name.clone());
+        if image.starts_with(['.', '/']) {
+            warnings.add(&node.at, format_args!("`build` has no effect: `{image}` is a file"));
+            continue;
+        }
+        BUILD.check(&node, warnings)?;
+        // Anybody can have an image with a made-up name in a registry.
+        let is_named = service.get("image").is_some_and(|it| it.text().map(str::trim) != Ok(""));
+        let when = match service.get("pull_policy").map_or(Ok(""), Node::text)? {
+            "build" => BuildWhen::Always,
+            policy if policy == "never" || !is_named => BuildWhen::NotLocal,
+            "" | "missing" | "if_not_present" => BuildWhen::Nowhere,
+            _ => BuildWhen::NotInRegistry,
+        };
+        let mut arguments = vec![format!("--tag={image}")];
+        arguments.extend(plain_options(&node, paths, warnings)?);
+        arguments.extend(sources(&node, all, file, paths)?);
+        let input = node.get("dockerfile_inline").map(Node::text).transpose()?.map(str::to_owned);
+        let context = node.get("context");
+        let at = context.map_or(&node.at, |it| &it.at);
+        let context = located(at, context.map_or(Ok("."), Node::text)?, paths)?;
+        match (node.get("dockerfile"), &input) {
+            (Some(both), Some(_)) => {
+                return Err(both.error("there is `dockerfile_inline`, too: remove one of them"));
+            }
+            (Some(name), None) if !is_remote(&context) => {
+                let path = std::path::Path::new(&context).join(name.text()?);
+                arguments.push(format!("--file={}", path.display()));
+            }
+            (Some(name), None) => arguments.push(format!("--file={}", name.text()?)),
+            (None, Some(_)) => arguments.push("--file=-".to_owned()),
+            (None, None) => {}
+        }
+        arguments.extend(["--".to_owned(), context]);
+        builds.push(Build { at: node.at, image, when, arguments, input });
+    }
+    Ok(builds)
+}
+
+/// The options that name no path.
+fn plain_options(
+    build: &Node,
+    paths: &Paths<'_>,
+    warnings: &mut Warnings,
+) -> Result<Vec<String>, ComposeError> {
+    let mut all = Vec::new();
+    let pairs = |key, signs| build.get(key).map_or(Ok(Vec::new()), |it| it.pairs(signs));
+    for (at, name, value) in pairs("args", &['='][..])? {
+        // A name alone takes over the variable of the caller, if there is one.
+        if let Some(value) = value.or_else(|| paths.variables.get(&name)) {
+            paths.variables.budget.spend_at(value.len(), &at)?;
+            all.push(format!("--build-arg={name}={value}"));
+        }
+    }
+    for (_, name, value) in pairs("labels", &['='])? {
+        all.push(format!("--label={name}={}", value.unwrap_or_default()));
+    }
+    for (_, name, address) in pairs("extra_hosts", &['=', ':'])? {
+        all.push(format!("--add-host={name}:{}", address.unwrap_or_default()));
+    }
+    for (key, option) in [
+        ("target", "target"),
+        ("network", "network"),
+        ("tags", "tag"),
+        ("cache_from", "cache-from"),
+        ("cache_to", "cache-to"),
+    ] {
+        let values = build.get(key).map_or(Ok(Vec::new()), Node::texts)?;
+        all.extend(values.iter().filter(|it| !it.is_empty()).map(|it| format!("--{option}={it}")));
+    }
+    for (key, option) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+        all.extend(build.get(key).map_or(Ok(false), Node::flag)?.then(|| option.to_owned()));
+    }
+    let shared = build.get("shm_size").map(size_of).transpose()?;
+    all.extend(shared.map(|bytes| format!("--shm-size={bytes}")));
+    match build.get("platforms").map_or(&[][..], Node::items) {
+        [] => {}
+        [one] => all.push(format!("--platform={}", one.text()?)),
+        [first, ..] => warnings.add(
+            &first.at,
+            "the image is built for the processor of this computer only: for several, push it to a registry",
+        ),
+    }
+    Ok(all)
+}
+
+/// The options that give further files to the build.
+fn sources(
+    build: &Node,
+    containers: &Containers,
+    file: &Node,
+    paths: &Paths<'_>,
+) -> Result<Vec<String>, ComposeError> {
+    let mut all = Vec::new();
+    let pairs = |key| build.get(key).map_or(Ok(Vec::new()), |it| it.pairs(&['=']));
+    for (at, name, source) in pairs("additional_contexts")? {
+        let source = source.unwrap_or_default();
+        let source = match source.strip_prefix("service:") {
+            Some(other) => match containers.containers.iter().find(|it| it.name == other) {
+                Some(other) => format!("docker-image://{}", other.image.name),
+                None => return Err(at.error(format!("`{other}` does not run in this file"))),
+            },
+            None => located(&at, &source, paths)?,
+        };
+        all.push(format!("--build-context={name}={source}"));
+    }
+    for (at, name, key) in pairs("ssh")? {
+        all.push(match key {
+            Some(key) => format!("--ssh={name}={}", paths.absolute(&at, &key)?.display()),
+            None => format!("--ssh={name}"),
+        });
+    }
+    for item in build.get("secrets").map_or(&[][..], Node::items) {
+        let name = item.get("source").unwrap_or(item).text()?;
+        let id = item.get("target").map_or(Ok(name), Node::text)?;
+        let declared = |key| file.get("secrets")?.get(name)?.get(key);
+        all.push(match (declared("file"), declared("environment")) {
+            (Some(path), _) => {
+                format!(
+                    "--secret=id={id},src={}",
+                    paths.absolute(&path.at, path.text()?)?.display()
+                )
+            }
+            (_, Some(variable)) => format!("--secret=id={id},env={}", variable.text()?),
+            _ => return Err(item.error(format!("`{name}` needs a `file` below `secrets`"))),
+        });
+    }
+    Ok(all)
+}
+
+/// An address stays as it is, and a path becomes absolute.
+fn located(at: &Place, text: &str, paths: &Paths<'_>) -> Result<String, ComposeError> {
+    match is_remote(text) {
+        true => Ok(text.to_owned()),
+        false => Ok(paths.absolute(at, text)?.display().to_string()),
+    }
+}
+
+fn is_remote(context: &str) -> bool {
+    context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
+}

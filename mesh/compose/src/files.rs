@@ -1,0 +1,139 @@
+//! Which files make a project: those that the user names, those of `COMPOSE_FILE`, or the usual ones of a folder.
+
+use std::path::{Path, PathBuf};
+
+use crate::budget::Budget;
+use crate::error::{ComposeError, Place};
+use crate::mounts::plain;
+use crate::variables::Variables;
+use crate::warnings::Warnings;
+
+/// The names that Docker looks for. The first one wins.
+const USUAL: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
+
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The compose files of one project. Each one changes those before it, and relative paths begin in the folder of the first.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Files {
+    /// At least one.
+    pub(crate) paths: Vec<PathBuf>,
+    /// A further folder with a `.env`, whose variables go before those beside the first file.
+    pub(crate) start: Option<PathBuf>,
+    pub(crate) warnings: Vec<(Place, String)>,
+}
+
+impl Files {
+    /// Exactly these files, as with `docker compose -f`.
+    pub fn listed(first: PathBuf, others: impl IntoIterator<Item = PathBuf>) -> Self {
+        let paths = std::iter::once(first).chain(others).collect();
+        Self { paths, start: None, warnings: Vec::new() }
+    }
+
+    /// The files that `docker compose` finds in the current folder, or above it. None: there are none.
+    ///
+    /// # Errors
+    /// The file `.env` is wrong.
+    pub fn here(environment: Environment<'_>) -> Result<Option<Self>, ComposeError> {
+        let here = Path::new("");
+        if let Some(files) = Self::of_variable(here, environment)? {
+            return Ok(Some(files));
+        }
+        let current = std::env::current_dir().unwrap_or_default();
+        let mut folders = std::iter::once(here).chain(current.ancestors().skip(1));
+        let found = folders.find_map(Self::usual);
+        Ok(found.map(|files| Self { start: Some(here.to_owned()), ..files }))
+    }
+
+    /// The files that `docker compose` finds in this folder. A file with a usual name, such as `compose.yaml`, also has its
+    /// override file, or the others of `COMPOSE_FILE`. Any other file stands alone.
+    ///
+    /// # Errors
+    /// The folder has no compose file, or its `.env` is wrong.
+    pub fn at(path: &Path, environment: Environment<'_>) -> Result<Self, ComposeError> {
+        if path.is_dir() {
+            let found = Self::of_variable(path, environment)?.or_else(|| Self::usual(path));
+            let none = "this folder has no compose.yaml or docker-compose.yml: name a file";
+            return found.ok_or_else(|| Place::whole(path).error(none));
+        }
+        let mut files = Self::listed(path.to_owned(), []);
+        if !USUAL.iter().any(|name| path.ends_with(name)) {
+            return Ok(files);
+        }
+        let folder = folder_of(path);
+        match Self::of_variable(folder, environment)? {
+            Some(all) if all.paths.iter().any(|it| is_same(it, path)) => return Ok(all),
+            Some(_) => {
+                let text = "COMPOSE_FILE does not name this file, so it has no effect. To use it, run the folder";
+                files.warnings.push((Place::whole(path), text.to_owned()));
+            }
+            None => {}
+        }
+        files.add_first(folder, &OVERRIDES);
+        Ok(files)
+    }
+
+    /// The file that the others change.
+    pub fn first(&self) -> &Path {
+        &self.paths[0]
+    }
+
+    fn usual(folder: &Path) -> Option<Self> {
+        let mut files = Self { paths: Vec::new(), start: None, warnings: Vec::new() };
+        files.add_first(folder, &USUAL)?;
+        files.add_first(folder, &OVERRIDES);
+        Some(files)
+    }
+
+    /// Adds the first of these files that exists.
+    fn add_first(&mut self, folder: &Path, names: &[&str]) -> Option<()> {
+        let mut found = names.iter().map(|name| folder.join(name)).filter(|path| path.is_file());
+        let first = found.next()?;
+        let text = format!("this file is not read, because there is {}", first.display());
+        self.warnings.extend(found.map(|other| (Place::whole(&other), text.clone())));
+        self.paths.push(first);
+        Some(())
+    }
+
+    fn of_variable(
+        folder: &Path,
+        environment: Environment<'_>,
+    ) -> Result<Option<Self>, ComposeError> {
+        let budget = Budget::default();
+        let mut variables = Variables::new(environment, &budget);
+        // The file is read again with the project, which reports its warnings.
+        variables.add_folder(folder, &mut Warnings::default())?;
+        let get = |name| variables.get(name).filter(|value| !value.is_empty());
+        let separator = get("COMPOSE_PATH_SEPARATOR").unwrap_or_else(|| ":".to_owned());
+        let list = get("COMPOSE_FILE").unwrap_or_default();
+        let mut paths =
+            list.split(&separator).filter(|it| !it.is_empty()).map(|it| folder.join(it));
+        let files = paths.next().map(|first| Self::listed(first, paths));
+        Ok(files.map(|files| Self { start: Some(folder.to_owned()), ..files }))
+    }
+}
+
+/// The folder of a file, as it was written. It is empty for a name alone.
+pub(crate) fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}
+
+/// The absolute path, without `.` and `..`.
+pub(crate) fn absolute(path: &Path) -> Result<PathBuf, ComposeError> {
+    let whole = std::path::absolute(Path::new(".").join(path));
+    let missing = |error| Place::whole(path).error(format!("cannot find this path: {error}"));
+    whole.map(|it| plain(&it)).map_err(missing)
+}
+
+/// Whether both paths lead to one file or folder that exists.
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
+    let real = |path| Path::new(".").join(path).canonicalize().ok();
+    real(one).is_some_and(|one| Some(one) == real(other))
+}

@@ -1,0 +1,255 @@
+//! Makes one tree of the files of a project, in Docker's order: each file gets its variables, its `include` and its `extends`,
+//! and then changes the files before it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::budget::Budget;
+use crate::error::{ComposeError, Place};
+use crate::files::{Files, absolute, folder_of, is_same};
+use crate::merge::{self, merge, settled};
+use crate::mounts::plain;
+use crate::variables::{PROJECT_NAME, Variables};
+use crate::warnings::Warnings;
+use crate::yaml::{Node, Value};
+use crate::{extends, file, keys, settings, yaml};
+
+/// The most times that a compose file is read for one project.
+const FILES_MAX: usize = 256;
+/// The most files that include each other in a row.
+const INCLUDE_DEPTH_MAX: usize = 16;
+/// The keys at the top of a file that `include` takes over.
+const INCLUDED: [&str; 5] = ["services", "volumes", "networks", "secrets", "configs"];
+
+/// All files as one.
+pub(crate) struct Project<'a> {
+    pub(crate) file: Node,
+    /// The absolute path of the folder of the first file.
+    pub(crate) folder: PathBuf,
+    pub(crate) folders: Folders,
+    pub(crate) variables: Variables<'a>,
+    /// The name as it is written, or that of the folder.
+    pub(crate) name: String,
+    pub(crate) is_named: bool,
+}
+
+/// The folder in which the relative paths of each file begin.
+#[derive(Default)]
+pub(crate) struct Folders(Vec<(Arc<Path>, PathBuf)>);
+
+impl Folders {
+    /// The absolute path of the folder for a value at this place.
+    pub(crate) fn of(&self, at: &Place) -> Option<&Path> {
+        // One file can be read twice with different folders. The values of each reading share their `Arc`.
+        self.0.iter().find(|(file, _)| Arc::ptr_eq(file, &at.file)).map(|(_, folder)| &**folder)
+    }
+}
+
+/// Reads the files of one project.
+pub(crate) struct Loader<'a> {
+    pub(crate) budget: &'a Budget,
+    warnings: &'a mut Warnings,
+    folders: Folders,
+    /// The files whose `include` is being read.
+    including: Vec<Arc<Path>>,
+}
+
+pub(crate) fn load<'a>(
+    files: &Files,
+    environment: &'a dyn Fn(&str) -> Option<String>,
+    budget: &'a Budget,
+    warnings: &mut Warnings,
+) -> Result<Project<'a>, ComposeError> {
+    files.warnings.iter().for_each(|(at, text)| warnings.add(at, text));
+    let beside = folder_of(files.first());
+    let folder = absolute(beside)?;
+    let mut loader =
+        Loader { budget, warnings, folders: Folders::default(), including: Vec::new() };
+    let mut documents = Vec::new();
+    for path in &files.paths {
+        documents.extend(loader.parse(path, &folder)?);
+    }
+    let mut variables = Variables::new(environment, budget);
+    let start = files.start.as_deref().filter(|start| !is_same(start, beside));
+    for folder in start.into_iter().chain([beside]) {
+        variables.add_folder(folder, loader.warnings)?;
+    }
+    let given = given_name(&documents, &variables)?;
+    let is_named = given.is_some();
+    let of_folder = || folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let name = given.unwrap_or_else(of_folder);
+    variables.project_name = Some(docker_name(&name));
+    let empty = || Place::whole(files.first()).error("this file is empty");
+    let file = loader.combine(documents, &variables)?.ok_or_else(empty)?;
+    Ok(Project { file, folder, folders: loader.folders, variables, name, is_named })
+}
+
+/// The name of the project, if a variable or a file gives one.
+fn given_name(
+    documents: &[Node],
+    variables: &Variables<'_>,
+) -> Result<Option<String>, ComposeError> {
+    if let Some(name) = variables.get(PROJECT_NAME).filter(|name| !name.is_empty()) {
+        return Ok(Some(name));
+    }
+    let Some(mut name) = documents.iter().rev().find_map(|it| it.get("name")).cloned() else {
+        return Ok(None);
+    };
+    variables.fill(&mut name, &mut Warnings::default())?;
+    Ok(Some(name.text()?.to_owned()))
+}
+
+/// The name that Docker gives to the project.
+fn docker_name(name: &str) -> String {
+    let is_kept = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
+    let name: String = name.to_lowercase().chars().filter(is_kept).collect();
+    name.trim_start_matches(['-', '_']).to_owned()
+}
+
+impl Loader<'_> {
+    /// The documents of a file whose relative paths begin in the absolute `folder`.
+    fn parse(&mut self, path: &Path, folder: &Path) -> Result<Vec<Node>, ComposeError> {
+        if self.folders.0.len() == FILES_MAX {
+            let problem = format!("a project has {FILES_MAX} compose files at most: split it");
+            return Err(Place::whole(path).error(problem));
+        }
+        let file = Arc::from(path);
+        let documents = yaml::parse(&file, &file::read_text(path, self.budget)?, self.budget)?;
+        self.folders.0.push((file, folder.to_owned()));
+        Ok(documents)
+    }
+
+    /// The documents as one. None: there are none.
+    fn combine(
+        &mut self,
+        documents: Vec<Node>,
+        variables: &Variables<'_>,
+    ) -> Result<Option<Node>, ComposeError> {
+        let mut whole = None;
+        for mut own in documents {
+            variables.fill(&mut own, self.warnings)?;
+            keys::FILE.check(&own, self.warnings)?;
+            for item in own.remove("include").as_ref().map_or(&[][..], Node::items) {
+                if let Some(included) = self.include(item, variables)? {
+                    own = merge(included, own, self.budget)?;
+                }
+            }
+            extends::resolve(&mut own, self, variables)?;
+            whole = Some(settled(match whole {
+                Some(before) => merge(before, own, self.budget)?,
+                None => own,
+            }));
+        }
+        Ok(whole)
+    }
+
+    /// What one item of `include` adds.
+    fn include(
+        &mut self,
+        item: &Node,
+        outer: &Variables<'_>,
+    ) -> Result<Option<Node>, ComposeError> {
+        let list = match item.value {
+            Value::Map(_) => {
+                keys::INCLUDE.check(item, self.warnings)?;
+                item.get("path").map_or(&[][..], Node::items)
+            }
+            _ => item.items(),
+        };
+        let paths = list.iter().map(|it| self.file(it)).collect::<Result<Vec<_>, _>>()?;
+        let first = paths.first().ok_or_else(|| item.error("`path` is missing: name a file"))?;
+        let folder = match item.get("project_directory") {
+            Some(folder) => self.path(folder)?,
+            None => folder_of(first).to_owned(),
+        };
+        self.including.push(item.at.file.clone());
+        if self.including.len() > INCLUDE_DEPTH_MAX {
+            return Err(item.error(format!(
+                "more than {INCLUDE_DEPTH_MAX} files include each other in a row: include this one further up"
+            )));
+        }
+        let mut documents = Vec::new();
+        for path in &paths {
+            if self.including.iter().any(|other| is_same(other, path)) {
+                let path = path.display();
+                return Err(item.error(format!("{path} includes itself in a circle: remove this")));
+            }
+            documents.extend(self.parse(path, &folder)?);
+        }
+        let get = |name: &str| outer.get(name);
+        let mut variables = Variables::new(&get, self.budget);
+        match item.get("env_file") {
+            Some(list) => {
+                let files = list.items().iter().map(|it| self.file(it));
+                variables.add_files(&files.collect::<Result<Vec<_>, _>>()?, self.warnings)?;
+            }
+            None => variables.add_folder(&folder, self.warnings)?,
+        }
+        let included = self.combine(documents, &variables)?;
+        self.including.pop();
+        included.map(|file| self.export(file, &variables)).transpose()
+    }
+
+    /// The parts of an included file that count outside, where its variables are unknown.
+    fn export(&mut self, mut file: Node, variables: &Variables<'_>) -> Result<Node, ComposeError> {
+        if let Some(node) = file.get(settings::KEY) {
+            let text = "has no effect in an included file: write it in the file that you run";
+            self.warnings.add(&node.at, format_args!("`{}` {text}", settings::KEY));
+        }
+        if let Value::Map(map) = &mut file.value {
+            map.retain(|(key, _)| INCLUDED.contains(&&*key.name));
+        }
+        for (_, service) in file.get_mut("services").map_or(&mut [][..], Node::entries_mut) {
+            if let Some(names) = service.get_mut("environment") {
+                take_over(names, variables)?;
+            }
+            if let Some(names) = service.get_mut("build").and_then(|it| it.get_mut("args")) {
+                take_over(names, variables)?;
+            }
+        }
+        Ok(file)
+    }
+
+    /// The `services` of the file that `extends` names here.
+    pub(crate) fn services_of(
+        &mut self,
+        path: &Path,
+        variables: &Variables<'_>,
+    ) -> Result<Node, ComposeError> {
+        let mut documents = self.parse(path, folder_of(path))?.into_iter();
+        let mut services = documents.find_map(|mut it| it.remove("services")).ok_or_else(|| {
+            Place::whole(path).error("there is no `services`: write all services below this key")
+        })?;
+        variables.fill(&mut services, self.warnings)?;
+        Ok(services)
+    }
+
+    /// The absolute path of the file that this value names.
+    pub(crate) fn file(&self, node: &Node) -> Result<PathBuf, ComposeError> {
+        let (text, path) = (node.text()?, self.path(node)?);
+        if text.contains("://") || text.starts_with("git@") {
+            return Err(node.error("Hedgerow reads local files only: download this one first"));
+        }
+        match path.exists() {
+            true => Ok(path),
+            false => Err(node.error(format!("there is no file {}", path.display()))),
+        }
+    }
+
+    fn path(&self, node: &Node) -> Result<PathBuf, ComposeError> {
+        let folder = self.folders.of(&node.at).expect("each value is from a file of this loader");
+        Ok(plain(&folder.join(node.text()?)))
+    }
+}
+
+/// Gives each name that stands alone the value of its variable.
+fn take_over(names: &mut Node, variables: &Variables<'_>) -> Result<(), ComposeError> {
+    *names = merge::pairs(names.clone())?;
+    for (key, node) in names.entries_mut() {
+        if let (Value::Empty, Some(value)) = (&node.value, variables.get(&key.name)) {
+            variables.budget.spend_at(value.len(), &key.at)?;
+            node.value = Value::Text(value);
+        }
+    }
+    Ok(())
+}

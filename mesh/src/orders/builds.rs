@@ -1,0 +1,140 @@
+//! `build` in a compose file: docker or podman on this computer builds the image, and the board takes it in from there.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::process::Stdio;
+
+use hedgerow_compose::{Build, BuildWhen};
+use hedgerow_core::service::containers::Containers;
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::images::{self, ENGINES};
+use super::{Error, Orders, Progress, Result};
+
+/// The file in the data folder with the output of the last build.
+const LOG: &str = "build.log";
+/// How much of that output an error shows.
+const TAIL_LINES_MAX: usize = 12;
+const TAIL_BYTES_MAX: u64 = 2048;
+
+/// Gives a digest to each container whose image has a build. `is_forced`: all are built, also those that exist.
+///
+/// # Errors
+/// An image is nowhere, and cannot be built.
+pub(super) async fn find(
+    orders: &Orders,
+    containers: &mut Containers,
+    builds: &[Build],
+    is_forced: bool,
+) -> Result<()> {
+    if builds.is_empty() {
+        return Ok(());
+    }
+    let engine = engine().await;
+    for build in builds {
+        let mut users: Vec<_> =
+            containers.containers.iter_mut().filter(|it| it.image.name == build.image).collect();
+        let Some(first) = users.first().filter(|it| it.image.digest.is_empty()) else { continue };
+        let when = if is_forced { BuildWhen::Always } else { build.when };
+        let mut digest = match (&engine, when) {
+            (Ok(engine), BuildWhen::NotLocal | BuildWhen::Nowhere) => {
+                images::saved(orders, engine, &build.image).await?
+            }
+            _ => None,
+        };
+        if digest.is_none() && matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry) {
+            let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
+            match images::find(orders, &mut one, Path::new("")).await {
+                Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
+                Err(Error::Image(why)) => orders.report(Progress::Note(&format!("{why}."))),
+                Err(other) => return Err(other),
+            }
+            containers.logins.extend(one.logins);
+        }
+        let digest = match (digest, &engine) {
+            (Some(digest), _) => digest,
+            (None, Ok(engine)) => run(orders, engine, build).await?,
+            (None, Err(why)) => {
+                return Err(Error::Build(format!(
+                    "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
+                    build.at, build.image
+                )));
+            }
+        };
+        users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
+    }
+    Ok(())
+}
+
+/// The first program that can build, or why there is none.
+async fn engine() -> Result<&'static str, String> {
+    let mut why = None;
+    for engine in ENGINES {
+        match command(engine).arg("version").output().await {
+            Ok(output) if output.status.success() => return Ok(engine),
+            Ok(output) => {
+                let told = String::from_utf8_lossy(&output.stderr);
+                let told = told.trim().lines().last().unwrap_or_default();
+                why.get_or_insert(format!("`{engine} version` fails ({told})"));
+            }
+            Err(_) => {}
+        }
+    }
+    Err(why.unwrap_or_else(|| "neither is installed: install one".to_owned()))
+}
+
+/// Builds the image, and returns its digest.
+async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
+    let (path, image) = (orders.home.join(LOG), &build.image);
+    let step = orders.step(Progress::Began(&format!("{engine} builds {image}")));
+    // Another build may still write to the old file.
+    let _ = fs::remove_file(&path);
+    // The output can show passwords.
+    let log = File::options().read(true).append(true).create(true).mode(0o600).open(&path);
+    let log = log.map_err(|error| Error::file("write", &path, error))?;
+    let status = async {
+        let mut command = command(engine);
+        command.arg("build").args(&build.arguments);
+        command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log.try_clone()?);
+        let mut child = command.spawn()?;
+        if let (Some(mut pipe), Some(input)) = (child.stdin.take(), &build.input) {
+            // A program that ends before it has read this says why.
+            let _ = pipe.write_all(input.as_bytes()).await;
+        }
+        child.wait().await
+    };
+    let status = status.await.map_err(|error| Error::file("run", Path::new(engine), error))?;
+    drop(step);
+    if !status.success() {
+        return Err(Error::Build(format!(
+            "{}: {engine} cannot build {image} ({status}). Its output is in {}, and ends so:\n{}",
+            build.at,
+            path.display(),
+            tail(log).unwrap_or_default()
+        )));
+    }
+    images::saved(orders, engine, image).await?.ok_or_else(|| {
+        Error::Build(format!(
+            "{engine} has built {image}, but `{engine} save {image}` fails: choose a builder that keeps its images on this computer, and check the free space"
+        ))
+    })
+}
+
+fn command(engine: &str) -> Command {
+    let mut command = Command::new(engine);
+    // Only the agent itself may report to systemd.
+    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+fn tail(mut log: File) -> std::io::Result<String> {
+    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(TAIL_BYTES_MAX)))?;
+    let mut bytes = Vec::new();
+    log.take(TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    Ok(lines[lines.len().saturating_sub(TAIL_LINES_MAX)..].join("\n"))
+}

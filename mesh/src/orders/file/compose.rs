@@ -1,0 +1,188 @@
+//! The keys of a service file that stand below `x-hedgerow` in a compose file.
+
+use std::ops::Range;
+
+use hedgerow_compose::{ComposeError, Settings};
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::containers::{Containers, Source};
+use hedgerow_core::service::health::{Check, LocalPort};
+use hedgerow_core::service::networks::OWN;
+use hedgerow_core::service::spec::{Later, ServiceSpec};
+
+use super::image::Keep;
+use super::placement::Keys;
+use super::{File, Spans, hinted, specification, wrong_everywhere};
+use crate::orders::syntax::Mistake;
+
+/// What the settings say beside the specification.
+#[derive(Default)]
+pub(in crate::orders) struct Given {
+    pub(in crate::orders) is_everywhere: bool,
+    /// Whether they name the time between two copies.
+    pub(in crate::orders) has_interval: bool,
+}
+
+/// Writes the settings into the specification of their compose file.
+///
+/// # Errors
+/// A setting is wrong, or does not fit the containers.
+pub(in crate::orders) fn apply(
+    settings: &Settings,
+    spec: &mut ServiceSpec,
+) -> Result<Given, ComposeError> {
+    let text = format!("{}name = \"{}\"\n", settings.toml(), spec.name);
+    parse(&text, spec).map_err(|Mistake { line, mut message, .. }| {
+        // The message about an unknown key lists all keys of a service file.
+        if message.contains("`on_isolation`, ") {
+            for key in Settings::refused_keys() {
+                let ends = [format!("`{key}`, "), format!(", `{key}`")];
+                message = ends.iter().fold(message, |message, it| message.replace(it, ""));
+            }
+        }
+        settings.error(line, &message)
+    })
+}
+
+fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
+    let file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
+    // No key begins at the end of the text, so this place stands for all of them.
+    let whole = |told: String| Mistake::at(text, text.len(), told);
+    let at = |(span, told): (Range<usize>, String)| match span.is_empty() {
+        true => whole(told),
+        false => Mistake::at(text, span.start, told),
+    };
+    let (keys, mut containers) = (Keys::of(&file), spec.containers().unwrap_or_default());
+    let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref());
+    let unfit = everywhere.and_then(|key| Some((key.span(), needs_master(spec, &containers)?)));
+    if let Some(wrong) = wrong_everywhere(&file, &keys).or(unfit).or_else(|| wrong_health(&file)) {
+        return Err(at(wrong));
+    }
+    let given = Given {
+        is_everywhere: everywhere.is_some(),
+        has_interval: file.replicate.as_ref().is_some_and(|it| it.get_ref().every.is_some()),
+    };
+    (containers.disk, containers.memory) = (file.keep == Keep::Disk, file.keep == Keep::Memory);
+    let json = containers.to_json().map_err(|error| whole(error.to_string()))?;
+    let placement = keys.placement(spec.later.placement.clone()).map_err(at)?;
+    let spans = Spans::new(&file, keys);
+    let own = specification(file).map_err(|error| whole(error.to_string()))?;
+    let ServiceSpec { name, command, state, ports, later, .. } = spec.clone();
+    let later =
+        Later { publish: later.publish, containers: Text::capped(&json), placement, ..own.later };
+    *spec = ServiceSpec { name, command, state, ports, later, ..own };
+    spec.check().map(|()| given).map_err(|error| at((spans.of(&error), error.to_string())))
+}
+
+/// The ports of a compose file have made-up names, and may belong to any container.
+fn wrong_health(file: &File) -> Option<(Range<usize>, String)> {
+    let health = file.health.as_ref()?;
+    let (Check::Tcp(port) | Check::Http { port, .. }) = &health.get_ref().0.check else {
+        return None;
+    };
+    let told = "write the number of a port in the first container, as in `tcp: 80`";
+    matches!(port, LocalPort::Named(_)).then(|| (health.span(), told.to_owned()))
+}
+
+/// Why these containers cannot run on every board.
+fn needs_master(spec: &ServiceSpec, all: &Containers) -> Option<String> {
+    let mut mounts = all.containers.iter().flat_map(|it| &it.mounts);
+    let mut networks = all.containers.iter().flat_map(|it| it.options().networks.into_keys());
+    let placement = &spec.later.placement;
+    let what = if let Some(mount) = mounts.find(|it| matches!(it.source, Source::Volume(_))) {
+        format!("state: mount a path of the board at {}", mount.target)
+    } else if let Some(network) = networks.find(|name| !name.starts_with(OWN)) {
+        format!("network with other files: leave `{network}` out, and publish the ports")
+    } else if placement.count > 1 || placement.reserve_bytes > 0 {
+        "replicas and no reserved memory: remove them".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("a service that runs everywhere has no {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_compose::Options;
+
+    use super::*;
+    use crate::orders::containers::specification;
+
+    /// The service of a compose file with these settings, which begin in line 3.
+    fn applied(service: &str, settings: &str) -> Result<ServiceSpec, String> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("compose.yaml");
+        let settings = settings.replace('\n', "\n  ");
+        let text =
+            format!("services: {{web: {{image: nginx, {service}}}}}\nx-hedgerow:\n  {settings}");
+        std::fs::write(&path, text).unwrap();
+        let told = |error: ComposeError| format!("{}: {}", error.at.line, error.problem);
+        let compose =
+            hedgerow_compose::read(&path, &|_| None, &Options::default()).map_err(told)?;
+        let mut spec = specification("web", &compose.containers, &[]).unwrap();
+        spec.later.placement = compose.placement;
+        apply(&compose.settings.unwrap(), &mut spec).map(|_| spec).map_err(told)
+    }
+
+    #[test]
+    fn the_keys_mean_the_same_as_in_a_service_file() {
+        let yaml = r#"about: 'the "shop" \'
+address: 192.168.1.50/24
+place: {class: [Med, Hi], labels: {rack: 1}, near: db, constraints: [node.hostname != pi-3]}
+keep: disk
+keep_states: {hourly: 24, daily: "${DAYS:-7}"}
+replicate: {every: 2s, engine: folder}
+drill: off
+update: move
+restart: {max: 5, within: 90s}
+limits: {memory: 256 MiB, pids: 64}
+on_isolation: keep-running
+reserve: {memory: 64 MiB}
+heavy: true
+spare: 2
+health: {tcp: 80}"#;
+        let toml = r#"name = "web"
+image = "nginx"
+about = 'the "shop" \'
+address = "192.168.1.50/24"
+place = { class = ["Med", "Hi"], labels = { rack = "1" }, near = "db", constraints = ["node.hostname != pi-3"] }
+keep = "disk"
+keep_states = { hourly = 24, daily = 7 }
+replicate = { every = "2s", engine = "folder" }
+drill = "off"
+update = "move"
+restart = { max = 5, within = "90s" }
+limits = { memory = "256 MiB", pids = 64 }
+on_isolation = "keep-running"
+reserve = { memory = "64 MiB" }
+heavy = true
+spare = 2
+health = { tcp = 80 }"#;
+        assert_eq!(applied("restart: always", yaml), Ok(super::super::parse(toml).unwrap().spec));
+        let count = |settings| applied("scale: 2", settings).unwrap().later.placement.count;
+        assert_eq!((count("heavy: true"), count("replicas: 3")), (2, 3));
+    }
+
+    #[test]
+    fn a_mistake_has_its_line_in_the_compose_file() {
+        for (service, settings, expected) in [
+            ("", "heavy: true\nadress: x", "4: unknown field `adress`, expected one of `keep`, "),
+            ("", "restart:\n  max: 1\n  within: soon", "5: `soon` is no time"),
+            ("", "place:\n  constraints:\n  - node.id == 1\n  - x", "6: "),
+            ("", "heavy: true\naddress: 192.168.1.50/99", "4: "),
+            ("", "heavy: true\nspare: 99", "4: "),
+            ("", "keep:", "3: a value is missing"),
+            ("", "image: redis", "3: `image` is no key of `x-hedgerow`: write `image` below a"),
+            ("", "health: {command: [ls]}", "3: a command runs in one container"),
+            ("volumes: [/data]", "heavy: true\nreplicas: 2", "4: "),
+            (
+                "volumes: [/data]",
+                "everywhere: true",
+                "3: a service that runs everywhere has no state",
+            ),
+            ("x-hedgerow: {}", "heavy: true", "1: `x-hedgerow` applies to all containers"),
+        ] {
+            let error = applied(service, settings).unwrap_err();
+            assert!(error.starts_with(expected), "{settings}\n{error}");
+        }
+    }
+}
