@@ -58,6 +58,8 @@ use tokio::sync::mpsc;
 use self::backend::{Backend, Backends, Job, Run};
 use self::checks::Checks;
 #[cfg(feature = "containers")]
+pub(crate) use self::containers::firewall;
+#[cfg(feature = "containers")]
 pub(crate) use self::containers::images::Images;
 use self::drills::Drills;
 use self::error::StartError;
@@ -150,11 +152,14 @@ impl Workloads {
         point_to(&folder, &disk);
         let (reports, reported) = mpsc::channel(REPORTS_MAX);
         let (services, workers) = (home.join(SERVICES), Workers::new(reports));
+        let has_shim = !shim.as_os_str().is_empty();
         let backends = Backends {
             shims: Shims { launcher, disk, node, tasks: Handle::current() },
-            has_shim: !shim.as_os_str().is_empty(),
+            has_shim,
             hosts,
             images: Images::at(home, node),
+            #[cfg(feature = "containers")]
+            firewall: has_shim.then(|| firewall::Firewall::start(home)).unwrap_or_default(),
         };
         let drills = Drills::new(home, &backends, workers.clone());
         let everywhere = Everywhere::start(backends.clone(), services.clone());
@@ -189,6 +194,12 @@ impl Workloads {
     /// The images of this board.
     pub(crate) fn images(&self) -> Option<Arc<Images>> {
         self.backends.images.clone()
+    }
+
+    /// The rules of this board for containers.
+    #[cfg(feature = "containers")]
+    pub(crate) fn firewall(&self) -> firewall::Firewall {
+        self.backends.firewall.clone()
     }
 
     /// The folder of an instance.
@@ -355,6 +366,8 @@ impl Workloads {
 impl Drop for Workloads {
     fn drop(&mut self) {
         self.drills.cancel();
+        #[cfg(feature = "containers")]
+        self.backends.firewall.stop();
     }
 }
 

@@ -131,6 +131,8 @@ impl Services {
             workers: self.workloads.workers(),
             efforts: self.copies.efforts(),
             images: self.workloads.images().as_ref().map(Arc::downgrade),
+            #[cfg(feature = "containers")]
+            firewall: self.workloads.firewall(),
             updates: self.updates.handle.clone(),
             looks: self.looks.0.clone(),
             wishes: Wishes::default(),

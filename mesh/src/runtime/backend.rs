@@ -132,6 +132,8 @@ pub(super) struct Backends {
     pub(super) hosts: Hosts,
     /// None if this program is built without containers.
     pub(super) images: Option<Arc<Images>>,
+    #[cfg(feature = "containers")]
+    pub(super) firewall: super::firewall::Firewall,
 }
 
 impl Backends {
@@ -158,7 +160,8 @@ impl Backends {
     fn oci(&self) -> Option<Arc<dyn Backend>> {
         #[cfg(feature = "containers")]
         if let Some(images) = self.images.clone() {
-            return Some(Arc::new(super::containers::Oci { shims: self.shims.clone(), images }));
+            let (shims, firewall) = (self.shims.clone(), self.firewall.clone());
+            return Some(Arc::new(super::containers::Oci { shims, images, firewall }));
         }
         None
     }

@@ -3,6 +3,7 @@
 mod condition;
 mod disks;
 mod fallback;
+pub(crate) mod firewall;
 pub(super) mod images;
 pub(super) mod left;
 mod parts;
@@ -16,7 +17,7 @@ use hedgerow_containers::news::{Failure, News};
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
-use hedgerow_core::service::containers::{Containers, Source, stop_grace};
+use hedgerow_core::service::containers::{Container, Containers, Source, stop_grace};
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -25,6 +26,7 @@ use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
 
 use self::fallback::Fallback;
+use self::firewall::Firewall;
 use self::images::Images;
 use self::pause::WithMemory;
 use super::backend::{Backend, Job, NotRun, Run};
@@ -38,6 +40,7 @@ use super::worker::{Thread, Watched};
 pub(super) struct Oci {
     pub(super) shims: Shims,
     pub(super) images: Arc<Images>,
+    pub(super) firewall: Firewall,
 }
 
 impl Backend for Oci {
@@ -71,6 +74,9 @@ impl Backend for Oci {
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(job, has_data);
         let what = self.shims.describe(job, run, plan()?)?;
+        if need_cable(&all.containers) {
+            self.firewall.wait();
+        }
         loop {
             fallback::note_start(&job.folder, run);
             condition::report(thread, &News::of(&job.folder));
@@ -112,7 +118,11 @@ impl Backend for Oci {
             Watched { ports: ports_of(what), target, stop_grace: stop_grace(containers()) };
         let files = handle.files().clone();
         let watch = || thread.watch(handle, watched, &self.shims.tasks);
-        let exit = condition::report_during(thread, &News::of(&what.folder), watch);
+        let watch = || condition::report_during(thread, &News::of(&what.folder), watch);
+        let exit = match need_cable(containers()) {
+            true => self.firewall.during(&thread.instance.to_string(), watch),
+            false => watch(),
+        };
         cgroup::thaw_left(&files);
         fallback::note_end(&what.folder, &exit);
         plan.remove_secrets(&what.folder);
@@ -132,7 +142,8 @@ impl Backend for Oci {
 }
 
 impl Oci {
-    /// The containers of a service, if this board has the devices, the paths and the CRIU that they need.
+    /// The containers of a service, if this board has the devices, the paths and the CRIU that they need. It asks for
+    /// their firewall rules, so that a takeover finds them in place.
     fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
         let all = containers_of(job)?;
         disks::check(&job.folder, &all.containers)?;
@@ -152,8 +163,15 @@ impl Oci {
         if all.memory {
             probe(&self.shims.disk)?;
         }
+        if need_cable(&all.containers) {
+            self.firewall.want();
+        }
         Ok(all)
     }
+}
+
+fn need_cable<'a>(containers: impl IntoIterator<Item = &'a Container>) -> bool {
+    containers.into_iter().any(|container| !container.host_network)
 }
 
 /// The containers of an instance. Imported data goes to the first instance only: a further shard begins empty.

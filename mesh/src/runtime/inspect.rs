@@ -36,8 +36,8 @@ impl Home {
     }
 
     /// Gives back what this board has outside of this folder, so that the folder can be removed: mounted state folders,
-    /// and the folder with the sockets of services. Call it when the board has ended for good. Returns false, and does
-    /// nothing, while a service still runs.
+    /// the folder with the sockets of services, and the firewall rules for containers. Call it when the board has ended
+    /// for good. Returns false, and does nothing, while a service still runs.
     pub fn release(&self) -> bool {
         let run = self.path().join(RUN);
         if run_folder::is_used(&run) || run_folder::is_used(&run.join(LIVE)) {
@@ -45,6 +45,8 @@ impl Home {
         }
         snapshots::unmount_all(&self.path().join(SERVICES));
         run_folder::remove(&run.join(LIVE));
+        #[cfg(feature = "containers")]
+        super::firewall::remove(self.path());
         true
     }
 

@@ -21,6 +21,8 @@ pub(in crate::agent) struct Handle {
     pub(super) efforts: Efforts,
     /// They are closed when the node stops. None if this program is built without containers.
     pub(super) images: Option<Weak<Images>>,
+    #[cfg(feature = "containers")]
+    pub(super) firewall: crate::runtime::firewall::Firewall,
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
     pub(super) wishes: super::Wishes,

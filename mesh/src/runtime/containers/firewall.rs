@@ -1,0 +1,190 @@
+//! The board's rules for containers: their way to other computers, and no way back in.
+//!
+//! One thread of the agent keeps them, from the first service with containers on. The rules are the same for any number of
+//! services and agents, and they outlive the agent. Whatever must be remembered is in the kernel, so agents that share a network
+//! come to the same result.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`repair`] | one look at everything, and the removal of everything |
+//! | [`table`] | the nftables table `inet hedgerow` |
+//! | [`forwarding`] | `net.ipv4.ip_forward`, and who has turned it on |
+//! | [`others`] | openings in iptables and firewalld |
+//! | [`obstacles`] | chains of other tables that drop the packets of containers |
+
+mod forwarding;
+mod obstacles;
+mod others;
+mod program;
+mod repair;
+mod ruleset;
+mod table;
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use rustix::process::geteuid;
+
+use self::repair::Repairer;
+use crate::board::faults::Fault;
+use crate::board::home::IMAGES;
+use crate::runtime::workers::locked;
+
+/// The names of all cables between the board and containers begin so.
+const CABLES: &str = "hedge-";
+/// The addresses on these cables.
+const ADDRESSES: &str = "198.19.0.0/16";
+/// A look costs no process unless something has changed.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// A firewall program that hangs delays the first container by this time at most.
+const FIRST_LOOK_MAX: Duration = Duration::from_secs(5);
+
+/// The handle of the thread that keeps the rules. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Firewall(Arc<(Mutex<State>, Condvar)>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Whether the thread runs, and shall go on.
+    runs: bool,
+    /// Whether the thread shall look at once.
+    is_due: bool,
+    has_looked: bool,
+    fault: Option<Fault>,
+    /// The instances that run with a cable. A drill may add a name for a second time.
+    users: Vec<String>,
+}
+
+/// Why the rules are not in place.
+#[derive(Debug, thiserror::Error)]
+enum FirewallError {
+    #[error("`{program}` does not start ({source})")]
+    Start { program: &'static str, source: io::Error },
+    #[error("`{program}` did not end within {within:?}")]
+    Timeout { program: &'static str, within: Duration },
+    #[error("`{program}` says: {said}")]
+    Refused { program: &'static str, said: String },
+    #[error("the list of rules from `nft` cannot be read ({0})")]
+    List(#[from] serde_json::Error),
+    #[error("net.ipv4.ip_forward cannot be set ({0})")]
+    Forwarding(#[source] io::Error),
+}
+
+impl Firewall {
+    /// Starts the thread, in the network of the caller. It changes nothing until a service needs the rules, unless an earlier
+    /// agent with the data folder `home` has left some.
+    pub(crate) fn start(home: &Path) -> Self {
+        let this = Self::default();
+        if geteuid().is_root() {
+            locked(&this.0.0).runs = true;
+            let (keeper, had_containers) = (this.clone(), had_containers(home));
+            let thread = std::thread::Builder::new().name("hedgerow-rules".to_owned());
+            if let Err(error) = thread.spawn(move || keeper.keep(had_containers)) {
+                tracing::error!(%error, "cannot keep the firewall rules for containers");
+                this.stop();
+            }
+        }
+        this
+    }
+
+    /// Ends the thread. The rules stay, as the containers do.
+    pub(crate) fn stop(&self) {
+        self.change(|state| state.runs = false);
+    }
+
+    /// Asks for the rules, and does not wait.
+    pub(super) fn want(&self) {
+        self.change(|state| state.is_due = true);
+    }
+
+    /// Call it after [`Firewall::want`]. Only the first start on a board waits, and a standby has had its rules for long.
+    pub(super) fn wait(&self) {
+        let (state, changed) = &*self.0;
+        let must_wait = |state: &mut State| state.runs && !state.has_looked;
+        drop(changed.wait_timeout_while(locked(state), FIRST_LOOK_MAX, must_wait));
+    }
+
+    /// Counts an instance among those that need the rules, while `watch` runs.
+    pub(super) fn during<T>(&self, instance: &str, watch: impl FnOnce() -> T) -> T {
+        self.want();
+        self.change(|state| state.users.push(instance.to_owned()));
+        let result = watch();
+        self.change(|state| {
+            let place = state.users.iter().position(|user| user == instance);
+            place.map(|place| state.users.swap_remove(place));
+        });
+        result
+    }
+
+    /// Why the containers of this instance reach no other computer, and what to do.
+    pub(crate) fn fault_of(&self, instance: &str) -> Option<String> {
+        let state = locked(&self.0.0);
+        state.fault.as_ref().filter(|_| state.users.iter().any(|user| user == instance)).map(told)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut locked(&self.0.0));
+        self.0.1.notify_all();
+    }
+
+    fn keep(&self, had_containers: bool) {
+        // Forwarding that an earlier agent has turned on needs its guard, also without containers.
+        if had_containers && repair::has_traces() {
+            self.want();
+        }
+        let (state, changed) = &*self.0;
+        let is_idle = |state: &mut State| state.runs && !state.is_due;
+        drop(changed.wait_while(locked(state), is_idle));
+        let mut repairer = Repairer::default();
+        loop {
+            let woken = changed.wait_timeout_while(locked(state), LOOK_EVERY, is_idle);
+            let (mut woken, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            if !woken.runs {
+                return;
+            }
+            woken.is_due = false;
+            drop(woken);
+            if let Some(result) = repairer.look(|| locked(state).runs) {
+                self.note(result.err());
+            }
+        }
+    }
+
+    fn note(&self, fault: Option<Fault>) {
+        let known = locked(&self.0.0).fault.clone();
+        match &fault {
+            _ if fault == known => {}
+            Some(fault) => tracing::warn!("{}", told(fault)),
+            None => tracing::info!("the firewall lets the packets of containers through again"),
+        }
+        self.change(|state| (state.fault, state.has_looked) = (fault, true));
+    }
+}
+
+/// Removes the rules of a board that has left its mesh, and whose services have ended. Blocks.
+pub(crate) fn remove(home: &Path) {
+    if geteuid().is_root()
+        && had_containers(home)
+        && let Err(error) = repair::remove()
+    {
+        tracing::warn!(%error, "cannot remove the firewall rules for containers");
+    }
+}
+
+/// The folder is made for the first image, and stays.
+fn had_containers(home: &Path) -> bool {
+    home.join(IMAGES).exists()
+}
+
+fn told(Fault { text, fix, .. }: &Fault) -> String {
+    fix.as_ref().map_or_else(|| text.clone(), |fix| format!("{text}: `{fix}`"))
+}
+
+impl From<FirewallError> for Fault {
+    fn from(error: FirewallError) -> Self {
+        let text = format!("containers may reach no other computer, because {error}");
+        Self { is_fatal: false, text, fix: None }
+    }
+}

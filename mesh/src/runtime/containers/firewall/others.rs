@@ -1,0 +1,73 @@
+//! Openings in the firewalls of other programs. A drop in any table is final, so an accept in ours does not help there.
+
+use std::fs;
+
+use super::program::run;
+use super::ruleset::{Ruleset, Table};
+use super::{CABLES, FirewallError};
+
+/// Docker and ufw drop forwarded packets in this table, if iptables uses nftables.
+pub(super) const IPTABLES: Table<'static> = ("ip", "filter");
+pub(super) const FORWARD: &str = "FORWARD";
+pub(super) const FIREWALLD: Table<'static> = ("inet", "firewalld");
+/// Our rules, as `iptables -S` prints them.
+const RULES: [&str; 2] =
+    ["-i hedge-+ -j ACCEPT", "-o hedge-+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"];
+/// The rules of release 0.3.0. Ours let its containers through, too.
+const OLD_RULES: [&str; 2] = ["-s 198.19.0.0/16 -j ACCEPT", "-d 198.19.0.0/16 -j ACCEPT"];
+/// A zone of our own would need a reload, which discards what others have set at run time.
+const ZONE: &str = "--zone=trusted";
+
+/// Makes the openings that are missing. Returns whether it has changed something.
+pub(super) fn open(rules: &Ruleset) -> Result<bool, FirewallError> {
+    let changed = set_iptables(rules, &RULES);
+    let needs_zone = rules.has(FIREWALLD) && !has_zone(rules);
+    if needs_zone {
+        run("firewall-cmd", &[ZONE, &format!("--add-interface={CABLES}+")])?;
+    }
+    Ok(changed? || needs_zone)
+}
+
+pub(super) fn close(rules: &Ruleset) -> Result<(), FirewallError> {
+    let changed = set_iptables(rules, &[]);
+    if has_zone(rules) {
+        run("firewall-cmd", &[ZONE, &format!("--remove-interface={CABLES}+")])?;
+    }
+    changed.map(drop)
+}
+
+/// Whether the older iptables, which nftables knows nothing of, has this table.
+pub(super) fn has_legacy_table(name: &str) -> bool {
+    let names = fs::read_to_string("/proc/thread-self/net/ip_tables_names");
+    names.is_ok_and(|names| names.lines().any(|line| line == name))
+}
+
+/// An administrator may have chosen another zone for the cables.
+fn has_zone(rules: &Ruleset) -> bool {
+    rules.rules_of(FIREWALLD).any(|rule| rule.mentions(&format!("\"{CABLES}*\"")))
+}
+
+/// Leaves exactly these of Hedgerow's rules in each iptables that is in use.
+fn set_iptables(rules: &Ruleset, wanted: &[&str]) -> Result<bool, FirewallError> {
+    let in_use = [
+        ("iptables-nft", rules.chains_of(IPTABLES).any(|chain| chain.name == FORWARD)),
+        ("iptables-legacy", has_legacy_table("filter")),
+    ];
+    let mut changed = false;
+    for (program, _) in in_use.into_iter().filter(|(_, is_used)| *is_used) {
+        let list = |program| Some((program, run(program, &["-w", "-S", FORWARD]).ok()?));
+        // The table may have been written with `nft`. If it drops, it is named as an obstacle.
+        let Some((program, listed)) = list(program).or_else(|| list("iptables")) else { continue };
+        let has =
+            |rule: &str| listed.lines().any(|it| it.strip_prefix("-A FORWARD ") == Some(rule));
+        let missing = wanted.iter().filter(|rule| !has(rule)).map(|rule| ("-I", rule));
+        let surplus = RULES.iter().chain(&OLD_RULES).filter(|it| has(it) && !wanted.contains(it));
+        for (action, rule) in missing.chain(surplus.map(|rule| ("-D", rule))) {
+            let words: Vec<&str> =
+                ["-w", action, FORWARD].into_iter().chain(rule.split(' ')).collect();
+            run(program, &words)?;
+            changed = true;
+        }
+    }
+    Ok(changed)
+}

@@ -1,0 +1,145 @@
+//! Brings the rules in order after a change, and removes them in the end.
+
+use std::fs::File;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rustix::fs::{FlockOperation, flock};
+
+use super::forwarding::{Forwarding, has_cables};
+use super::ruleset::{Chain, Generation, Rule, Ruleset};
+use super::{FirewallError, obstacles, others, table};
+use crate::board::faults::Fault;
+
+/// The pause between two looks at what has no generation number, and the longest one after an error.
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// Each user can take the lock, so nothing waits for it longer than this.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The kernel removes a cable a moment after its containers have ended.
+const CABLES_WAIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the last look has seen.
+#[derive(Default)]
+pub(super) struct Repairer {
+    generation: Generation,
+    seen: Option<Signs>,
+    /// When to look although nothing has changed.
+    due: Option<Instant>,
+    errors_in_a_row: u32,
+    /// The text that was given to `nft`, and what it has listed for that.
+    written: Option<(String, Listed)>,
+}
+
+/// What can be read without a process.
+#[derive(PartialEq)]
+struct Signs {
+    generation: Option<u32>,
+    forwarding: Forwarding,
+    has_legacy: bool,
+}
+
+type Listed = (Vec<Chain>, Vec<Rule>);
+
+impl Repairer {
+    /// Repairs what has changed, and tells whether containers have their way out. None: nothing has changed, or `goes_on`
+    /// has returned false.
+    pub(super) fn look(&mut self, goes_on: impl Fn() -> bool) -> Option<Result<(), Fault>> {
+        // A change during the repair, also one of our own, causes another look.
+        let signs = self.signs();
+        if self.seen.as_ref() == Some(&signs) && self.due.is_none_or(|due| Instant::now() < due) {
+            return None;
+        }
+        let _turn = take_turn();
+        if !goes_on() {
+            return None;
+        }
+        let repaired = self.repair();
+        let (pause, seen) = if repaired.is_ok() {
+            self.errors_in_a_row = 0;
+            ((signs.has_legacy || signs.generation.is_none()).then_some(AGAIN_AFTER), signs)
+        } else {
+            self.errors_in_a_row = self.errors_in_a_row.saturating_add(1);
+            let pause = Duration::from_secs(2_u64.saturating_pow(self.errors_in_a_row - 1));
+            (Some(pause.min(AGAIN_AFTER)), self.signs())
+        };
+        (self.due, self.seen) = (pause.map(|pause| Instant::now() + pause), Some(seen));
+        Some(repaired.map_err(Fault::from).and_then(|rules| obstacles::check(&rules, |_| true)))
+    }
+
+    fn signs(&mut self) -> Signs {
+        Signs {
+            generation: self.generation.read(),
+            forwarding: Forwarding::read(),
+            has_legacy: others::has_legacy_table("filter"),
+        }
+    }
+
+    /// Returns the rules as they are afterwards.
+    fn repair(&mut self) -> Result<Ruleset, FirewallError> {
+        // Containers need the table also if `nft` cannot list the others.
+        let mut rules = Ruleset::read().unwrap_or_default();
+        Forwarding::inherit(&rules)?;
+        let forwarding = Forwarding::read();
+        let text = table::text(&forwarding);
+        let is_right = self.written.as_ref().is_some_and(|(written, listed)| {
+            *written == text && *listed == ours(&rules) && rules.has(table::OURS)
+        });
+        let must_write = !is_right || rules.has(table::OLD);
+        if must_write {
+            table::replace(&text)?;
+        }
+        // The guard is in place before the first packet is forwarded.
+        Forwarding::read().turn_on()?;
+        if must_write {
+            rules = Ruleset::read()?;
+            self.written = Some((text, ours(&rules)));
+        }
+        if others::open(&rules)? { Ruleset::read() } else { Ok(rules) }
+    }
+}
+
+/// Whether an agent has left rules in this network.
+pub(super) fn has_traces() -> bool {
+    Forwarding::read().is_ours()
+        || Ruleset::read().is_ok_and(|rules| rules.has(table::OURS) || rules.has(table::OLD))
+}
+
+/// Removes everything, unless the containers of another agent need it.
+pub(super) fn remove() -> Result<(), FirewallError> {
+    if !has_traces() || !within(CABLES_WAIT_MAX, || !has_cables()) {
+        return Ok(());
+    }
+    let _turn = take_turn();
+    let rules = Ruleset::read().unwrap_or_default();
+    Forwarding::inherit(&rules)?;
+    // The guard stays for as long as packets are forwarded.
+    Forwarding::read().turn_off()?;
+    table::replace("")?;
+    others::close(&rules)
+}
+
+fn ours(rules: &Ruleset) -> Listed {
+    (
+        rules.chains_of(table::OURS).cloned().collect(),
+        rules.rules_of(table::OURS).cloned().collect(),
+    )
+}
+
+/// Keeps two agents from adding the same rule. They lock the network namespace that they share.
+fn take_turn() -> Option<File> {
+    let network = File::open("/proc/thread-self/ns/net").ok()?;
+    within(TURN_WAIT_MAX, || flock(&network, FlockOperation::NonBlockingLockExclusive).is_ok());
+    Some(network)
+}
+
+fn within(time: Duration, is_so: impl Fn() -> bool) -> bool {
+    let start = Instant::now();
+    while !is_so() {
+        if start.elapsed() > time {
+            return false;
+        }
+        sleep(POLL_INTERVAL);
+    }
+    true
+}
