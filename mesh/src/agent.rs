@@ -33,7 +33,7 @@ use hedgerow_core::interface::recording::{self, Head};
 use hedgerow_core::trust::record::{Board, LABELS_MAX, Name};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
-use hedgerow_network::publish::Publisher;
+use hedgerow_network::publish::Task;
 use hedgerow_network::swarm::{NatSettings, SwarmConfig, SwarmError};
 use hedgerow_network::{publish, swarm};
 use hedgerow_sys::{clock, random_seed};
@@ -123,7 +123,7 @@ pub struct Node {
     task: JoinHandle<Result<(), RunError>>,
     #[cfg(feature = "net")]
     hosts: Hosts,
-    _publisher: Publisher,
+    _fronts: [Task; 2],
     _lock: Arc<HomeLock>,
 }
 
@@ -199,10 +199,17 @@ impl Node {
         let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
         let services = Services::start(&settings, options, data, identity, stores, places, board)?;
         let published = publish::Faults::default();
-        let planner = Planner::new(&swarm, settings.announce, nat, observer.places());
+        let planner = Planner::new(
+            &swarm,
+            settings.announce,
+            nat,
+            observer.places(),
+            services::supervisors(home.path()),
+        );
         let tunnels = planner.tunnels.clone();
         let publisher =
-            publish::start(fronts, observer.places(), published.clone(), Some(tunnels.clone()));
+            publish::start(fronts, observer.places(), published.clone(), tunnels.clone());
+        let neighbours = publish::neighbours::start(tunnels.clone());
         let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let client = Client {
             services: services.handle(),
@@ -240,7 +247,7 @@ impl Node {
             task,
             #[cfg(feature = "net")]
             hosts,
-            _publisher: publisher,
+            _fronts: [publisher, neighbours],
             _lock: lock,
         })
     }

@@ -20,8 +20,6 @@ pub(crate) struct InContainer<E> {
 pub(crate) enum SetupError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error(transparent)]
-    Network(#[from] NetworkError),
     #[error("{}: {source}", path.display())]
     Folder { path: PathBuf, source: io::Error },
     #[error("its layer: {0}")]
@@ -60,15 +58,17 @@ pub(crate) struct TextError {
     pub(crate) source: io::Error,
 }
 
-/// Why containers get no network, or no way to other computers.
+/// Why containers get no network.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NetworkError {
-    #[error("cannot make a network for the container: {0}")]
+    #[error(
+        "cannot make the networks of the containers ({0}): the kernel needs the modules veth and bridge"
+    )]
     Create(#[source] io::Error),
     #[error("cannot read the routes of this board: {0}")]
     Routes(#[source] io::Error),
-    #[error("this board may not forward packets ({0})")]
-    Forwarding(#[source] io::Error),
+    #[error("network {0} has no free address: give it a larger `subnet`")]
+    Full(String),
     #[error("`nft` does not start ({0}): install the package nftables")]
     NftMissing(#[source] io::Error),
     #[error(transparent)]

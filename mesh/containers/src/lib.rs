@@ -15,6 +15,8 @@ mod bundle;
 mod cgroup;
 pub mod check;
 mod container;
+mod description;
+mod door;
 mod error;
 mod failures;
 pub mod memory;

@@ -1,72 +1,99 @@
-//! The files with which a container finds other computers by name.
+//! How a container finds other computers by name: its files, and the name server at 127.0.0.11.
+
+mod server;
+mod upstream;
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use hedgerow_core::service::containers::Container;
 
-use super::network::GATEWAY;
-use super::plan::{Plan, Planned};
+pub(super) use self::server::start;
+use super::network::{BOARD, Layout, NAME_SERVER};
+use super::plan::Plan;
 
-/// `/etc/hosts`: the containers know each other by name.
-pub(super) fn hosts(plan: &Plan, own: &Planned, ips: &[Ipv4Addr]) -> String {
-    let mut text = "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned();
-    for (planned, ip) in plan.containers.iter().zip(ips) {
-        let container = &planned.container;
-        let ip = match (container.host_network, own.container.host_network) {
-            (true, true) => Ipv4Addr::LOCALHOST,
-            (true, false) => GATEWAY,
-            (false, _) => *ip,
-        };
-        let hostname = container.hostname.as_deref().unwrap_or_default();
-        let aliases = container.aliases.join(" ");
-        text.push_str(&format!("{ip} {} {hostname} {aliases}\n", container.name));
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The first lines of `/etc/hosts`, as docker writes them.
+const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
+    ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
+
+/// The container whose network `container` uses. That is itself, unless it shares one.
+pub(super) fn owner<'a>(plan: &'a Plan, container: &'a Container) -> &'a Container {
+    let (name, mut all) =
+        (container.options().network_of, plan.containers.iter().map(|it| &it.container));
+    all.find(|it| Some(&it.name) == name.as_ref()).unwrap_or(container)
+}
+
+/// `/etc/hosts`.
+pub(super) fn hosts(plan: &Plan, container: &Container, layout: &Layout) -> String {
+    let owner = owner(plan, container);
+    let of_board =
+        || fs::read_to_string("/etc/hosts").ok().map(|text| format!("{}\n", text.trim_end()));
+    let mut text =
+        owner.host_network.then(of_board).flatten().unwrap_or_else(|| LOCAL_HOSTS.to_owned());
+    for (name, ip) in
+        owner.hosts.iter().chain(container.hosts.iter().filter(|_| owner != container))
+    {
+        let ip = if ip == "host-gateway" { BOARD.to_string() } else { ip.clone() };
+        text.push_str(&format!("{ip}\t{name}\n"));
     }
-    for (name, ip) in &own.container.hosts {
-        let ip = if ip == "host-gateway" { GATEWAY.to_string() } else { ip.clone() };
-        text.push_str(&format!("{ip} {name}\n"));
+    if let Some(host) = layout.number_of(&container.name).map(|number| &layout.hosts[number]) {
+        let hostname = container.hostname.as_ref().unwrap_or(&container.name);
+        let whole = container.options().domainname.map(|domain| format!("{hostname}.{domain} "));
+        for (_, ip) in &host.addresses {
+            text.push_str(&format!("{ip}\t{}{hostname}\n", whole.as_deref().unwrap_or_default()));
+        }
+    } else {
+        for other in plan.containers.iter().map(|it| &it.container).filter(|it| it.host_network) {
+            text.push_str(&format!(
+                "{}\t{}\n",
+                Ipv4Addr::LOCALHOST,
+                names_of(other).collect::<Vec<_>>().join(" ")
+            ));
+        }
     }
     text
 }
 
+/// The names of a container that has the network of the board.
+fn names_of(container: &Container) -> impl Iterator<Item = &str> {
+    [&container.name]
+        .into_iter()
+        .chain(&container.hostname)
+        .chain(&container.aliases)
+        .map(String::as_str)
+}
+
 /// `/etc/resolv.conf`.
-pub(super) fn resolvers(container: &Container) -> String {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    choose(container, &read("/etc/resolv.conf"), &read("/run/systemd/resolve/resolv.conf"))
+pub(super) fn resolvers(plan: &Plan, container: &Container) -> String {
+    resolv_conf(owner(plan, container), &fs::read_to_string(RESOLV_CONF).unwrap_or_default())
 }
 
-/// `own` is the file of the board, and `behind` names the servers that systemd-resolved asks.
-fn choose(container: &Container, own: &str, behind: &str) -> String {
-    if !container.dns.is_empty() {
-        return with_servers(own, &container.dns);
-    }
-    if container.host_network || !own.lines().filter_map(server).any(|ip| ip.is_loopback()) {
-        return own.to_owned();
-    }
-    // A container has a loopback interface of its own, and no IPv6.
-    let reachable = |file: &str| -> Vec<IpAddr> {
-        file.lines().filter_map(server).filter(|ip| ip.is_ipv4() && !ip.is_loopback()).collect()
+fn resolv_conf(container: &Container, of_board: &str) -> String {
+    let words = |keys: &[&str]| -> Vec<String> {
+        let lines = of_board.lines().map(|line| line.split_whitespace().map(str::to_owned));
+        let values = lines.filter_map(|mut words| keys.contains(&&*words.next()?).then_some(words));
+        values.flatten().collect()
     };
-    let mut servers = [reachable(behind), reachable(own)].concat();
-    if servers.is_empty() {
-        eprintln!(
-            "hedgerow: container {} asks the name server of this board at {GATEWAY}. If that server listens only on loopback, \
-             name another one with `dns`",
-            container.name
-        );
-        servers.push(GATEWAY.into());
+    let or_board = |own: Vec<String>, keys| if own.is_empty() { words(keys) } else { own };
+    let own = container.options();
+    let mut search = or_board(own.dns_search, &["search", "domain"]);
+    search.retain(|domain| domain != ".");
+    let mut options = or_board(own.dns_options, &["options"]);
+    let mut servers =
+        or_board(container.dns.iter().map(ToString::to_string).collect(), &["nameserver"]);
+    if !container.host_network {
+        servers = vec![NAME_SERVER.to_string()];
+        // The name of a container is asked for as it is, before any domain is added.
+        if !options.iter().any(|option| option.starts_with("ndots:")) {
+            options.push("ndots:0".to_owned());
+        }
     }
-    with_servers(own, &servers)
-}
-
-fn with_servers(file: &str, servers: &[IpAddr]) -> String {
-    let others = file.lines().filter(|line| !line.starts_with("nameserver"));
-    let servers = servers.iter().map(|ip| format!("nameserver {ip}\n"));
-    servers.chain(others.map(|line| format!("{line}\n"))).collect()
-}
-
-fn server(line: &str) -> Option<IpAddr> {
-    line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok()
+    let line = |key: &str, values: &[String]| {
+        (!values.is_empty()).then(|| format!("{key} {}\n", values.join(" ")))
+    };
+    let servers = servers.iter().map(|server| format!("nameserver {server}\n"));
+    line("search", &search).into_iter().chain(servers).chain(line("options", &options)).collect()
 }
 
 #[cfg(test)]
@@ -74,15 +101,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_gets_name_servers_that_it_can_reach() {
-        let (router, local) = ("nameserver 192.0.2.1\n", "nameserver 127.0.0.53\nsearch lan\n");
+    fn a_container_asks_its_own_name_server_unless_it_has_the_network_of_the_board() {
+        let board = "# stub\nnameserver 127.0.0.53\noptions edns0\nsearch lan .\n";
         let mut container = Container::default();
-        assert_eq!(choose(&container, router, ""), router);
-        assert_eq!(choose(&container, local, router), "nameserver 192.0.2.1\nsearch lan\n");
-        assert_eq!(choose(&container, local, ""), "nameserver 198.19.0.1\nsearch lan\n");
+        assert_eq!(
+            resolv_conf(&container, board),
+            "search lan\nnameserver 127.0.0.11\noptions edns0 ndots:0\n"
+        );
         container.host_network = true;
-        assert_eq!(choose(&container, local, router), local);
+        assert_eq!(
+            resolv_conf(&container, board),
+            "search lan\nnameserver 127.0.0.53\noptions edns0\n"
+        );
         container.dns = vec![Ipv4Addr::new(192, 0, 2, 9).into()];
-        assert_eq!(choose(&container, local, router), "nameserver 192.0.2.9\nsearch lan\n");
+        assert_eq!(resolv_conf(&container, ""), "nameserver 192.0.2.9\n");
     }
 }

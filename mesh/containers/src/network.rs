@@ -1,217 +1,305 @@
-//! The network of a container: a cable to the board, and the way from there to all other computers.
+//! The networks of a service. Each service has a private router, in a network namespace of its own.
 //!
-//! The board's end of the cable has the address [`GATEWAY`], and a route to the container's address. So containers reach each
-//! other, too, and need no bridge. The kernel removes the cable and its route together with the container's network.
+//! ```text
+//! container: eth0 ──┐                  ┌─ stand-ins: addresses for the members of other services ──▶ door ──▶ agent
+//! container: eth0 ──┴─ bridge net0 ─┬─ router ── one cable ──▶ board: 198.19.0.1 ──▶ other computers
+//!            eth1 ──── bridge net1 ─┘
+//! ```
+//!
+//! A network is a bridge, as with docker. Only this router knows the addresses, so boards need not agree on them. The kernel
+//! removes everything together with the namespaces.
 
-use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::{AsFd, AsRawFd};
-use std::process::{Command, Stdio};
+mod calls;
+mod layout;
+mod links;
+mod rules;
+mod space;
+mod stand_ins;
 
-use hedgerow_shim::netlink::{PUT, ask, link_up};
-use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo, LinkMessage,
-};
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
-};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+use std::fs;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use hedgerow_core::service::containers::is_inside;
+use hedgerow_core::service::networks::{Protocol, hash};
+use hedgerow_network::publish::door::{Call, Visit};
+use ipnet::Ipv4Net;
+use socket2::{Domain, Socket, Type};
+
+pub(super) use self::calls::Catcher;
+pub(super) use self::layout::{Host, Layout};
+pub(super) use self::rules::NAME_SERVER;
+pub(super) use self::space::Space;
+pub(super) use self::stand_ins::Peer;
+use self::stand_ins::StandIns;
 use super::error::NetworkError;
+use super::plan::Plan;
 
-/// The addresses of containers, see [`hedgerow_core::service::containers::is_inside`].
-const FIRST: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 0);
-const ALL: &str = "198.19.0.0/16";
-/// The board's end of every cable.
-pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-const INSIDE: &str = "eth0";
+/// The board's end of each router's cable.
+pub(super) const BOARD: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
+/// The indexes of interfaces. They are the same on each board, because the memory of a container may refer to them.
+const FIRST_BRIDGE: u32 = 1000;
+const FIRST_CABLE: u32 = 2000;
+const FIRST_INSIDE: u32 = 100;
+/// The states in `/proc/net/tcp` of a connection that may wait for an answer: `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2`, `CLOSE_WAIT`.
+const OPEN: [&str; 4] = ["01", "04", "05", "08"];
 
-/// A network with one cable. It is gone when this and all of its processes are.
+/// The router and the networks of the containers. They are gone when this and all processes in them are.
 #[derive(Debug)]
-pub(super) struct Network {
-    space: File,
+pub(super) struct Router {
+    pub(super) layout: Layout,
+    /// The router's end of its cable. The board reaches the ports of the first container there, for health checks.
+    pub(super) address: Ipv4Addr,
+    space: Space,
+    /// The namespace of each host of the layout.
+    spaces: Vec<Space>,
+    stand_ins: Mutex<StandIns>,
 }
 
-impl Network {
-    /// Makes a network in which `ip` is the container's address.
-    pub(super) fn new(ip: Ipv4Addr) -> Result<Self, NetworkError> {
-        let made = || -> io::Result<Self> {
-            let space = apart(None, || File::open("/proc/thread-self/ns/net"))?;
-            let outside = format!("hedge-{:x}", u32::from(ip) - u32::from(FIRST));
-            connect(&outside, &space)?;
-            // An address that another service has just taken makes this fail. Then the shim is started again.
-            let there = route(ip, index(&outside)?);
-            ask(RouteNetlinkMessage::NewRoute(there), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)?;
-            apart(Some(&space), || {
-                // As with docker, each user of the container may listen on low ports, and may ping.
-                let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
-                let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
-                up("lo")?;
-                put_address(INSIDE, ip)?;
-                up(INSIDE)?;
-                let cable = index(INSIDE)?;
-                ask(RouteNetlinkMessage::NewRoute(route(GATEWAY, cable)), PUT)?;
-                let mut default = route(GATEWAY, cable);
-                default.header.destination_prefix_length = 0;
-                default.header.scope = RouteScope::Universe;
-                default.attributes = vec![
-                    RouteAttribute::Gateway(RouteAddress::Inet(GATEWAY)),
-                    RouteAttribute::Oif(cable),
-                ];
-                ask(RouteNetlinkMessage::NewRoute(default), PUT)
-            })?;
-            Ok(Self { space })
+/// The sockets inside a container on which its name server answers.
+pub(super) type NameSockets = (std::net::UdpSocket, std::net::TcpListener);
+
+impl Router {
+    /// Makes all networks. Returns the sockets for calls to neighbours, and those of each host's name server.
+    pub(super) fn build(plan: &Plan) -> Result<(Self, Catcher, Vec<NameSockets>), NetworkError> {
+        let routes = links::Routes::read().map_err(NetworkError::Routes)?;
+        let layout = Layout::of(plan, &routes)?;
+        let made = || -> io::Result<_> {
+            let router = Self::lay_cables(&plan.service, layout, &routes)?;
+            let catcher = router.space.enter(Catcher::bind)?;
+            let bind = || {
+                let any_port = (NAME_SERVER, 0);
+                Ok((std::net::UdpSocket::bind(any_port)?, std::net::TcpListener::bind(any_port)?))
+            };
+            let names = router.spaces.iter().map(|space| space.enter(bind));
+            let names = names.collect::<io::Result<Vec<_>>>()?;
+            Ok((router, catcher, names))
         };
-        made().map_err(NetworkError::Create)
+        let (router, catcher, names) = made().map_err(NetworkError::Create)?;
+        rules::load(&router, plan, &catcher, &names)?;
+        Ok((router, catcher, names))
     }
 
-    /// The path by which runc finds it.
-    pub(super) fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.space.as_raw_fd())
+    fn lay_cables(service: &str, layout: Layout, routes: &links::Routes) -> io::Result<Self> {
+        let space = Space::new()?;
+        space.enter(|| {
+            set(&["ipv4/ip_forward"], "1");
+            // A new namespace inherits these from the board, and Docker's filter of bridges would see each packet.
+            set(
+                &[
+                    "ipv4/conf/all/arp_ignore",
+                    "ipv4/conf/default/arp_ignore",
+                    "bridge/bridge-nf-call-iptables",
+                ],
+                "0",
+            );
+            set(&["ipv6/conf/default/disable_ipv6"], "1");
+            links::up(links::LOOPBACK)?;
+            links::deliver_marked(rules::MARK)?;
+            for (net, index) in layout.nets.iter().zip(FIRST_BRIDGE..) {
+                links::bridge(&net.bridge, index, routes.mtu)?;
+                links::address(index, net.gateway, net.subnet.prefix_len())?;
+            }
+            Ok(())
+        })?;
+        let address = uplink(service, &space, routes)?;
+        let mut cables = FIRST_CABLE..;
+        let mut spaces = Vec::new();
+        for host in &layout.hosts {
+            spaces.push(attach(&space, (&layout, host), &mut cables, routes.mtu)?);
+        }
+        space.enter(|| (FIRST_BRIDGE..).take(layout.nets.len()).try_for_each(links::up))?;
+        Ok(Self { layout, address, space, spaces, stand_ins: Mutex::default() })
     }
-}
 
-/// Addresses that no container on this board has.
-pub(super) fn free_addresses(service: &str, count: usize) -> Result<Vec<Ipv4Addr>, NetworkError> {
-    let routes = ask(RouteNetlinkMessage::GetRoute(RouteMessage::default()), NLM_F_DUMP);
-    let routes = routes.map_err(NetworkError::Routes)?;
-    let destination = |message: &RouteNetlinkMessage| match message {
-        RouteNetlinkMessage::NewRoute(route) => route.attributes.iter().find_map(|it| match it {
-            RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(*ip),
-            _ => None,
-        }),
-        _ => None,
-    };
-    let taken: Vec<Ipv4Addr> = routes.iter().filter_map(destination).collect();
-    // Services that start at the same moment begin at different places.
-    let mut hasher = DefaultHasher::new();
-    service.hash(&mut hasher);
-    let start = (hasher.finish() % u64::from(u16::MAX)) as u16;
-    let all = (0..u16::MAX).map(|step| start.wrapping_add(step)).filter(|host| *host > 1);
-    let all = all.map(|host| Ipv4Addr::from(u32::from(FIRST) + u32::from(host)));
-    Ok(all.filter(|ip| !taken.contains(ip)).take(count).collect())
-}
-
-/// Lets containers reach other computers, under the board's address. The rule is the same for all of them, so it stays.
-pub(super) fn open_the_way_out() -> Result<(), NetworkError> {
-    fs::write("/proc/sys/net/ipv4/ip_forward", "1").map_err(NetworkError::Forwarding)?;
-    // All cables have the same address on the board. The kernel drops its own packets to them if it must translate those.
-    let rules = format!(
-        "add table ip hedgerow\n\
-         add chain ip hedgerow out {{ type nat hook postrouting priority 100 ; }}\n\
-         flush chain ip hedgerow out\n\
-         add rule ip hedgerow out ip saddr {ALL} ip saddr != {GATEWAY} ip daddr != {ALL} masquerade\n"
-    );
-    let mut nft = Command::new("nft")
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(NetworkError::NftMissing)?;
-    let given = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(rules.as_bytes()));
-    let done = given.and_then(|()| nft.wait_with_output()).map_err(NetworkError::NftPipe)?;
-    if !done.status.success() {
-        let stderr = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-        return Err(NetworkError::NftRefused { stderr });
+    /// The namespace of a container, which it may share with others. None: it has that of the board.
+    pub(super) fn space_of(&self, container: &str) -> Option<&Space> {
+        self.layout.number_of(container).map(|number| &self.spaces[number])
     }
-    let_through();
-    Ok(())
-}
 
-/// Docker makes the board drop what it forwards, unless a rule allows it.
-fn let_through() {
-    for side in ["-s", "-d"] {
-        let rule = |what: &str| {
-            let mut command = Command::new("iptables");
-            command.args(["-w", what, "FORWARD", side, ALL, "-j", "ACCEPT"]).stderr(Stdio::null());
-            command.status()
+    /// The address under which the containers in a network know a member of another instance.
+    pub(super) fn stand_in(&self, peer: &Peer) -> io::Result<Ipv4Addr> {
+        let make_local = |ip| self.space.enter(|| links::make_local(ip));
+        self.stand_ins().address(&self.layout, peer, make_local)
+    }
+
+    /// The member for which an address stands.
+    pub(super) fn peer_at(&self, ip: Ipv4Addr) -> Option<Peer> {
+        self.stand_ins().peer_at(ip)
+    }
+
+    fn stand_ins(&self) -> MutexGuard<'_, StandIns> {
+        self.stand_ins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A socket to a container, from the address under which the container is to see the caller.
+    pub(super) fn open(&self, call: &Call, protocol: Protocol) -> io::Result<OwnedFd> {
+        let (from, to) = match call {
+            Call::Port(name, client) => {
+                let (host, port) =
+                    self.layout.port(name, protocol).ok_or(io::ErrorKind::ConnectionRefused)?;
+                let (net, ip) =
+                    self.layout.front_of(host).ok_or(io::ErrorKind::NetworkUnreachable)?;
+                // A container without a route to other computers could not answer the client.
+                let from =
+                    client.filter(|_| !net.is_internal).and_then(|it| self.shown_as(it.from.ip()));
+                (from.unwrap_or(net.gateway), (ip, port))
+            }
+            Call::Visit(Visit { from_instance, from_member, network, member, port }) => {
+                let host = self.layout.hosts.iter().find(|it| it.member.name == *member);
+                let ip = host.and_then(|host| self.layout.address_in(host, network));
+                let ip = ip.ok_or(io::ErrorKind::PermissionDenied)?;
+                (self.stand_in(&Peer::new(network, from_instance, from_member))?, (ip, *port))
+            }
         };
-        // Without `iptables` there is no such rule.
-        if rule("-C").is_ok_and(|known| !known.success()) {
-            let _ = rule("-I");
+        let socket = self.socket(protocol, (from, 0).into())?;
+        match socket.connect(&SocketAddr::from(to).into()) {
+            Err(error)
+                if error.raw_os_error() != Some(rustix::io::Errno::INPROGRESS.raw_os_error()) =>
+            {
+                Err(error)
+            }
+            _ => Ok(socket.into()),
         }
     }
-}
 
-/// Runs `work` in another network: in this one, or in a new one.
-fn apart<T: Send>(
-    space: Option<&File>,
-    work: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
-    let enter = || match space {
-        Some(space) => move_into_link_name_space(space.as_fd(), Some(LinkNameSpaceType::Network)),
-        None => {
-            #[expect(unsafe_code, reason = "rustix cannot know that no descriptors are changed")]
-            // SAFETY: a network namespace changes no file descriptor.
-            unsafe {
-                unshare_unsafe(UnshareFlags::NEWNET)
+    /// The address of a client as a container sees it. None: the gateway. A member may lie about the address, so it is never one
+    /// that a container trusts more than the LAN.
+    fn shown_as(&self, client: IpAddr) -> Option<Ipv4Addr> {
+        match client.to_canonical() {
+            ip if ip.is_loopback()
+                || ip.is_unspecified()
+                || ip.is_multicast()
+                || is_inside(&ip) =>
+            {
+                None
+            }
+            IpAddr::V4(ip) => {
+                let is_own = self.layout.nets.iter().any(|net| net.subnet.contains(&ip));
+                Some(ip).filter(|ip| !is_own && !ip.is_broadcast())
+            }
+            // Containers have no IPv6. In 240.0.0.0/4, the client stays a stranger, and is told apart from others.
+            ip => {
+                let [a, b, c, d] = hash(&[&ip.to_string()]);
+                Some(Ipv4Addr::new(240 | (a & 7), b, c, d))
             }
         }
-    };
-    // The thread ends afterwards, so no other work happens there.
-    std::thread::scope(|scope| {
-        let thread = scope.spawn(|| enter().map_err(io::Error::from).and_then(|()| work()));
-        thread.join().unwrap_or_else(|_| Err(io::Error::other("it panicked")))
-    })
+    }
+
+    /// A socket in the router with any address.
+    fn socket(&self, protocol: Protocol, address: SocketAddr) -> io::Result<Socket> {
+        let socket = self.space.enter(|| transparent(protocol))?;
+        // The sockets of a stand-in for the datagrams of several containers have one port.
+        socket.set_reuse_address(address.port() > 0)?;
+        socket.bind(&address.into())?;
+        Ok(socket)
+    }
+
+    /// Whether a client is connected to a port of the service.
+    pub(super) fn has_clients(&self) -> io::Result<bool> {
+        let table = self.space.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
+        let ends = self.layout.hosts.iter().flat_map(|host| {
+            let ip =
+                self.layout.front_of(host).map_or(0, |(_, ip)| u32::from_ne_bytes(ip.octets()));
+            host.ports.iter().map(move |port| format!("{ip:08X}:{:04X}", port.number))
+        });
+        let ends: Vec<String> = ends.collect();
+        Ok(table.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            // No program has a socket without an inode.
+            [_, _, remote, state, _, _, _, _, _, inode, ..] => {
+                OPEN.contains(&state) && inode != "0" && ends.iter().any(|end| end == remote)
+            }
+            _ => false,
+        }))
+    }
 }
 
-/// Lays a cable from this network, where its end is called `outside`, to `space`.
-fn connect(outside: &str, space: &File) -> io::Result<()> {
-    let mut inside = LinkMessage::default();
-    inside.attributes =
-        vec![LinkAttribute::IfName(INSIDE.to_owned()), LinkAttribute::NetNsFd(space.as_raw_fd())];
-    let mut cable = LinkMessage::default();
-    cable.attributes = vec![
-        LinkAttribute::IfName(outside.to_owned()),
-        LinkAttribute::LinkInfo(vec![
-            LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(inside))),
-        ]),
-    ];
-    ask(RouteNetlinkMessage::NewLink(cable), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL)?;
-    put_address(outside, GATEWAY)?;
-    up(outside)
+/// A socket that does not block, and may have an address that is not its router's.
+fn transparent(protocol: Protocol) -> io::Result<Socket> {
+    let kind = if protocol == Protocol::Tcp { Type::STREAM } else { Type::DGRAM };
+    let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
+    socket.set_ip_transparent_v4(true)?;
+    Ok(socket)
 }
 
-fn put_address(link: &str, ip: Ipv4Addr) -> io::Result<()> {
-    let mut message = AddressMessage::default();
-    message.header.family = AddressFamily::Inet;
-    message.header.prefix_len = 32;
-    message.header.index = index(link)?;
-    let ip = IpAddr::V4(ip);
-    message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
-    ask(RouteNetlinkMessage::NewAddress(message), PUT).map(drop)
+/// Changes settings of the network of this thread. A kernel may lack some of them.
+fn set(settings: &[&str], value: &str) {
+    for setting in settings {
+        let _ = fs::write(format!("/proc/sys/net/{setting}"), value);
+    }
 }
 
-fn up(link: &str) -> io::Result<()> {
-    link_up(index(link)?)
+/// Lays the cable from the board to the router. Returns the address of the router.
+fn uplink(service: &str, router: &Space, routes: &links::Routes) -> io::Result<Ipv4Addr> {
+    // Services that start at the same moment begin at different places.
+    let [a, b, ..] = hash(&[service]);
+    let all = (0..u16::MAX).map(|step| u16::from_le_bytes([a, b]).wrapping_add(step));
+    for host in all.filter(|host| *host > 1) {
+        let ip = Ipv4Addr::from(u32::from(BOARD) - 1 + u32::from(host));
+        if routes.ranges.contains(&Ipv4Net::from(ip)) {
+            continue;
+        }
+        let name = format!("hedge-r{host:x}");
+        match links::cable((&name, 0), None, (rules::UPLINK, 0), router, routes.mtu) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
+            made => made?,
+        }
+        let outside = links::index(&name)?;
+        set(&[&format!("ipv6/conf/{name}/disable_ipv6")], "1");
+        links::address(outside, BOARD, 32)?;
+        links::up(outside)?;
+        links::route_to(ip, outside)?;
+        router.enter(|| {
+            let inside = links::index(rules::UPLINK)?;
+            links::address(inside, ip, 32)?;
+            links::up(inside)?;
+            links::route_to(BOARD, inside)?;
+            links::default_route(BOARD, inside)
+        })?;
+        return Ok(ip);
+    }
+    Err(io::Error::other("198.19.0.0/16 has no free address"))
 }
 
-fn index(link: &str) -> io::Result<u32> {
-    let links = ask(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
-    let name = LinkAttribute::IfName(link.to_owned());
-    let index = links.iter().find_map(|message| match message {
-        RouteNetlinkMessage::NewLink(it) if it.attributes.contains(&name) => Some(it.header.index),
-        _ => None,
-    });
-    index.ok_or_else(|| io::Error::other(format!("there is no interface {link}")))
-}
-
-/// The route to one address, which is at the other end of the cable.
-fn route(ip: Ipv4Addr, cable: u32) -> RouteMessage {
-    let mut message = RouteMessage::default();
-    message.header.address_family = AddressFamily::Inet;
-    message.header.destination_prefix_length = 32;
-    message.header.table = RouteHeader::RT_TABLE_MAIN;
-    message.header.protocol = RouteProtocol::Static;
-    message.header.scope = RouteScope::Link;
-    message.header.kind = RouteType::Unicast;
-    message.attributes =
-        vec![RouteAttribute::Destination(RouteAddress::Inet(ip)), RouteAttribute::Oif(cable)];
-    message
+/// Makes the namespace of a container, with a cable to each of its networks.
+fn attach(
+    router: &Space,
+    (layout, host): (&Layout, &Host),
+    cables: &mut std::ops::RangeFrom<u32>,
+    mtu: u32,
+) -> io::Result<Space> {
+    let space = Space::new()?;
+    space.enter(|| {
+        // As with docker, each user of the container may listen on low ports, and may ping.
+        set(&["ipv4/ip_unprivileged_port_start"], "0");
+        set(&["ipv4/ping_group_range"], "0 2147483647");
+        set(&["ipv6/conf/default/disable_ipv6"], "1");
+        links::up(links::LOOPBACK)
+    })?;
+    let front = layout.front_of(host).filter(|(net, _)| !net.is_internal);
+    for (((number, ip), eth), cable) in host.addresses.iter().zip(0..).zip(cables) {
+        let (net, inside) = (&layout.nets[*number], FIRST_INSIDE + eth);
+        let bridge = (FIRST_BRIDGE..).nth(*number);
+        router.enter(|| {
+            links::cable(
+                (&format!("cable{cable}"), cable),
+                bridge,
+                (&format!("eth{eth}"), inside),
+                &space,
+                mtu,
+            )?;
+            links::up(cable)
+        })?;
+        space.enter(|| {
+            links::address(inside, *ip, net.subnet.prefix_len())?;
+            links::up(inside)?;
+            match front.is_some_and(|(_, front)| front == *ip) {
+                true => links::default_route(net.gateway, inside),
+                false => Ok(()),
+            }
+        })?;
+    }
+    Ok(space)
 }

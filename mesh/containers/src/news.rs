@@ -43,7 +43,7 @@ impl News {
         Self(service.join(FOLDER))
     }
 
-    /// The address of the first container.
+    /// The address at which the board reaches the ports of the first container.
     pub fn address(&self) -> Option<Ipv4Addr> {
         fs::read_to_string(self.0.join(ADDRESS)).ok()?.parse().ok()
     }

@@ -22,6 +22,9 @@ const FILE: &str = "plan.json";
 pub struct Plan {
     /// The name of the instance, such as `web` or `web.2`.
     pub service: String,
+    /// The number of the instance.
+    #[serde(default)]
+    pub ordinal: u16,
     /// The containers of the service.
     pub containers: Vec<Planned>,
     /// Texts in volumes, see [`hedgerow_core::service::containers::Containers`].
@@ -96,6 +99,11 @@ impl Plan {
             fs::write(folder.join(SHARED_LIST), serde_json::to_vec(&shared)?)?;
         }
         fs::write(folder.join(FILE), serde_json::to_vec(self)?)
+    }
+
+    /// The name of the service: `web` for `web.2`.
+    pub(super) fn service_name(&self) -> &str {
+        hedgerow_network::publish::service_of(&self.service, self.ordinal)
     }
 
     /// Which later mounts pass through this mount. None do if the memory is kept: CRIU could not restore them.

@@ -1,19 +1,21 @@
-//! The ports of the service on this board lead to the containers.
+//! The own ports of the service on this board lead to the containers. `resolve` names them, and boards of 0.3.0 forward to them.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use hedgerow_core::base::id::PublicKey;
 use hedgerow_core::interface::io::{PublishedView, Target};
-use hedgerow_network::publish::{self, Faults, Places, Publisher};
+use hedgerow_core::interface::views::{Dial, Scope};
+use hedgerow_core::service::networks::Protocol;
+use hedgerow_network::publish::{self, Places, Task};
 use tokio::sync::watch;
 
 use super::container::States;
-use super::plan::Plan;
+use super::door::Keeper;
 
 /// Forwards until it is dropped.
 #[derive(Debug)]
 pub(super) struct Ports {
-    _publisher: Publisher,
+    _publisher: Task,
     sender: watch::Sender<Places>,
     /// Each port, with the name of its container.
     places: Vec<(String, PublishedView)>,
@@ -25,19 +27,29 @@ impl Ports {
     ///
     /// An instance with siblings listens only while the container of a port runs. A client that it refuses goes to a sibling,
     /// but one that it has accepted cannot.
-    pub(super) fn open(plan: &Plan, ips: &[Ipv4Addr]) -> Self {
+    pub(super) fn open(keeper: &Arc<Keeper>) -> Self {
+        let (plan, layout) = (&keeper.group.plan, &keeper.router.layout);
         let mut places = Vec::new();
-        for (planned, ip) in plan.containers.iter().zip(ips) {
-            for port in planned.container.ports.iter().filter(|_| !planned.container.host_network) {
+        for container in
+            plan.containers.iter().map(|it| &it.container).filter(|it| !it.host_network)
+        {
+            for port in &container.ports {
                 let target = Target {
                     node: PublicKey([0; 32]),
                     epoch: 0,
-                    address: format!("{ip}:{}", port.number),
-                    is_here: false,
+                    address: String::new(),
+                    is_here: true,
                     hosts: Vec::new(),
                     is_unsteady: false,
-                    dial: Default::default(),
+                    dial: Dial::default(),
                 };
+                let mut scope = Scope::default();
+                scope.protocol =
+                    match [Protocol::Tcp, Protocol::Udp].map(|it| layout.port(&port.name, it)) {
+                        [Some(_), Some(_)] => None,
+                        [Some(_), None] => Some(Protocol::Tcp),
+                        [None, _] => Some(Protocol::Udp),
+                    };
                 let place = number(&port.name).map(|number| PublishedView {
                     service: plan.service.clone(),
                     ordinal: 0,
@@ -45,16 +57,19 @@ impl Ports {
                     port: number,
                     target: Some(target),
                     addresses: Vec::new(),
-                    scope: Default::default(),
+                    scope,
                 });
-                places.extend(place.map(|place| (planned.container.name.clone(), place)));
+                places.extend(place.map(|place| (container.name.clone(), place)));
             }
         }
         let held = places.iter().filter(|_| !plan.has_siblings);
         let held = held.map(|(_, place)| PublishedView { target: None, ..place.clone() });
         let (sender, told) = watch::channel(Places::new(held.collect(), []));
-        let everywhere = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-        let publisher = publish::start(vec![everywhere], told, Faults::default(), None);
+        let keeper = keeper.clone();
+        let publisher = publish::start_for_containers(
+            told,
+            Arc::new(move |call, protocol| keeper.open(call, protocol)),
+        );
         Self { _publisher: publisher, sender, places, has_siblings: plan.has_siblings }
     }
 

@@ -1,14 +1,13 @@
-//! Makes the files and the network of each container, and describes it for runc.
+//! Makes the files of each container, and describes it for runc.
 
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::Path;
 
 use super::bundle::{self, Surroundings};
 use super::cgroup::Parent;
 use super::error::{InContainer, SetupError};
 use super::memory::Memory;
-use super::network::Network;
+use super::network::{Router, Space};
 use super::plan::{Plan, Planned};
 use super::runc::Runc;
 use super::volumes::Volumes;
@@ -18,23 +17,21 @@ use super::{mounts, names, root};
 pub(super) struct Setup<'a> {
     pub(super) service: &'a Path,
     pub(super) plan: &'a Plan,
-    /// The address of each container, in the order of the plan.
-    pub(super) ips: &'a [Ipv4Addr],
+    pub(super) router: &'a Router,
     pub(super) cgroup: Parent,
     pub(super) memory: Option<&'a Memory>,
 }
 
 impl Setup<'_> {
-    /// Prepares all containers. Their networks must be kept for as long as a container may be started.
-    pub(super) fn all(&self) -> Result<Vec<Option<Network>>, InContainer<SetupError>> {
-        let one = |(planned, ip): (&Planned, &Ipv4Addr)| {
+    /// Prepares all containers.
+    pub(super) fn all(&self) -> Result<(), InContainer<SetupError>> {
+        self.plan.containers.iter().try_for_each(|planned| {
             let name = planned.container.name.clone();
-            self.one(planned, *ip).map_err(|source| InContainer { name, source })
-        };
-        self.plan.containers.iter().zip(self.ips).map(one).collect()
+            self.one(planned).map_err(|source| InContainer { name, source })
+        })
     }
 
-    fn one(&self, planned: &Planned, ip: Ipv4Addr) -> Result<Option<Network>, SetupError> {
+    fn one(&self, planned: &Planned) -> Result<(), SetupError> {
         let (service, plan, container) = (self.service, self.plan, &planned.container);
         let runc = Runc::new(service, &container.name);
         root::mount(service, &runc.bundle, planned, plan.memory || plan.disk)?;
@@ -48,10 +45,6 @@ impl Setup<'_> {
         mounts::connect_volumes(service, plan, planned)?;
         let root = root::path(&runc.bundle);
         let mounts = mounts::prepare(service, plan, planned, &root)?.all;
-        let network = match container.host_network {
-            true => None,
-            false => Some(Network::new(ip)?),
-        };
         let write = |name: &str, text: String| {
             let path = runc.bundle.join(name);
             fs::write(&path, text).map(|()| path)
@@ -61,14 +54,14 @@ impl Setup<'_> {
             criu: criu?,
             root: &root,
             mounts: &mounts,
-            network: network.as_ref().map(Network::path),
+            network: self.router.space_of(&container.name).map(Space::path),
             names: [
-                write("hosts", names::hosts(plan, planned, self.ips))?,
-                write("resolv.conf", names::resolvers(container))?,
+                write("hosts", names::hosts(plan, container, &self.router.layout))?,
+                write("resolv.conf", names::resolvers(plan, container))?,
             ],
             cgroup: &self.cgroup,
         };
         write("config.json", bundle::describe(planned, &given)?.to_string())?;
-        Ok(network)
+        Ok(())
     }
 }

@@ -6,19 +6,22 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_network::publish::door;
 use rustix::fs::Mode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::cgroup::Parent;
 use super::container::{Container, Group, State};
+use super::door::Keeper;
 use super::memory::Memory;
+use super::network::Router;
 use super::news::{Failure, News};
-use super::plan::Plan;
+use super::plan::{FOLDER, Plan};
 use super::ports::Ports;
 use super::setup::Setup;
-use super::{mounts, network, texts};
+use super::{mounts, names, texts};
 
 /// A start is over when no container has started or ended for this time.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -51,22 +54,25 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let cannot = |what: &str, error| Failure::NotStarted(format!("cannot {what}: {error}"));
     let stop = signal(SignalKind::terminate()).map_err(|error| cannot("get signals", error))?;
     let plan = Plan::load(service).map_err(not_started)?;
-    let ips = network::free_addresses(&plan.service, plan.containers.len());
-    let ips = ips.map_err(not_started)?;
-    let ports = Ports::open(&plan, &ips);
+    // The agent takes a service without a door for a process.
+    let listener = door::listen(&service.join(FOLDER))
+        .map_err(|error| cannot("listen for the agent", error))?;
     let cgroup = Parent::prepare(&plan);
     let memory = plan.memory.then(|| Memory::prepare(service, &plan)).transpose();
     let memory = memory.map_err(|error| cannot("keep memory", error))?;
     let saved = Memory::take_saved(service, &plan).map_err(|error| cannot("read memory", error))?;
     texts::write(service, &plan.files)
         .map_err(|error| Failure::NotStarted(format!("cannot write {error}")))?;
-    let way_out = spawn_blocking(network::open_the_way_out);
-    let setup = Setup { service, plan: &plan, ips: &ips, cgroup, memory: memory.as_ref() };
-    let _networks = setup.all().map_err(not_started)?;
+    let (router, catcher, name_sockets) = Router::build(&plan).map_err(not_started)?;
+    let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
+    setup.all().map_err(not_started)?;
     let news = News::of(service);
-    ips.iter().take(1).for_each(|ip| news.tell_address(*ip));
+    news.tell_address(router.address);
 
     let group = Arc::new(Group::new(service, plan, saved));
+    let keeper = Keeper::start(group.clone(), Arc::new(router), listener, catcher);
+    names::start(&keeper, name_sockets).map_err(|error| cannot("serve names", error))?;
+    let ports = Ports::open(&keeper);
     // No client is served until all memory is back: after a failure, the agent tries another state.
     let mut restored = match &memory {
         Some(memory) => {
@@ -74,9 +80,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
         }
         None => Default::default(),
     };
-    if let Ok(Err(why)) = way_out.await {
-        eprintln!("hedgerow: the containers reach no other computer: {why}");
-    }
+    keeper.take_clients();
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
         let runc = restored.remove(&planned.container.name);

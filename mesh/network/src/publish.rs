@@ -5,56 +5,73 @@
 //!                                                   └──▶ udp: a session for each client
 //! ```
 //!
-//! A board answers on the addresses on which it listens for other boards. It forwards only to
-//! the board that runs the service, at the port that this board has announced. If that board is in another
-//! network, the clients go through a [`tunnel`]. Several instances of a service share its clients: see [`pick`].
+//! A board answers on the addresses on which it listens for other boards. Its clients go through a [`tunnel`] to the board that
+//! runs the service, which takes the [`local`] step. Only a board of wire version 3 on the same LAN is called at the port that it
+//! has announced. Several instances of a service share its clients: see [`pick`]. [`neighbours`] take the same way.
 
+pub mod door;
+mod front;
+mod local;
+pub mod neighbours;
 mod pick;
 mod tcp;
 mod tunnel;
 mod udp;
 mod way;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::{PublishedView, Target};
-use rustix::io::Errno;
+use hedgerow_core::service::networks::Protocol;
 use rustix::net::sockopt::{set_ip_freebind, set_ipv6_freebind};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
 
+use self::front::Front;
+pub use self::local::{Folders, Router};
 pub use self::pick::{Choice, Picker, Place};
 pub use self::tunnel::Tunnels;
-use self::way::{Destination, Way};
+use self::way::{Destination, Way, takes};
 pub use self::way::{Places, service_of};
 
-/// The pause after the first failed attempt to open a port. Each further pause is twice as long.
-const TRY_SOON: Duration = Duration::from_millis(20);
-/// The longest pause.
-const TRY_LATE: Duration = Duration::from_secs(5);
-/// After this time, a port that is still in use belongs to another program. A shorter wait is normal: this board may
-/// still be closing its own socket.
-const TAKEN_AFTER: Duration = Duration::from_millis(500);
 /// The most connections that can wait to be accepted, for each socket.
 const BACKLOG: u32 = 1024;
 /// The most TCP connections of all ports at once, and the most UDP sessions.
 const CLIENTS_MAX: usize = 4096;
 
-/// Answers on the published ports until it is dropped.
+/// A task that ends when this is dropped.
 #[derive(Debug)]
-pub struct Publisher(JoinHandle<()>);
+pub struct Task(JoinHandle<()>);
 
-impl Drop for Publisher {
+impl Task {
+    fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(tokio::spawn(work))
+    }
+}
+
+impl Drop for Task {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+/// The room for clients. Datagrams are easy to forge, so they have their own, and cannot keep connections out.
+#[derive(Clone)]
+struct Room {
+    connections: Arc<Semaphore>,
+    sessions: Arc<Semaphore>,
+}
+
+impl Room {
+    fn new(clients: usize) -> Self {
+        let [connections, sessions] = [(); 2].map(|()| Arc::new(Semaphore::new(clients)));
+        Self { connections, sessions }
     }
 }
 
@@ -63,64 +80,84 @@ impl Drop for Publisher {
 pub struct Faults(Arc<Mutex<BTreeMap<Socket, String>>>);
 
 /// A port on one address, for one protocol.
-type Socket = (u16, IpAddr, &'static str);
+type Socket = (u16, IpAddr, Protocol);
 
 impl Faults {
     /// Why this board does not answer on a port. None if it does.
     pub fn of(&self, port: u16) -> Option<String> {
         let faults = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let all: Vec<&str> =
+        let all: BTreeSet<&str> =
             faults.iter().filter(|(socket, _)| socket.0 == port).map(|(_, why)| &**why).collect();
-        (!all.is_empty()).then(|| all.join("; "))
+        (!all.is_empty()).then(|| Vec::from_iter(all).join("; "))
     }
 
     fn set(&self, socket: Socket, fault: Option<String>) {
         let mut faults = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match fault {
             Some(fault) => {
-                if faults.insert(socket, fault.clone()).as_ref() != Some(&fault) {
+                if !faults.values().any(|known| *known == fault) {
                     tracing::warn!("{fault}");
                 }
+                faults.insert(socket, fault);
             }
             None => drop(faults.remove(&socket)),
         }
     }
 }
 
-/// Begins to answer. `hosts` are the addresses on which this board listens for other boards.
+/// Answers on the published ports until the result is dropped. `hosts` are the addresses on which this board listens for other
+/// boards.
 pub fn start(
     hosts: Vec<IpAddr>,
+    places: watch::Receiver<Places>,
+    faults: Faults,
+    tunnels: Arc<Tunnels>,
+) -> Task {
+    let way = move |to, places| Way::new(to, places, Some(tunnels.clone()));
+    Task::spawn(async move { answer(&hosts, places, faults, way).await })
+}
+
+/// In a supervisor: answers on the own ports of its service until the result is dropped.
+pub fn start_for_containers(places: watch::Receiver<Places>, router: Router) -> Task {
+    Task::spawn(async move {
+        let way = |to, places| Way { router: Some(router.clone()), ..Way::new(to, places, None) };
+        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), way).await;
+    })
+}
+
+async fn answer(
+    hosts: &[IpAddr],
     mut places: watch::Receiver<Places>,
     faults: Faults,
-    tunnels: Option<Arc<Tunnels>>,
-) -> Publisher {
-    Publisher(tokio::spawn(async move {
-        let mut fronts: BTreeMap<(u16, IpAddr), Front> = BTreeMap::new();
-        // Datagrams are easy to forge: they must not keep connections out.
-        let room = [(); 2].map(|()| Arc::new(Semaphore::new(clients_max())));
-        loop {
-            let wanted = wanted(&hosts, &places.borrow_and_update());
-            fronts.retain(|at, front| wanted.get(at) == Some(&front.to));
-            for (at, to) in wanted {
-                fronts.entry(at).or_insert_with(|| {
-                    let way = Way { to, places: places.clone(), tunnels: tunnels.clone() };
-                    Front::open(at, None, way, faults.clone(), room.clone())
-                });
-            }
-            if places.changed().await.is_err() {
-                return;
-            }
+    way: impl Fn(Destination, watch::Receiver<Places>) -> Way,
+) {
+    let (mut fronts, room) = (BTreeMap::<Socket, Front>::new(), Room::new(clients_max()));
+    loop {
+        let wanted = wanted(hosts, &places.borrow_and_update());
+        fronts.retain(|at, front| wanted.get(at) == Some(&front.to));
+        for (at, to) in wanted {
+            let open = || Front::open(at, None, way(to, places.clone()), faults.clone(), &room);
+            fronts.entry(at).or_insert_with(open);
         }
-    }))
+        if places.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// The sockets that this board needs, and the service of each.
-fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<(u16, IpAddr), Destination> {
+fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destination> {
     let mut wanted = BTreeMap::new();
-    for place in places {
-        let to = Destination::of(place);
-        let mut others = places.iter().filter(|other| other.port == place.port);
-        let is_shared = others.any(|other| !to.includes(other));
+    let all = places.iter().flat_map(|place| [(place, Protocol::Tcp), (place, Protocol::Udp)]);
+    for (place, protocol) in all.filter(|(place, protocol)| takes(place, *protocol)) {
+        let to = Destination::of(place, protocol);
+        let is_rival = |other: &PublishedView| {
+            other.port == place.port
+                && other.scope.host.is_none()
+                && takes(other, protocol)
+                && !to.includes(other)
+        };
+        let is_shared = places.iter().any(is_rival);
         // A socket for all addresses serves the floating ones, too.
         let is_covered = |ip: &IpAddr| {
             let covers = |host: &IpAddr| host.is_ipv6() || host.is_ipv4() == ip.is_ipv4();
@@ -128,92 +165,12 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<(u16, IpAddr),
         };
         // Services that publish the same number are reached at their own addresses only.
         let own = hosts.iter().filter(|_| !is_shared);
-        for host in own.chain(place.addresses.iter().filter(|ip| !is_covered(ip))) {
-            wanted.entry((place.port, *host)).or_insert_with(|| to.clone());
+        let open = own.chain(place.addresses.iter().filter(|ip| !is_covered(ip)));
+        for host in open.filter(|_| place.scope.host.is_none()).chain(&place.scope.host) {
+            wanted.entry((place.port, *host, protocol)).or_insert_with(|| to.clone());
         }
     }
     wanted
-}
-
-/// One port on one address. It is closed when this is dropped.
-struct Front {
-    to: Destination,
-    sockets: [Socket; 2],
-    tasks: [JoinHandle<()>; 2],
-    faults: Faults,
-}
-
-impl Front {
-    fn open(
-        (port, host): (u16, IpAddr),
-        listener: Option<TcpListener>,
-        way: Way,
-        faults: Faults,
-        [connections, sessions]: [Arc<Semaphore>; 2],
-    ) -> Self {
-        let sockets = [(port, host, "TCP"), (port, host, "UDP")];
-        let to = way.to.clone();
-        let (told, over) = (faults.clone(), way.clone());
-        let tcp = tokio::spawn(async move {
-            let listener = match listener {
-                Some(listener) => listener,
-                None => bind(sockets[0], &over, &told, async |address| listen(address)).await,
-            };
-            tcp::serve(listener, over, connections).await;
-        });
-        let told = faults.clone();
-        let udp = tokio::spawn(async move {
-            let socket = bind(sockets[1], &way, &told, async |at| udp::Front::bind(at)).await;
-            udp::serve(socket, way, sessions).await;
-        });
-        Self { to, sockets, tasks: [tcp, udp], faults }
-    }
-}
-
-impl Drop for Front {
-    fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
-        self.sockets.iter().for_each(|socket| self.faults.set(*socket, None));
-    }
-}
-
-/// Opens a socket. While the port is not free, tries again and says so.
-async fn bind<T>(
-    socket: Socket,
-    way: &Way,
-    faults: &Faults,
-    open: impl AsyncFn(SocketAddr) -> io::Result<T>,
-) -> T {
-    let (port, mut host, protocol) = socket;
-    let (begun, mut pause) = (Instant::now(), TRY_SOON);
-    loop {
-        let error = match open(SocketAddr::new(host, port)).await {
-            Ok(opened) => {
-                faults.set(socket, None);
-                return opened;
-            }
-            Err(error) => error,
-        };
-        if host == Ipv6Addr::UNSPECIFIED && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT)
-        {
-            // This computer has no IPv6.
-            host = Ipv4Addr::UNSPECIFIED.into();
-            continue;
-        }
-        if begun.elapsed() >= TAKEN_AFTER {
-            let why = match error.kind() {
-                io::ErrorKind::AddrInUse => "another program uses the port".to_owned(),
-                _ => error.to_string(),
-            };
-            let service = way.to.name();
-            let fault = format!(
-                "this board does not answer on {protocol} port {port} of `{service}`: {why}"
-            );
-            faults.set(socket, Some(fault));
-        }
-        sleep(pause).await;
-        pause = (pause * 2).min(TRY_LATE);
-    }
 }
 
 /// The most clients of each protocol at once. Each one takes two of the files that this process may open, and services
@@ -244,11 +201,11 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// The addresses at which this board reaches the service, the best one first. A service on this computer may listen on
-/// loopback only.
+/// The addresses at which this board reaches a service without a tunnel, the best one first. A service on this computer may
+/// listen on loopback only.
 fn addresses(target: &Target) -> Vec<String> {
     let (host, port) = target.address.rsplit_once(':').unwrap_or_default();
-    let is_near = target.is_here || host.starts_with("127.");
+    let is_near = host.starts_with("127.");
     let near = [format!("127.0.0.1:{port}"), format!("[{}]:{port}", Ipv6Addr::LOCALHOST)];
     let near = near.into_iter().filter(|_| is_near);
     near.chain([target.address.clone()]).collect()
@@ -291,7 +248,8 @@ mod tests {
             scope: Default::default(),
         };
         let sockets = |hosts: &[IpAddr], places: &[PublishedView]| {
-            wanted(hosts, places).into_keys().map(|(_, ip)| ip.to_string()).collect::<Vec<_>>()
+            let tcp = wanted(hosts, places).into_keys().filter(|it| it.2 == Protocol::Tcp);
+            tcp.map(|(_, ip, _)| ip.to_string()).collect::<Vec<_>>()
         };
         let (shop, mail) = (place("shop", "10.0.0.5"), place("mail", "10.0.0.6"));
         let everywhere = [ip("::")];

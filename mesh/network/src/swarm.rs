@@ -198,7 +198,7 @@ pub enum SwarmEvent {
     /// mDNS saw this peer. Unproven: anyone on the LAN can say so.
     Discovered { peer: NodeId, address: String },
     /// An admitted peer opened a stream for clients of services.
-    Tunnel { stream: BulkStream },
+    Tunnel { peer: NodeId, stream: BulkStream },
     /// An admitted peer has a question about paths. The swarm task answers, and does not pass this on.
     Asked { peer: NodeId, stream: BulkStream },
     /// News for the core.

@@ -358,7 +358,7 @@ impl Driver {
             }
             SwarmEvent::Paths(news) => self.input(Input::Paths(news)),
             SwarmEvent::Reachability => self.planner.read_interfaces(),
-            SwarmEvent::Tunnel { stream } => self.planner.tunnels.accept(stream),
+            SwarmEvent::Tunnel { peer, stream } => self.planner.tunnels.accept(peer, stream),
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
             SwarmEvent::Bulk { .. } | SwarmEvent::Updates { .. } | SwarmEvent::Parts { .. } => {

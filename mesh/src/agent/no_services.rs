@@ -103,3 +103,7 @@ impl Services {
 pub(super) async fn open_stores(_: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
     Ok((Stores, Held::default(), Vec::new()))
 }
+
+pub(super) fn supervisors(_home: &Path) -> hedgerow_network::publish::Folders {
+    Box::new(|_| None)
+}

@@ -8,7 +8,7 @@ use hedgerow_core::interface::io::Input;
 use hedgerow_core::node::Node;
 use hedgerow_core::policy::paths::{METERED_COST, PATHS_WIRE_VERSION, PathNews, RELAYED_COST};
 use hedgerow_core::trust::record::{NodeRecord, Reachability};
-use hedgerow_network::publish::{Places, Tunnels};
+use hedgerow_network::publish::{Folders, Places, Tunnels};
 use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -40,11 +40,13 @@ impl Planner {
         announce: Vec<String>,
         mut settings: NatSettings,
         published: watch::Receiver<Places>,
+        supervisors: Folders,
     ) -> Self {
         // An operator who announces addresses has set up the router.
         settings.upnp &= announce.is_empty();
         let (swarm, endpoints) = (watch::Sender::new(swarm.clone()), watch::Sender::default());
-        let tunnels = Tunnels::new(swarm.subscribe(), published, endpoints.subscribe());
+        let tunnels =
+            Tunnels::new(swarm.subscribe(), published, endpoints.subscribe(), supervisors);
         let plan = Plan { settings, ..Plan::default() };
         Self {
             tunnels,
@@ -122,6 +124,7 @@ impl Planner {
         if *self.endpoints.borrow() != now {
             self.endpoints.send_replace(now);
         }
+        self.tunnels.set_neighbours(node.neighbours(), node.boards_up());
     }
 }
 

@@ -32,7 +32,7 @@ use self::sweep::Sweeper;
 use super::Settings;
 use super::error::StartError;
 use crate::board::facts::memory_bytes;
-use crate::board::home::HomeLock;
+use crate::board::home::{HomeLock, SERVICES};
 use crate::copies::Copies;
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::runtime::hosts::Hosts;
@@ -311,4 +311,10 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
     opened
         .map_err(|error| failed(io::Error::other(error)))?
         .map_err(|error| failed(io::Error::other(error)))
+}
+
+/// Where the supervisors of containers have their doors.
+pub(super) fn supervisors(home: &Path) -> publish::Folders {
+    let services = home.join(SERVICES);
+    Box::new(move |instance| Some(services.join(instance).join(hedgerow_shim::view::CONTAINERS)))
 }

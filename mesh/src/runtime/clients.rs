@@ -1,7 +1,7 @@
 //! An instance that goes finishes its clients before it gets its stop signal.
 //!
-//! Each client has a TCP connection to a port of this board, on which a process, a hosted service or the supervisor of containers
-//! listens. A thread of its own watches those ports. So the thread of the instance extends the lease and obeys a kill as ever.
+//! Each client has a TCP connection to a port of this board, or one that the supervisor of containers knows. A thread of its own
+//! watches those connections. So the thread of the instance extends the lease and obeys a kill as ever.
 
 use std::sync::Arc;
 use std::thread::{self, sleep};
@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
+use hedgerow_network::publish::door;
+use hedgerow_shim::view::CONTAINERS;
 
 use super::workers::Order;
 use super::{Workloads, listeners};
@@ -26,13 +28,17 @@ impl Workloads {
         self.workers.goes_on(instance);
         worker.tell(Order::Finish);
         let (workers, of, began) = (self.workers(), instance.clone(), Instant::now());
+        let supervisor = self.folder(instance).join(CONTAINERS);
         let wait = move || {
             sleep(NEWS_SPREADS);
             let ports = worker.shared.ports.get().into_iter().flatten();
             let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
             // The instance may end and start again meanwhile.
             let runs = || workers.of(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
-            while runs() && listeners::has_clients(&ports) {
+            while runs()
+                && (listeners::has_clients(&ports)
+                    || door::has_clients(&supervisor, &of.to_string()))
+            {
                 if began.elapsed() + LOOK_AGAIN >= CLIENTS_TIME_MAX {
                     tracing::info!(
                         "service {of} still has clients after {CLIENTS_TIME_MAX:?}, and is stopped"

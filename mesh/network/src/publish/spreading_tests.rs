@@ -1,6 +1,9 @@
 //! A port with several instances behind it, on loopback.
 
 use hedgerow_core::base::id::{NodeId, PublicKey};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -58,7 +61,7 @@ async fn instance(ordinal: u8) -> PublishedView {
 struct Web {
     address: SocketAddr,
     places: watch::Sender<Places>,
-    _front: Front,
+    _front: [Front; 2],
 }
 
 impl Web {
@@ -67,10 +70,12 @@ impl Web {
         let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = listener.local_addr().unwrap();
         let places = watch::Sender::new(Places::new(all.clone(), (0..count).map(board)));
-        let way = Way { to: Destination::of(&all[0]), places: places.subscribe(), tunnels: None };
-        let room = [(); 2].map(|()| Arc::new(Semaphore::new(64)));
-        let at = (address.port(), address.ip());
-        let front = Front::open(at, Some(listener), way, Faults::default(), room);
+        let open = |(protocol, listener)| {
+            let way = Way::new(Destination::of(&all[0], protocol), places.subscribe(), None);
+            let at = (address.port(), address.ip(), protocol);
+            Front::open(at, listener, way, Faults::default(), &Room::new(64))
+        };
+        let front = [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open);
         (Self { address, places, _front: front }, all)
     }
 

@@ -1,10 +1,12 @@
 //! Connections: each one waits until an instance can be reached, and ends when that instance is lost.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::interface::views::NO_EPOCH;
+use hedgerow_core::service::networks::Protocol;
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
@@ -12,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::door::Client;
 use super::tunnel::{pieces, session};
 use super::way::{Route, Way};
 use super::{Picker, addresses};
@@ -55,9 +58,13 @@ pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>)
     }
 }
 
-async fn forward(client: TcpStream, mut way: Way, picker: &Picker) {
-    if let Ok(Some((server, route))) = timeout(HOLD, reach(&mut way, picker)).await {
-        carry(client, server, &way, &route).await;
+pub(super) async fn forward(client: TcpStream, mut way: Way, picker: &Picker) {
+    let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
+    match timeout(HOLD, reach(&mut way, picker, Client { from, at })).await {
+        Ok(Some((server, route))) => carry(client, server, &way, &route).await,
+        // A neighbour must learn that nobody has taken its connection.
+        _ if way.visit.is_some() => drop(client.set_zero_linger()),
+        _ => {}
     }
 }
 
@@ -84,11 +91,11 @@ pub(super) async fn carry(mut client: TcpStream, mut server: Server, way: &Way, 
 }
 
 /// Connects to an instance, wherever it runs by then. None: this board ends.
-async fn reach(way: &mut Way, picker: &Picker) -> Option<(Server, Route)> {
+async fn reach(way: &mut Way, picker: &Picker, client: Client) -> Option<(Server, Route)> {
     let mut pause = TRY_SOON;
     loop {
         let routes = way.routes();
-        let failure = match picker.connect(routes, |route| open(way, route)).await {
+        let failure = match picker.connect(routes, |route| open(way, route, Some(client))).await {
             Ok(connected) => return Some(connected),
             Err(failure) => failure,
         };
@@ -100,13 +107,19 @@ async fn reach(way: &mut Way, picker: &Picker) -> Option<(Server, Route)> {
 }
 
 /// Connects to one instance, unless it withdraws first.
-pub(super) async fn open(way: &Way, route: Route) -> io::Result<Server> {
-    let Route { port, target, .. } = &route;
+pub(super) async fn open(way: &Way, route: Route, client: Option<Client>) -> io::Result<Server> {
+    let (target, call) = (&route.target, way.call(&route, client));
     let connected = async {
-        match way.tunnels_to(target) {
-            Some(tunnels) => tunnels.open(target.node, port, false).await.map(Server::Tunnel),
-            None => connect(addresses(target)).await.map(Server::Direct),
-        }
+        let server = if let Some(router) = &way.router {
+            connected(router(&call, Protocol::Tcp)?).await
+        } else if let Some((local, arrival)) = way.arrival(&route, &call)? {
+            local.connect(&arrival).await
+        } else if let Some(tunnels) = way.tunnels_to(target) {
+            return tunnels.open(&route, call.clone(), Protocol::Tcp).await.map(Server::Tunnel);
+        } else {
+            connect(addresses(target)).await
+        };
+        server.map(Server::Direct)
     };
     tokio::select! {
         biased;
@@ -126,6 +139,17 @@ pub(super) fn keep_alive(stream: &TcpStream) {
     // An error means that the connection is over.
     let _ = sockopt::set_tcp_keepidle(stream, SILENT_MAX);
     let _ = sockopt::set_socket_keepalive(stream, true);
+}
+
+/// Waits until a socket that has begun to connect is connected.
+pub(super) async fn connected(socket: OwnedFd) -> io::Result<TcpStream> {
+    let server = TcpStream::from_std(socket.into())?;
+    timeout(CONNECT_MAX, server.writable()).await??;
+    if let Some(error) = server.take_error()? {
+        return Err(error);
+    }
+    tune(&server);
+    Ok(server)
 }
 
 /// Connects to the first address that answers.

@@ -8,20 +8,23 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use hedgerow_core::service::networks::Protocol;
 use socket_pktinfo::PktInfoUdpSocket;
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::{JoinHandle, consume_budget, yield_now};
+use tokio::task::{consume_budget, yield_now};
 use tokio::time::sleep;
 
+use super::door::Client;
 use super::tunnel::pieces;
 use super::way::{Route, Way};
-use super::{Picker, addresses, allow_absent};
+use super::{Picker, Task, addresses, allow_absent};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -42,21 +45,14 @@ pub(super) struct Front {
 
 /// The way of one client to the service.
 struct Session {
-    server: Arc<UdpSocket>,
-    address: SocketAddr,
+    server: Arc<Server>,
     begun: Instant,
-    task: JoinHandle<()>,
+    task: Task,
     room: Option<OwnedSemaphorePermit>,
 }
 
 /// A client, and the address of this board to which it speaks.
 type Pair = (SocketAddr, SocketAddr);
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
 
 impl Front {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
@@ -110,17 +106,21 @@ pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
             here.set_scope_id(client.scope_id());
         }
         let pair = (client, here);
-        if sessions.get(&pair).is_none_or(|session| session.task.is_finished()) {
+        if sessions.get(&pair).is_none_or(|session| session.task.0.is_finished()) {
             sessions.remove(&pair);
             let Some(route) = picker.take(&mut way.routes()) else { continue };
             let Some(place) = make_room(&mut sessions, &room) else { continue };
-            let session = Session::start(&front, pair, route, (way.clone(), picker.clone()), place);
-            let Ok(session) = session.await else { continue };
-            sessions.insert(pair, session);
+            let caller = Client { from: client, at: here };
+            let Ok((server, lasts)) = open(way.clone(), picker.clone(), route, caller).await else {
+                continue;
+            };
+            let (Ok(near), far) = (front.connected(pair), server.clone()) else { continue };
+            let task = Task::spawn(async move { exchange((&near, client), &far, lasts).await });
+            sessions
+                .insert(pair, Session { server, begun: Instant::now(), task, room: Some(place) });
         }
-        if let Some(Session { server, address, .. }) = sessions.get(&pair) {
-            // An error means that the service cannot be reached at the moment.
-            let _ = server.send_to(&datagram[..length], address).await;
+        if let Some(session) = sessions.get(&pair) {
+            session.server.send(&datagram[..length]).await;
         }
         consume_budget().await;
     }
@@ -130,7 +130,7 @@ fn make_room(
     sessions: &mut HashMap<Pair, Session>,
     room: &Arc<Semaphore>,
 ) -> Option<OwnedSemaphorePermit> {
-    sessions.retain(|_, session| !session.task.is_finished());
+    sessions.retain(|_, session| !session.task.0.is_finished());
     if let Ok(place) = room.clone().try_acquire_owned() {
         return Some(place);
     }
@@ -138,116 +138,160 @@ fn make_room(
     sessions.remove(&oldest)?.room.take()
 }
 
-impl Session {
-    async fn start(
-        front: &Front,
-        pair: Pair,
-        route: Route,
-        (way, picker): (Way, Picker),
-        room: OwnedSemaphorePermit,
-    ) -> io::Result<Self> {
-        let target = &route.target;
-        // A socket on loopback stands in for a service behind a tunnel. It holds the datagrams while the tunnel opens.
-        let tunnel = match way.tunnels_to(target) {
-            Some(tunnels) => Some((tunnels, UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?)),
-            None => None,
-        };
+/// Forwards the datagrams of one client, whose socket is connected to it. `first` came before that socket was there.
+pub(super) async fn forward(client: UdpSocket, first: &[Vec<u8>], mut way: Way) -> io::Result<()> {
+    let (picker, caller) =
+        (Picker::default(), Client { from: client.peer_addr()?, at: client.local_addr()? });
+    let route = picker.take(&mut way.routes()).ok_or(io::ErrorKind::NotFound)?;
+    let (server, lasts) = open(way, picker, route, caller).await?;
+    for datagram in first {
+        server.send(datagram).await;
+    }
+    exchange((&client, caller.from), &server, lasts).await;
+    Ok(())
+}
+
+/// The socket of a new session, and a future that must be polled for as long as the session lasts.
+async fn open(
+    way: Way,
+    picker: Picker,
+    route: Route,
+    client: Client,
+) -> io::Result<(Arc<Server>, impl Future<Output = ()> + use<>)> {
+    let (target, call, mut tunnel) = (&route.target, way.call(&route, Some(client)), None);
+    let server = if let Some(router) = &way.router {
+        Server::connected(router(&call, Protocol::Udp)?)?
+    } else if let Some((local, arrival)) = way.arrival(&route, &call)? {
+        local.datagrams(&arrival).await?
+    } else if let Some(tunnels) = way.tunnels_to(target) {
+        // A socket on loopback stands in for the service. It holds the datagrams while the tunnel opens.
+        let [near, far] = [(); 2].map(|()| std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)));
+        let (near, far) = (near?, far?);
+        near.connect(far.local_addr()?)?;
+        far.connect(near.local_addr()?)?;
+        tunnel = Some((tunnels, Server::connected(far.into())?));
+        Server::connected(near.into())?
+    } else {
         // Nobody can know whether a service listens for datagrams, so only the best address is used.
-        let address = match &tunnel {
-            Some((_, entrance)) => entrance.local_addr()?.to_string(),
-            None => addresses(target).swap_remove(0),
-        };
-        let (server, address) = socket_for(&address).await?;
-        if let Some((_, entrance)) = &tunnel {
-            entrance.connect((Ipv4Addr::LOCALHOST, server.local_addr()?.port())).await?;
-        }
-        let (server, far_end) = (Arc::new(server), route.clone());
-        let carry = async move {
+        Server::at(&addresses(target)[0], &target.hosts).await?
+    };
+    let lasts = async move {
+        let carry = async {
             let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
             let carried = async {
-                let opened = tunnels.open(far_end.target.node, &far_end.port, true).await;
-                let mut stream = opened.inspect_err(|_| picker.skip(&far_end))?;
+                let opened = tunnels.open(&route, call, Protocol::Udp).await;
+                let mut stream = opened.inspect_err(|_| picker.skip(&route))?;
                 pieces::carry_datagrams(&entrance, &mut stream.bytes).await
             };
             tokio::select! {
                 _ = carried => {}
-                _ = tunnels.place_for_datagrams() => {}
+                _ = tunnels.place_for_datagrams(!route.target.dial.takes_tunnel) => {}
             }
         };
-        let (near, far) = (front.connected(pair)?, server.clone());
-        let hosts =
-            target.hosts.iter().filter_map(|host| host.trim_matches(['[', ']']).parse().ok());
-        let hosts: Vec<IpAddr> = hosts.collect();
-        let task = tokio::spawn(async move {
-            let service = Service { address, hosts };
-            let has_finished = async {
-                way.withdrawn(&route).await;
-                sleep(LAST_ANSWERS).await;
-            };
-            tokio::select! {
-                () = exchange((&near, pair.0), &far, &service) => {}
-                _ = carry => {}
-                () = way.lost(&route) => {}
-                () = has_finished => {}
-            }
-        });
-        Ok(Self { server, address, begun: Instant::now(), task, room: Some(room) })
-    }
-}
-
-/// A new socket that can send to `host:port`, and that address.
-pub(super) async fn socket_for(address: &str) -> io::Result<(UdpSocket, SocketAddr)> {
-    let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
-    let any = match address {
-        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
+        let has_finished = async {
+            way.withdrawn(&route).await;
+            sleep(LAST_ANSWERS).await;
+        };
+        tokio::select! {
+            () = carry => {}
+            () = way.lost(&route) => {}
+            () = has_finished => {}
+        }
     };
-    Ok((UdpSocket::bind(any).await?, address))
+    Ok((Arc::new(server), lasts))
 }
 
 /// Passes datagrams on until none comes for a long time. What does not fit into a queue is lost, as elsewhere on its way.
-async fn exchange(client: (&UdpSocket, SocketAddr), server: &UdpSocket, service: &Service) {
+async fn exchange(
+    client: (&UdpSocket, SocketAddr),
+    server: &Server,
+    lasts: impl Future<Output = ()>,
+) {
+    let mut lasts = std::pin::pin!(lasts);
     loop {
         // Errors are about earlier datagrams.
         tokio::select! {
-            _ = client.0.readable() => ask(client, server, service.address),
-            _ = server.readable() => answer(client.0, server, service),
+            _ = client.0.readable() => ask(client, server),
+            _ = server.socket.readable() => answer(client.0, server),
             () = sleep(IDLE_MAX) => return,
+            () = &mut lasts => return,
         }
         yield_now().await;
     }
 }
 
 /// Passes on what the client has sent. The buffer is on the stack, because there may be thousands of sessions.
-fn ask((client, its): (&UdpSocket, SocketAddr), server: &UdpSocket, address: SocketAddr) {
+fn ask((client, its): (&UdpSocket, SocketAddr), server: &Server) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = client.try_recv_from(&mut datagram) else { return };
         // Datagrams of others can arrive between `bind` and `connect`.
         if (sender.ip(), sender.port()) == (its.ip(), its.port()) {
-            let _ = server.try_send_to(&datagram[..length], address);
+            let _ = server.socket.try_send_to(&datagram[..length], server.address);
         }
     }
 }
 
-fn answer(client: &UdpSocket, server: &UdpSocket, service: &Service) {
+fn answer(client: &UdpSocket, server: &Server) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
-        let Ok((length, sender)) = server.try_recv_from(&mut datagram) else { return };
-        if service.may_be(sender) {
+        let Ok((length, sender)) = server.socket.try_recv_from(&mut datagram) else { return };
+        if server.may_be(sender) {
             let _ = client.try_send(&datagram[..length]);
         }
     }
 }
 
-/// The address to send datagrams to, and the hosts that may answer.
-struct Service {
+/// A socket for the datagrams of one client to a service.
+pub(super) struct Server {
+    socket: UdpSocket,
     address: SocketAddr,
     /// Its board may answer from any of its addresses.
     hosts: Vec<IpAddr>,
 }
 
-impl Service {
+impl Server {
+    pub(super) fn new(socket: UdpSocket, address: SocketAddr, hosts: Vec<IpAddr>) -> Self {
+        Self { socket, address, hosts }
+    }
+
+    /// Takes a socket that is connected.
+    pub(super) fn connected(socket: OwnedFd) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::from(socket);
+        socket.set_nonblocking(true)?;
+        let address = socket.peer_addr()?;
+        Ok(Self::new(UdpSocket::from_std(socket)?, address, Vec::new()))
+    }
+
+    /// A new socket that sends to `host:port`.
+    pub(super) async fn at(address: &str, hosts: &[String]) -> io::Result<Self> {
+        let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+        let any = match address {
+            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
+        };
+        let hosts = hosts.iter().filter_map(|host| host.trim_matches(['[', ']']).parse().ok());
+        Ok(Self::new(UdpSocket::bind(any).await?, address, hosts.collect()))
+    }
+
+    pub(super) async fn send(&self, datagram: &[u8]) {
+        // An error means that the service cannot be reached at the moment.
+        let _ = self.socket.send_to(datagram, self.address).await;
+    }
+
+    /// The next answer. The buffer exists only while there is one, because there may be thousands of sessions.
+    pub(super) async fn receive(&self) -> io::Result<Vec<u8>> {
+        loop {
+            self.socket.readable().await?;
+            let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
+            // An error is about an earlier datagram.
+            if self.socket.try_recv_buf_from(&mut datagram).is_ok_and(|(_, from)| self.may_be(from))
+            {
+                return Ok(datagram);
+            }
+        }
+    }
+
     fn may_be(&self, sender: SocketAddr) -> bool {
         let is_near = sender.ip().is_loopback() && self.address.ip().is_loopback();
         let is_host = sender.ip() == self.address.ip() || self.hosts.contains(&sender.ip());

@@ -1,14 +1,19 @@
 //! The way from a port of this board to the instances behind it, and for how long a client may stay with one of them.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{PublishedView, Target};
+use hedgerow_core::service::networks::Protocol;
 use tokio::sync::watch;
 
 use super::Tunnels;
+use super::door::{Call, Client, Visit};
+use super::local::{Arrival, Local, Loopback, Router};
 use super::pick::{Choice, Place};
 
 /// Ports of instances, and where each leads now. Cheap to clone.
@@ -43,6 +48,11 @@ pub fn service_of(instance: &str, ordinal: u16) -> &str {
     instance.rsplit_once('.').filter(|_| ordinal > 0).map_or(instance, |(service, _)| service)
 }
 
+/// Whether a port answers for this protocol.
+pub(super) fn takes(place: &PublishedView, protocol: Protocol) -> bool {
+    place.scope.protocol.is_none_or(|only| only == protocol)
+}
+
 /// A port of one instance, by name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Port {
@@ -51,7 +61,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    fn is(&self, place: &PublishedView) -> bool {
+    pub(super) fn is(&self, place: &PublishedView) -> bool {
         place.service == self.instance && place.name == self.name
     }
 }
@@ -60,29 +70,34 @@ impl Port {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Destination {
     /// Any instance of the service that publishes this number. During an update, they may have different names for it.
-    Service { name: String, number: u16 },
+    Service { name: String, number: u16, protocol: Protocol, host: Option<IpAddr> },
+    /// Any instance of this service, among the neighbours.
+    Neighbour(String),
     /// One instance.
     Instance(Port),
 }
 
 impl Destination {
-    pub(super) fn of(place: &PublishedView) -> Self {
+    pub(super) fn of(place: &PublishedView, protocol: Protocol) -> Self {
         let name = service_of(&place.service, place.ordinal).to_owned();
-        Self::Service { name, number: place.port }
+        Self::Service { name, number: place.port, protocol, host: place.scope.host }
     }
 
     pub(super) fn name(&self) -> &str {
         match self {
-            Self::Service { name, .. } => name,
+            Self::Service { name, .. } | Self::Neighbour(name) => name,
             Self::Instance(port) => &port.instance,
         }
     }
 
     pub(super) fn includes(&self, place: &PublishedView) -> bool {
         match self {
-            Self::Service { name, number } => {
-                place.port == *number && service_of(&place.service, place.ordinal) == name
+            Self::Service { name, number, protocol, host } => {
+                (place.port, place.scope.host) == (*number, *host)
+                    && takes(place, *protocol)
+                    && service_of(&place.service, place.ordinal) == name
             }
+            Self::Neighbour(name) => service_of(&place.service, place.ordinal) == name,
             Self::Instance(port) => port.is(place),
         }
     }
@@ -135,12 +150,53 @@ pub(super) struct Way {
     pub(super) to: Destination,
     pub(super) places: watch::Receiver<Places>,
     pub(super) tunnels: Option<Arc<Tunnels>>,
+    /// In a supervisor: the way to its containers.
+    pub(super) router: Option<Router>,
+    /// The call, if the client is a neighbour.
+    pub(super) visit: Option<Visit>,
 }
 
 impl Way {
+    pub(super) fn new(
+        to: Destination,
+        places: watch::Receiver<Places>,
+        tunnels: Option<Arc<Tunnels>>,
+    ) -> Self {
+        Self { to, places, tunnels, router: None, visit: None }
+    }
+
+    /// What a client asks of the instance.
+    pub(super) fn call(&self, route: &Route, client: Option<Client>) -> Call {
+        self.visit.clone().map_or_else(|| Call::Port(route.port.name.clone(), client), Call::Visit)
+    }
+
+    /// The agent's way to an instance that runs on this board. None: it runs on another one.
+    pub(super) fn arrival(
+        &self,
+        route: &Route,
+        call: &Call,
+    ) -> io::Result<Option<(&Local, Arrival)>> {
+        let Some(tunnels) = self.tunnels.as_ref().filter(|_| route.target.is_here) else {
+            return Ok(None);
+        };
+        let instance = route.port.instance.clone();
+        let arrival = match call {
+            Call::Visit(visit) => tunnels.admit(route.target.node, instance, visit.clone())?,
+            Call::Port(_, client) => {
+                let is_near = client.is_none_or(|it| it.from.ip().to_canonical().is_loopback());
+                let loopback = if is_near { Loopback::First } else { Loopback::Last };
+                Arrival { instance, target: route.target.clone(), call: call.clone(), loopback }
+            }
+        };
+        Ok(Some((&tunnels.local, arrival)))
+    }
+
     /// The tunnels, if this place needs one.
     pub(super) fn tunnels_to(&self, target: &Target) -> Option<Arc<Tunnels>> {
-        self.tunnels.clone().filter(|tunnels| tunnels.is_needed(&target.node))
+        // Only the port of the mesh is sure to be open on the other board, and to belong to it.
+        self.tunnels
+            .clone()
+            .filter(|tunnels| target.dial.takes_tunnel || tunnels.is_needed(&target.node))
     }
 
     /// The instances that take clients now.
@@ -157,6 +213,19 @@ impl Way {
     /// Waits until the instance takes no new clients at this place.
     pub(super) async fn withdrawn(&self, route: &Route) {
         self.until(|places| !route.takes_clients(places)).await;
+    }
+
+    /// Waits until the destination is not at this place. None: until it is at any place.
+    pub(super) async fn moved(&self, route: Option<&Route>) {
+        match route {
+            Some(route) => self.withdrawn(route).await,
+            None => {
+                self.until(|places| {
+                    places.iter().any(|it| self.to.includes(it) && it.target.is_some())
+                })
+                .await
+            }
+        }
     }
 
     /// Waits until the present clients of an instance cannot expect an answer. An instance with siblings finishes its clients

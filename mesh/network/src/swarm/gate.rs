@@ -314,7 +314,9 @@ impl NetworkBehaviour for Gate {
             Report::Bulk(StreamKind::Paths, stream) => {
                 self.emit(SwarmEvent::Asked { peer, stream })
             }
-            Report::Bulk(StreamKind::Tunnel, stream) => self.emit(SwarmEvent::Tunnel { stream }),
+            Report::Bulk(StreamKind::Tunnel, stream) => {
+                self.emit(SwarmEvent::Tunnel { peer, stream })
+            }
         }
     }
 

@@ -180,6 +180,7 @@ impl Images {
             files: containers.files.clone(),
             memory: containers.memory,
             disk: containers.disk,
+            ordinal: instance.ordinal,
             has_siblings: (1..COUNT_MAX).contains(&instance.ordinal)
                 || job.spec.later.placement.instances() > 1,
         };

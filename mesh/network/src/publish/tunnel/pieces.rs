@@ -7,7 +7,9 @@ use std::io;
 
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
+
+use crate::publish::udp;
 
 /// The bytes that are read from a TCP connection at once. With its length, such a piece fills one Yamux frame.
 const PIECE_BYTES: usize = 16 * 1024 - 2;
@@ -26,6 +28,30 @@ pub(super) async fn read(
     from.read_exact(&mut length).await?;
     piece.resize(u16::from_le_bytes(length).into(), 0);
     from.read_exact(piece).await
+}
+
+/// Writes a long answer. An empty piece ends it.
+pub(super) async fn write_all(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    for piece in bytes.chunks(PIECE_BYTES).chain([&[][..]]) {
+        write(to, piece).await?;
+    }
+    to.close().await
+}
+
+/// Reads what [`write_all`] has written.
+pub(super) async fn read_all(
+    from: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
+    let (mut all, mut piece) = (Vec::new(), Vec::new());
+    while all.len() <= bytes_max {
+        read(from, &mut piece).await?;
+        if piece.is_empty() {
+            return Ok(all);
+        }
+        all.extend(&piece);
+    }
+    Err(io::ErrorKind::InvalidData.into())
 }
 
 /// Carries a TCP connection until both directions have ended. After an error, the connection closes with a reset.
@@ -62,27 +88,22 @@ pub(in crate::publish) async fn carry(
     to_tunnel.close().await
 }
 
-/// Carries the datagrams of a connected socket until the tunnel ends.
+/// Carries the datagrams of one client until the tunnel ends.
 pub(in crate::publish) async fn carry_datagrams(
-    socket: &UdpSocket,
+    server: &udp::Server,
     tunnel: &mut yamux::Stream,
 ) -> io::Result<()> {
     let (mut from_tunnel, mut to_tunnel) = tunnel.split();
-    // Errors of the socket are about earlier datagrams.
     let outwards = async {
         loop {
-            socket.readable().await?;
-            let mut datagram = Vec::with_capacity(u16::MAX.into());
-            if socket.try_recv_buf(&mut datagram).is_ok() {
-                write(&mut to_tunnel, &datagram).await?;
-            }
+            write(&mut to_tunnel, &server.receive().await?).await?;
         }
     };
     let inwards = async {
         let mut datagram = Vec::new();
         loop {
             read(&mut from_tunnel, &mut datagram).await?;
-            let _sent_or_lost = socket.send(&datagram).await;
+            server.send(&datagram).await;
         }
     };
     tokio::select! {

@@ -13,10 +13,12 @@ use yamux::{Config, Connection, Mode};
 use super::paced::Paced;
 use crate::swarm::{BulkStream, Carrier, Swarm};
 
-/// The most clients at once. Further ones wait.
-const CLIENTS_MAX: usize = 256;
+/// The most clients at once, over TCP and UDP. Further ones wait.
+const CLIENTS_MAX: usize = super::CONNECTIONS_MAX + super::DATAGRAM_CLIENTS_MAX;
+/// The same towards a board of wire version 3.
+const OLD_CLIENTS_MAX: usize = 256;
 /// Yamux ends the whole session at its limit, and the other end forgets a stream a moment later. So there is room.
-const STREAMS_MAX: usize = 2 * CLIENTS_MAX;
+const STREAMS_MAX: usize = CLIENTS_MAX + 512;
 /// Each stream has a window of 256 KiB. Fast ones may share so many bytes more.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 /// A session without clients ends after this time.
@@ -34,12 +36,15 @@ pub(super) struct Session {
 pub(in crate::publish) struct Stream {
     pub(in crate::publish) bytes: yamux::Stream,
     _place: OwnedSemaphorePermit,
+    /// The share of a connection in the memory for tunnels.
+    pub(super) memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Session {
-    pub(super) fn start(swarm: Swarm, node: NodeId) -> Self {
-        let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(CLIENTS_MAX);
-        let (room, carrier) = (Arc::new(Semaphore::new(CLIENTS_MAX)), swarm.carrier(&node));
+    pub(super) fn start(swarm: Swarm, node: NodeId, is_old: bool) -> Self {
+        let clients = if is_old { OLD_CLIENTS_MAX } else { CLIENTS_MAX };
+        let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(clients);
+        let (room, carrier) = (Arc::new(Semaphore::new(clients)), swarm.carrier(&node));
         let session = Self { requests, room: room.clone(), carrier };
         tokio::spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
@@ -57,7 +62,7 @@ impl Session {
                         }
                     }
                     now = look.tick() => {
-                        if room.available_permits() < CLIENTS_MAX {
+                        if room.available_permits() < clients {
                             used = now;
                         } else if now > used + IDLE_MAX || swarm.carrier(&node) != carrier {
                             let closed = poll_fn(|cx| muxer.poll_close(cx));
@@ -81,7 +86,7 @@ impl Session {
         let place = self.room.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (request, answer) = oneshot::channel();
         self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _place: place })
+        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _place: place, memory: None })
     }
 }
 

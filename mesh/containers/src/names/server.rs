@@ -1,0 +1,218 @@
+//! The name server of the containers. It runs in the supervisor, with sockets inside each container, and has no cache.
+//!
+//! It knows the containers of its service and their neighbours, as far as they share a network with the container that asks.
+//! It passes all other questions on.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::service::networks::{Member, Protocol};
+use hedgerow_network::publish::door::Seen;
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::{A, PTR};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::names_of;
+use super::upstream::{self, Upstream};
+use crate::door::Keeper;
+use crate::network::{BOARD, Host, NameSockets, Peer};
+
+const TTL_S: u32 = 10;
+/// The most addresses in an answer. They fit into the 512 bytes that each client takes.
+const ADDRESSES_MAX: usize = 12;
+/// The most questions of one container that wait for other servers, and the most of its TCP connections.
+const WAITING_MAX: usize = 256;
+const QUESTION_BYTES_MAX: usize = 4096;
+/// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits so long for the agent's
+/// first news about neighbours.
+const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
+/// A TCP connection without a question is closed after this time.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The pause when no file descriptor is free.
+const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+
+/// The server of one host.
+struct Server {
+    keeper: Arc<Keeper>,
+    number: usize,
+    upstream: Upstream,
+    room: Arc<Semaphore>,
+    began: Instant,
+}
+
+/// Starts the server of each host of the layout.
+pub(crate) fn start(keeper: &Arc<Keeper>, sockets: Vec<NameSockets>) -> io::Result<()> {
+    for (number, (udp, tcp)) in sockets.into_iter().enumerate() {
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        let name = &keeper.router.layout.hosts[number].member.name;
+        let own = keeper.group.plan.containers.iter().find(|it| it.container.name == *name);
+        let upstream = Upstream::new(own.map_or(&[], |it| &it.container.dns));
+        let (room, began) = (Arc::new(Semaphore::new(WAITING_MAX)), Instant::now());
+        let server = Arc::new(Server { keeper: keeper.clone(), number, upstream, room, began });
+        tokio::spawn(server.clone().datagrams(Arc::new(UdpSocket::from_std(udp)?)));
+        tokio::spawn(server.connections(TcpListener::from_std(tcp)?));
+    }
+    Ok(())
+}
+
+impl Server {
+    async fn datagrams(self: Arc<Self>, socket: Arc<UdpSocket>) {
+        let mut buffer = vec![0; QUESTION_BYTES_MAX];
+        loop {
+            // An error is about an earlier datagram.
+            let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+            let (this, socket, question) =
+                (self.clone(), socket.clone(), buffer[..length].to_vec());
+            tokio::spawn(async move {
+                let answer = this.answer(&question, Protocol::Udp).await?;
+                socket.send_to(&answer, client).await.ok()
+            });
+            // The tasks of a flood must not pile up.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn connections(self: Arc<Self>, listener: TcpListener) {
+        let room = Arc::new(Semaphore::new(WAITING_MAX));
+        while let Ok(place) = room.clone().acquire_owned().await {
+            match listener.accept().await {
+                Ok((client, _)) => {
+                    let this = self.clone();
+                    tokio::spawn(async move { (this.converse(client).await, place) });
+                }
+                Err(_) => sleep(ACCEPT_AGAIN).await,
+            }
+        }
+    }
+
+    async fn converse(&self, mut client: TcpStream) -> io::Result<()> {
+        loop {
+            let question = timeout(IDLE_MAX, upstream::read(&mut client)).await??;
+            let answer =
+                self.answer(&question, Protocol::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
+            timeout(IDLE_MAX, upstream::write(&mut client, &answer)).await??;
+        }
+    }
+
+    /// None: the bytes are no question.
+    async fn answer(&self, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
+        let question = Message::from_vec(bytes)
+            .ok()
+            .filter(|it| it.metadata.message_type == MessageType::Query)?;
+        let query = question.queries.first().filter(|_| question.metadata.op_code == OpCode::Query);
+        if let Some(records) = query.and_then(|query| self.known(query)) {
+            return response(&question, ResponseCode::NoError, records);
+        }
+        let Ok(_place) = self.room.try_acquire() else {
+            return response(&question, ResponseCode::ServFail, Vec::new());
+        };
+        let mut neighbours = self.keeper.neighbours();
+        if neighbours.borrow().is_none() {
+            let _told_or_not =
+                timeout_at(self.began + NEIGHBOURS_MAX, neighbours.wait_for(Option::is_some))
+                    .await
+                    .is_ok();
+            if let Some(records) = query.and_then(|query| self.known(query)) {
+                return response(&question, ResponseCode::NoError, records);
+            }
+        }
+        let router = &self.keeper.router;
+        let has_way_out =
+            router.layout.front_of(self.host()).is_some_and(|(net, _)| !net.is_internal);
+        let passed = match router.space_of(&self.host().member.name) {
+            Some(space) => self.upstream.ask(bytes, protocol, space, has_way_out).await,
+            None => None,
+        };
+        passed.or_else(|| response(&question, ResponseCode::ServFail, Vec::new()))
+    }
+
+    fn host(&self) -> &Host {
+        &self.keeper.router.layout.hosts[self.number]
+    }
+
+    /// The records for a name or an address in the networks of the host. None: it is not there.
+    fn known(&self, query: &Query) -> Option<Vec<Record>> {
+        let record = |data| Record::from_rdata(query.name.clone(), TTL_S, data);
+        if query.query_type == RecordType::PTR {
+            let IpAddr::V4(ip) = query.name.parse_arpa_name().ok()?.addr() else { return None };
+            let name = Name::from_ascii(format!("{}.", self.name_at(ip)?)).ok()?;
+            return Some(vec![record(RData::PTR(PTR(name)))]);
+        }
+        let addresses = self.addresses(query.name.to_ascii().trim_end_matches('.'));
+        let wanted =
+            addresses.iter().filter(|_| query.query_type == RecordType::A).take(ADDRESSES_MAX);
+        (!addresses.is_empty()).then(|| wanted.map(|ip| record(RData::A(A(*ip)))).collect())
+    }
+
+    /// The own service comes first. Among neighbours, those that run do.
+    fn addresses(&self, name: &str) -> Vec<Ipv4Addr> {
+        let (router, asker) = (&self.keeper.router, &self.host().member);
+        let network_of =
+            |other: &Member| asker.shared(other).find(|it| other.is_called(it, name)).cloned();
+        let own = router.layout.hosts.iter();
+        let own: Vec<_> =
+            own.filter_map(|it| router.layout.address_in(it, &network_of(&it.member)?)).collect();
+        let mut on_board =
+            self.keeper.group.plan.containers.iter().filter(|it| it.container.host_network);
+        if !own.is_empty() {
+            return own;
+        } else if on_board
+            .any(|it| names_of(&it.container).any(|own| own.eq_ignore_ascii_case(name)))
+        {
+            return vec![BOARD];
+        }
+        let neighbours = self.keeper.neighbours();
+        let neighbours = neighbours.borrow();
+        let stand_in = |(seen, member): (&Seen, &Member)| {
+            let peer = Peer::new(&network_of(member)?, &seen.instance, &member.name);
+            Some((router.stand_in(&peer).ok()?, seen.runs))
+        };
+        let members = neighbours
+            .iter()
+            .flatten()
+            .flat_map(|seen| seen.members.iter().map(move |it| (seen, it)));
+        let found: Vec<_> = members.filter_map(stand_in).collect();
+        let one_runs = found.iter().any(|(_, runs)| *runs);
+        let mut found: Vec<_> =
+            found.into_iter().filter(|(_, runs)| *runs || !one_runs).map(|it| it.0).collect();
+        // Many programs take the first address, and replicas are to share them.
+        let turn = self.began.elapsed().subsec_micros() as usize % found.len().max(1);
+        found.rotate_left(turn);
+        found
+    }
+
+    /// The name of a container with its network, as docker answers.
+    fn name_at(&self, ip: Ipv4Addr) -> Option<String> {
+        let router = &self.keeper.router;
+        let (net, _) =
+            router.layout.places(self.host()).find(|(net, _)| net.subnet.contains(&ip))?;
+        let name = match router.layout.host_at(ip) {
+            Some(host) => {
+                format!("{}-{}-1", self.keeper.group.plan.service_name(), host.member.name)
+            }
+            None => {
+                let (peer, neighbours) = (router.peer_at(ip)?, self.keeper.neighbours());
+                let neighbours = neighbours.borrow();
+                let seen = neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
+                let usual = format!("{}-{}-1", seen.service, peer.member);
+                let is_known = seen.members.iter().any(|it| it.is_called(&net.name, &usual));
+                if is_known { usual } else { peer.member }
+            }
+        };
+        Some(format!("{name}.{}", net.name))
+    }
+}
+
+fn response(question: &Message, code: ResponseCode, records: Vec<Record>) -> Option<Vec<u8>> {
+    let mut answer = Message::error_msg(question.metadata.id, question.metadata.op_code, code);
+    answer.metadata.recursion_desired = question.metadata.recursion_desired;
+    answer.metadata.recursion_available = true;
+    answer.add_queries(question.queries.iter().take(1).cloned()).add_answers(records);
+    answer.to_vec().ok()
+}

@@ -1,0 +1,252 @@
+//! The door: a Unix socket on which the supervisor of containers answers its agent. Connections pass it as open sockets, so
+//! the supervisor copies no bytes.
+//!
+//! ```text
+//! agent ── Open ─────▶ supervisor: a socket in the network of the containers, connected from the client's address
+//!       ── Join ─────▶ then, for as long as both run:  ── neighbours ──▶   ◀── Outgoing, with the container's socket ──
+//! ```
+//!
+//! A frame is its length (u32, little endian) and JSON. A socket travels with the first byte. Supervisors outlive their agent,
+//! so a change that older ones cannot read needs a socket with another name.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hedgerow_core::service::networks::{Member, Protocol};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::Interest;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+const SOCKET: &str = "door-1.sock";
+/// The longest frame: the neighbours of a proxy, with all their labels.
+const FRAME_BYTES_MAX: usize = 16 << 20;
+/// The time limit for a request and its answer. A supervisor stands still while its state is captured.
+pub const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// The first frame.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The instance that the agent means. A link in the folder of a service must not lead clients to another one.
+    pub instance: String,
+    /// What the agent wants.
+    pub wish: Wish,
+}
+
+/// What an agent wants. Each answer is a `Result` with a text as its error.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Wish {
+    /// A socket to a container. A TCP socket may still be connecting.
+    Open(Call, Protocol),
+    /// The [`Descriptions`] of the containers in these networks.
+    Describe(Vec<String>),
+    /// Whether a published port has a client.
+    HasClients,
+    /// To carry the calls of the containers. The answer tells whether the supervisor wants descriptions of its neighbours.
+    Join,
+}
+
+/// Who wants to reach which port of an instance.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Call {
+    /// A client wants the port with this name. None: a program of a board, or the client of an older board.
+    Port(String, Option<Client>),
+    /// A neighbour wants a port of a member.
+    Visit(Visit),
+}
+
+/// A client of a published port.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Client {
+    /// Its address.
+    pub from: SocketAddr,
+    /// The address that it has called.
+    pub at: SocketAddr,
+}
+
+/// A call between two members of one network.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Visit {
+    /// The instance that calls.
+    pub from_instance: String,
+    /// Its member that calls.
+    pub from_member: String,
+    /// The network of both members.
+    pub network: String,
+    /// The member that is called.
+    pub member: String,
+    /// The port of that member.
+    pub port: u16,
+}
+
+/// A container calls a neighbour. Its socket comes with the frame.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Outgoing {
+    /// The instance that is called.
+    pub instance: String,
+    /// The call.
+    pub visit: Visit,
+    /// For UDP: the datagrams that came before the socket was there.
+    pub datagrams: Option<Vec<Vec<u8>>>,
+}
+
+/// What the Docker API shows of each container, by its name. Only supervisors read it.
+pub type Descriptions = BTreeMap<String, serde_json::Value>;
+
+/// Another instance in a network of the containers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Seen {
+    /// The instance.
+    pub instance: String,
+    /// The name of its service.
+    pub service: String,
+    /// Its containers, or its process.
+    pub members: Vec<Member>,
+    /// Whether it takes clients now.
+    pub runs: bool,
+    /// Whether an operator has stopped it.
+    pub is_stopped: bool,
+    /// The last descriptions that it has given. They stay during a takeover.
+    pub descriptions: Descriptions,
+}
+
+/// One end of a connection to the door.
+#[derive(Debug)]
+pub struct Door(UnixStream);
+
+/// Opens the door in the folder of a supervisor.
+pub fn listen(folder: &Path) -> io::Result<UnixListener> {
+    let folder = File::open(folder)?;
+    UnixListener::bind(short_path(&folder))
+}
+
+/// The path of a socket has about 100 bytes at most.
+fn short_path(folder: &File) -> PathBuf {
+    format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into()
+}
+
+/// Whether a client is connected to a published port of the containers in this folder. Blocks.
+pub fn has_clients(folder: &Path, instance: &str) -> bool {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let answer = runtime.and_then(|it| it.block_on(Door::ask(folder, instance, Wish::HasClients)));
+    // A supervisor that does not answer in time stands still, and its clients wait.
+    answer.map_or_else(
+        |error| error.kind() == io::ErrorKind::TimedOut,
+        |it| it.is_some_and(|it| it.value),
+    )
+}
+
+/// The answer of a supervisor.
+pub(super) struct Answer<T> {
+    pub(super) value: T,
+    pub(super) socket: Option<OwnedFd>,
+    pub(super) door: Door,
+}
+
+impl Door {
+    /// Takes a connection whose other end belongs to the user of this program.
+    pub fn new(stream: UnixStream) -> io::Result<Self> {
+        match stream.peer_cred()?.uid() == rustix::process::geteuid().as_raw() {
+            true => Ok(Self(stream)),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
+    /// Asks the supervisor in `folder`. None: there is none, or it is of a release without a door.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        folder: &Path,
+        instance: &str,
+        wish: Wish,
+    ) -> io::Result<Option<Answer<T>>> {
+        // A service can put a pipe in the place of the folder, and opening that would block.
+        let Ok(folder) = File::open(folder.join(".")) else { return Ok(None) };
+        let door = match UnixStream::connect(short_path(&folder)).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            connected => connected.and_then(Self::new),
+        };
+        let Ok(door) = door else { return Ok(None) };
+        let asked = async {
+            door.send(&Request { instance: instance.to_owned(), wish }, None).await?;
+            door.receive::<Result<T, String>>().await
+        };
+        let (value, socket) = timeout(ANSWER_MAX, asked).await??;
+        Ok(Some(Answer { value: value.map_err(io::Error::other)?, socket, door }))
+    }
+
+    /// Sends one frame. If the future is dropped, the connection is of no further use.
+    pub async fn send(
+        &self,
+        value: &impl Serialize,
+        mut socket: Option<BorrowedFd<'_>>,
+    ) -> io::Result<()> {
+        let json = serde_json::to_vec(value)?;
+        let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+        let frame = [&length.to_le_bytes()[..], &json].concat();
+        let mut rest = &frame[..];
+        while !rest.is_empty() {
+            let send = || {
+                let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+                let mut control = SendAncillaryBuffer::new(&mut space);
+                if socket.is_some() {
+                    control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
+                }
+                Ok(sendmsg(
+                    self.0.as_fd(),
+                    &[IoSlice::new(rest)],
+                    &mut control,
+                    SendFlags::NOSIGNAL,
+                )?)
+            };
+            let sent = self.0.async_io(Interest::WRITABLE, send).await?;
+            (rest, socket) = (&rest[sent..], None);
+        }
+        Ok(())
+    }
+
+    /// Receives one frame. If the future is dropped, the connection is of no further use.
+    pub async fn receive<T: DeserializeOwned>(&self) -> io::Result<(T, Option<OwnedFd>)> {
+        let mut length = [0; 4];
+        let socket = self.fill(&mut length).await?;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > FRAME_BYTES_MAX {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut json = vec![0; length];
+        self.fill(&mut json).await?;
+        Ok((serde_json::from_slice(&json)?, socket))
+    }
+
+    /// Reads exactly these bytes, and the socket that comes with them.
+    async fn fill(&self, bytes: &mut [u8]) -> io::Result<Option<OwnedFd>> {
+        let (mut filled, mut socket) = (0, None);
+        while filled < bytes.len() {
+            let receive = || {
+                let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+                let mut control = RecvAncillaryBuffer::new(&mut space);
+                let into = &mut [IoSliceMut::new(&mut bytes[filled..])];
+                let received =
+                    recvmsg(self.0.as_fd(), into, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+                if let Some(RecvAncillaryMessage::ScmRights(mut sockets)) = control.drain().next() {
+                    socket = sockets.next();
+                }
+                Ok(received.bytes)
+            };
+            match self.0.async_io(Interest::READABLE, receive).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => filled += count,
+            }
+        }
+        Ok(socket)
+    }
+}

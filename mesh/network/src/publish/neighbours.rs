@@ -1,0 +1,137 @@
+//! Calls between services that share a network.
+//!
+//! ```text
+//! container ──▶ its supervisor ── door ──▶ its agent ── tunnel ──▶ the other agent: [`Neighbours::admit`] ── door ──▶ container
+//! process   ──▶ an entrance on loopback ──▶
+//! ```
+//!
+//! The board that is called decides, from the signed orders of both services. So no member joins a network by saying so.
+
+mod containers;
+mod processes;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::PublishedView;
+use hedgerow_core::interface::neighbours::Neighbour;
+use hedgerow_core::interface::views::Scope;
+use hedgerow_core::service::networks::Member;
+use tokio::sync::watch;
+
+use super::door::Visit;
+use super::way::{Destination, Port, Way};
+use super::{Places, Task, Tunnels};
+
+/// The services in the networks of this board's services.
+#[derive(Default)]
+pub(super) struct Neighbours {
+    all: watch::Sender<Arc<[Neighbour]>>,
+    /// Each instance, as a port without a name.
+    places: watch::Sender<Places>,
+}
+
+impl Neighbours {
+    pub(super) fn set(&self, all: Vec<Neighbour>, up: impl IntoIterator<Item = NodeId>) {
+        let place = |it: &Neighbour| PublishedView {
+            service: it.instance.clone(),
+            ordinal: it.ordinal,
+            name: String::new(),
+            port: 0,
+            target: it.target.clone(),
+            addresses: Vec::new(),
+            scope: Scope::default(),
+        };
+        replace(&self.places, Places::new(all.iter().map(place).collect(), up));
+        replace(&self.all, all.into());
+    }
+
+    /// The instance that `peer` calls, if it runs here, and both orders put the two members into the network of the call.
+    pub(super) fn admit(
+        &self,
+        peer: NodeId,
+        instance: &str,
+        visit: &Visit,
+    ) -> io::Result<Neighbour> {
+        let (from, to) = self.pair(peer, &visit.from_instance, instance)?;
+        let has = |it: &Neighbour, name: &str| {
+            it.members.iter().any(|it| it.name == name && it.networks.contains_key(&visit.network))
+        };
+        match has(&from, &visit.from_member) && has(&to, &visit.member) {
+            true => Ok(to),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
+    /// The networks that an instance of `peer` shares with one that runs here.
+    pub(super) fn shared(
+        &self,
+        peer: NodeId,
+        from: &str,
+        instance: &str,
+    ) -> io::Result<Vec<String>> {
+        let (from, to) = self.pair(peer, from, instance)?;
+        let mut shared = networks(&from.members);
+        shared.retain(|network| to.members.iter().any(|it| it.networks.contains_key(network)));
+        Ok(shared)
+    }
+
+    fn pair(&self, peer: NodeId, from: &str, to: &str) -> io::Result<(Neighbour, Neighbour)> {
+        let all = self.all.borrow();
+        let find = |instance: &str| all.iter().find(|it| it.instance == instance).cloned();
+        let from = find(from).filter(|it| it.active == peer);
+        let to = find(to).filter(|it| it.target.as_ref().is_some_and(|it| it.is_here));
+        from.zip(to).ok_or_else(|| io::ErrorKind::PermissionDenied.into())
+    }
+}
+
+fn networks(members: &[Member]) -> Vec<String> {
+    members.iter().flat_map(|member| member.networks.keys().cloned()).collect()
+}
+
+fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
+    if *sender.borrow() != new {
+        sender.send_replace(new);
+    }
+}
+
+/// The way of one call to an instance, wherever that runs.
+fn way(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Way {
+    let to = Destination::Instance(Port { instance, name: String::new() });
+    let mut way = Way::new(to, tunnels.neighbours.places.subscribe(), Some(tunnels.clone()));
+    way.visit = visit;
+    way
+}
+
+/// Carries the calls of the instances whose active is this board, until the result is dropped.
+pub fn start(tunnels: Arc<Tunnels>) -> Task {
+    Task::spawn(async move {
+        let (mut all, me) = (tunnels.neighbours.all.subscribe(), tunnels.swarm().id());
+        // An instance and, for a process, one port that it uses.
+        let mut tasks: BTreeMap<(String, Option<(String, u16)>), Task> = BTreeMap::new();
+        loop {
+            let mut wanted = Vec::new();
+            // A stopped instance needs its neighbours until it has ended.
+            let is_own = |it: &&Neighbour| it.active == me;
+            for own in all.borrow_and_update().iter().filter(is_own) {
+                let used = own.uses.iter().map(|used| Some(used.clone()));
+                let containers = own.process_ports.is_none().then_some(None);
+                wanted.extend(used.chain(containers).map(|used| (own.instance.clone(), used)));
+            }
+            tasks.retain(|key, _| wanted.contains(key));
+            for key in wanted {
+                tasks.entry(key.clone()).or_insert_with(|| match key {
+                    (instance, Some(used)) => {
+                        Task::spawn(processes::serve(tunnels.clone(), instance, used))
+                    }
+                    (instance, None) => Task::spawn(containers::serve(tunnels.clone(), instance)),
+                });
+            }
+            if all.changed().await.is_err() {
+                return;
+            }
+        }
+    })
+}

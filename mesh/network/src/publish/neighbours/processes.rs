@@ -1,0 +1,68 @@
+//! A process has no network of its own. It reaches each port that it `uses` at an entrance on loopback.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::interface::neighbours::Neighbour;
+use hedgerow_core::service::networks::{Member, Protocol, entrance};
+
+use super::way;
+use crate::publish::door::Visit;
+use crate::publish::way::Destination;
+use crate::publish::{Faults, Front, Tunnels};
+
+/// The time after which a name that no service has is reported.
+const UNKNOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// Keeps the entrance open while a neighbour has the name.
+pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port): (String, u16)) {
+    let at = entrance(&instance, (&name, port));
+    let mut all = tunnels.neighbours.all.subscribe();
+    let mut found = None;
+    let mut fronts = Vec::new();
+    loop {
+        let now = find(&all.borrow_and_update(), &instance, (&name, port));
+        if now != found {
+            fronts.clear();
+            found = now;
+            if let Some((service, visit)) = found.clone() {
+                let mut way = way(&tunnels, String::new(), Some(visit));
+                way.to = Destination::Neighbour(service);
+                let open = |protocol| {
+                    let socket = (at.port(), (*at.ip()).into(), protocol);
+                    Front::open(socket, None, way.clone(), Faults::default(), &tunnels.room)
+                };
+                fronts.extend([Protocol::Tcp, Protocol::Udp].map(open));
+            }
+        }
+        let report = async {
+            tokio::time::sleep(UNKNOWN_AFTER).await;
+            tracing::warn!(
+                "service {instance} uses `{name}`, but no service in its networks has that name"
+            );
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            _ = all.changed() => {}
+            () = report, if found.is_none() => {}
+        }
+    }
+}
+
+/// The service that has this name in a network of the instance, and the call to it.
+fn find(all: &[Neighbour], instance: &str, (name, port): (&str, u16)) -> Option<(String, Visit)> {
+    let own = all.iter().find(|it| it.instance == instance)?.members.first()?;
+    let visit = |member: &Member| {
+        let network = own.shared(member).find(|network| member.is_called(network, name))?;
+        Some(Visit {
+            from_instance: instance.to_owned(),
+            from_member: own.name.clone(),
+            network: network.clone(),
+            member: member.name.clone(),
+            port,
+        })
+    };
+    let found = all.iter().filter_map(|it| Some((it, it.members.iter().find_map(visit)?)));
+    let (other, visit) = found.min_by_key(|(it, _)| it.is_stopped)?;
+    Some((other.service.clone(), visit))
+}

@@ -1,0 +1,131 @@
+//! Programs of this board reach a service in another network at an entrance: a port on loopback that leads into a tunnel.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, PoisonError};
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::ResolvedView;
+use hedgerow_core::service::networks::Protocol;
+use hedgerow_core::trust::ticket::host_in;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+
+use super::{OPEN_MAX, Tunnels};
+use crate::publish::way::{Destination, Port, Way};
+use crate::publish::{Faults, Front, tcp};
+
+/// The most loopback ports that `resolve` keeps open.
+const ENTRANCES_MAX: usize = 128;
+
+impl Tunnels {
+    /// Replaces the addresses that this board cannot reach by loopback ports that lead into a tunnel.
+    pub async fn make_reachable(self: &Arc<Self>, view: &mut ResolvedView) {
+        if !self.is_far(view.node).await {
+            return;
+        }
+        let instance = view.instances.first().map_or(&view.service, |first| &first.service).clone();
+        for (name, address) in &mut view.endpoints {
+            if self.is_open(&view.node, address).await {
+                continue;
+            }
+            match self.entrance(Port { instance: instance.clone(), name: name.clone() }) {
+                Ok(port) => *address = format!("{}:{port}", Ipv4Addr::LOCALHOST),
+                Err(error) => tracing::warn!(%error, "cannot open a port for a tunnel"),
+            }
+        }
+    }
+
+    /// Connects this program to a port of one instance, through a tunnel if that is needed.
+    ///
+    /// # Errors
+    /// The instance lacks that port, refuses, or does not answer in time.
+    pub async fn connect(self: &Arc<Self>, to: &ResolvedView, port: &str) -> io::Result<TcpStream> {
+        let address = to.endpoints.get(port).ok_or(io::ErrorKind::NotFound)?;
+        if !self.is_far(to.node).await || self.is_open(&to.node, address).await {
+            let stream = timeout(tcp::CONNECT_MAX, TcpStream::connect(address)).await??;
+            tcp::keep_alive(&stream);
+            return Ok(stream);
+        }
+        // An entrance would accept the connection even if the instance is gone.
+        let mut way = self.way_to(Port { instance: to.service.clone(), name: port.to_owned() });
+        let route = way.routes().pop().filter(|route| route.target.epoch == to.epoch);
+        let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
+        let server = timeout(OPEN_MAX, tcp::open(&way, route.clone(), None)).await??;
+        let (stream, client) = loopback_pair().await?;
+        tokio::spawn(async move { tcp::carry(client, server, &way, &route).await });
+        Ok(stream)
+    }
+
+    /// Whether that board is in another network.
+    async fn is_far(&self, node: NodeId) -> bool {
+        if self.is_needed(&node) {
+            // The board may be on this LAN. Without a link, the tunnel tries again for each client.
+            let _linked_or_not = timeout(OPEN_MAX / 2, self.swarm().reach(node)).await;
+        }
+        self.is_needed(&node)
+    }
+
+    /// Whether this address of a board in another network can be reached without a tunnel.
+    async fn is_open(&self, node: &NodeId, address: &str) -> bool {
+        let swarm = self.swarm();
+        let seen = swarm.seen();
+        let is_public = swarm.plan().contacts.get(node).is_some_and(|it| it.is_public);
+        let route = seen.routes.get(node).filter(|_| is_public);
+        let open_host = route.and_then(|route| host_in(&route.address));
+        // The NAT of a cloud server forwards all ports. A home router may forward only the port of the mesh.
+        let connect = || timeout(OPEN_MAX / 8, tcp::connect(vec![address.to_owned()]));
+        address.rsplit_once(':').map(|(host, _)| host) == open_host.as_deref()
+            && (route.is_some_and(|it| !it.ends_at_nat) || matches!(connect().await, Ok(Ok(_))))
+    }
+
+    fn way_to(self: &Arc<Self>, port: Port) -> Way {
+        Way::new(Destination::Instance(port), self.endpoints.clone(), Some(self.clone()))
+    }
+
+    /// Closes the ports that `resolve` has given out. Call it when the board ends.
+    pub fn close(&self) {
+        self.entrances.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    /// The loopback port that leads to a port of an instance, wherever the instance runs.
+    fn entrance(self: &Arc<Self>, port: Port) -> io::Result<u16> {
+        let way = self.way_to(port);
+        let mut all = self.entrances.lock().unwrap_or_else(PoisonError::into_inner);
+        let (port, front) = match all.iter().position(|(_, front)| front[0].to == way.to) {
+            Some(known) => all.remove(known),
+            None => {
+                let host = IpAddr::from(Ipv4Addr::LOCALHOST);
+                let listener = crate::publish::listen((host, 0).into())?;
+                let port = listener.local_addr()?.port();
+                let open = |(protocol, listener)| {
+                    Front::open(
+                        (port, host, protocol),
+                        listener,
+                        way.clone(),
+                        Faults::default(),
+                        &self.room,
+                    )
+                };
+                (port, [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open))
+            }
+        };
+        all.push((port, front));
+        if all.len() > ENTRANCES_MAX {
+            all.remove(0);
+        }
+        Ok(port)
+    }
+}
+
+/// Both ends of a new connection on loopback.
+async fn loopback_pair() -> io::Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let near = TcpStream::connect(listener.local_addr()?).await?;
+    let (far, from) = listener.accept().await?;
+    // Another program may have connected first.
+    match from == near.local_addr()? {
+        true => Ok((near, far)),
+        false => Err(io::ErrorKind::AddrInUse.into()),
+    }
+}

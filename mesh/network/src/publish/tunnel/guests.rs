@@ -1,0 +1,122 @@
+//! The clients that come from other boards: what each of them may reach.
+
+use std::io;
+use std::sync::Arc;
+
+use hedgerow_core::base::codec;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{PublishedView, Target};
+use hedgerow_core::service::networks::Protocol;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::{OPEN_MAX, Request, Tunnels, pieces, session};
+use crate::publish::Places;
+use crate::publish::door::{Call, Client, Descriptions, Door, Visit, Wish};
+use crate::publish::local::{Arrival, Loopback};
+use crate::publish::way::{Port, takes};
+use crate::swarm::BulkStream;
+
+impl Tunnels {
+    /// Serves the clients of another board, until that board ends the stream.
+    pub fn accept(self: &Arc<Self>, peer: NodeId, stream: BulkStream) {
+        let this = self.clone();
+        tokio::spawn(session::serve(stream, move |client| this.clone().serve(peer, client)));
+    }
+
+    async fn serve(self: Arc<Self>, peer: NodeId, mut guest: yamux::Stream) -> io::Result<()> {
+        let memory = self.memory.try_acquire().map_err(io::Error::other)?;
+        let mut first = Vec::new();
+        timeout(OPEN_MAX, pieces::read(&mut guest, &mut first)).await??;
+        let request: Request = codec::decode(&first).map_err(io::Error::other)?;
+        let instance = request.instance.to_string();
+        if let Some(asker) = request.describe_for {
+            let json = serde_json::to_vec(&self.descriptions(peer, &asker, &instance).await?)?;
+            pieces::write(&mut guest, &[]).await?;
+            return timeout(OPEN_MAX, pieces::write_all(&mut guest, &json)).await?;
+        }
+        let protocol = if request.datagrams { Protocol::Udp } else { Protocol::Tcp };
+        let arrival = match request.visit {
+            Some(visit) => self.admit(peer, instance, visit)?,
+            None => {
+                let port = Port { instance, name: request.port_name.to_string() };
+                self.at_port(peer, port, protocol, request.client)?
+            }
+        };
+        if request.datagrams {
+            // Datagrams are passed on or lost at once, so their stream never stalls.
+            drop(memory);
+            let server = self.local.datagrams(&arrival).await?;
+            pieces::write(&mut guest, &[]).await?;
+            return tokio::select! {
+                ended = pieces::carry_datagrams(&server, &mut guest) => ended,
+                _ = self.place_for_datagrams(false) => Ok(()),
+            };
+        }
+        let mut server = self.local.connect(&arrival).await?;
+        pieces::write(&mut guest, &[]).await?;
+        pieces::carry(&mut server, &mut guest).await
+    }
+
+    /// The call of a client to a named port, if its instance runs on this board.
+    fn at_port(
+        &self,
+        peer: NodeId,
+        port: Port,
+        protocol: Protocol,
+        client: Option<Client>,
+    ) -> io::Result<Arrival> {
+        let answers = |it: &PublishedView| {
+            takes(it, protocol) && (it.scope.boards.is_empty() || it.scope.boards.contains(&peer))
+        };
+        let published = here(&self.published, &port, answers).map(|it| (it, Loopback::Last));
+        let named = || here(&self.endpoints, &port, |_| true).map(|it| (it, Loopback::Never));
+        let (target, loopback) = published.or_else(named).ok_or(io::ErrorKind::NotFound)?;
+        Ok(Arrival {
+            instance: port.instance,
+            target,
+            call: Call::Port(port.name, client),
+            loopback,
+        })
+    }
+
+    /// The call of a neighbour whose active is `peer`, if the orders allow it.
+    pub(in crate::publish) fn admit(
+        &self,
+        peer: NodeId,
+        instance: String,
+        visit: Visit,
+    ) -> io::Result<Arrival> {
+        let called = self.neighbours.admit(peer, &instance, &visit)?;
+        let target = match called.process_ports {
+            None => called.target,
+            Some(ports) => ports.into_iter().find(|it| it.0 == visit.port).and_then(|(_, name)| {
+                here(&self.endpoints, &Port { instance: instance.clone(), name }, |_| true)
+            }),
+        };
+        let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;
+        Ok(Arrival { instance, target, call: Call::Visit(visit), loopback: Loopback::Last })
+    }
+
+    /// The descriptions of those containers of an instance on this board that share a network with `asker`.
+    pub(super) async fn descriptions(
+        &self,
+        peer: NodeId,
+        asker: &str,
+        instance: &str,
+    ) -> io::Result<Descriptions> {
+        let networks = self.neighbours.shared(peer, asker, instance)?;
+        let folder = (self.local.folders)(instance).ok_or(io::ErrorKind::NotFound)?;
+        let answer = Door::ask(&folder, instance, Wish::Describe(networks)).await?;
+        Ok(answer.ok_or(io::ErrorKind::NotFound)?.value)
+    }
+}
+
+fn here(
+    places: &watch::Receiver<Places>,
+    port: &Port,
+    is_open: impl Fn(&PublishedView) -> bool,
+) -> Option<Target> {
+    let places = places.borrow();
+    places.iter().find(|it| port.is(it) && is_open(it))?.target.clone().filter(|it| it.is_here)
+}
