@@ -18,6 +18,7 @@ use crate::recipe::{self, INDEXES_MAX, LAYERS_MAX, Manifest, Part};
 use crate::room::Room;
 use crate::store::Folder;
 use crate::tree::{self, Tree};
+use crate::variant::is_image;
 use crate::{ImageError, compression};
 
 /// The most files in an archive with an image.
@@ -182,9 +183,9 @@ impl Import<'_> {
         let Manifest::Index(index) = Manifest::parse(&self.what, &self.read(file)?)? else {
             return Err(self.not_an_image("its index.json has no list of images"));
         };
-        let images = index.manifests();
+        let images: Vec<_> = index.manifests().iter().filter(|it| is_image(it)).collect();
         let note = |image: &Descriptor, key| image.annotations().as_ref()?.get(key).cloned();
-        let digests: HashSet<_> = images.iter().map(Descriptor::digest).collect();
+        let digests: HashSet<_> = images.iter().map(|image| image.digest()).collect();
         let names: HashSet<_> = images.iter().map(|image| note(image, NAME)).collect();
         let digest = match digests.len() {
             0 => return Err(self.not_an_image("it is empty")),
@@ -236,7 +237,7 @@ impl Import<'_> {
             }
             Manifest::Index(index) => {
                 let mut any = false;
-                for variant in index.manifests() {
+                for variant in index.manifests().iter().filter(|it| is_image(it)) {
                     any |= self.complete(&Part::new(variant, true)?, indexes + 1)?;
                 }
                 Ok(any)

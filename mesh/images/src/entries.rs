@@ -34,11 +34,18 @@ pub(crate) struct Entries<R> {
     archive: R,
     content: u64,
     padding: u64,
+    needs_padding: bool,
 }
 
 impl<R: Read> Entries<R> {
     pub(crate) fn new(archive: R) -> Entries<R> {
-        Entries { archive, content: 0, padding: 0 }
+        Entries { archive, content: 0, padding: 0, needs_padding: true }
+    }
+
+    /// Lets the archive end right behind the content of a file, as the layers of `umoci insert` do. The caller must check by a
+    /// digest that nothing is missing.
+    pub(crate) fn with_open_end(self) -> Entries<R> {
+        Entries { needs_padding: false, ..self }
     }
 
     /// The next entry. What is left of the content before it is skipped.
@@ -78,7 +85,8 @@ impl<R: Read> Entries<R> {
 
     fn skip(&mut self) -> io::Result<()> {
         let rest = self.content.saturating_add(self.padding);
-        if io::copy(&mut (&mut self.archive).take(rest), &mut io::sink())? < rest {
+        let needed = if self.needs_padding { rest } else { self.content };
+        if io::copy(&mut (&mut self.archive).take(rest), &mut io::sink())? < needed {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         self.expect(0);

@@ -72,6 +72,8 @@ impl Recipe {
         let mut part = Part::first(digest.clone());
         let mut small = Vec::new();
         let what = format!("the image {name}");
+        // A build for another processor often writes its own into the configuration, so docker believes the index.
+        let mut index_has_chosen = false;
         for _ in 0..=INDEXES_MAX {
             small.push(part.digest.clone());
             match Manifest::parse(&what, &read(&part)?)? {
@@ -79,6 +81,7 @@ impl Recipe {
                     let variant = variant::choose(index.manifests()).map_err(|there| {
                         ImageError::NoVariant { image: what.clone(), here: variant::here(), there }
                     })?;
+                    index_has_chosen = variant.platform().is_some();
                     part = Part::new(variant, true)?;
                 }
                 Manifest::Image(manifest) => {
@@ -86,6 +89,9 @@ impl Recipe {
                     small.push(configuration.digest.clone());
                     let json = read(&configuration)?;
                     let (configuration, health) = (parse(&what, &json)?, HealthCheck::of(&json));
+                    if !index_has_chosen {
+                        check_processor(&what, &configuration)?;
+                    }
                     let layers = layers(&what, &manifest, &configuration)?;
                     return Ok(Recipe {
                         manifest: part.digest,
@@ -124,9 +130,7 @@ impl Manifest {
                 }
                 match manifest.config().media_type() {
                     MediaType::ImageConfig => Ok(Manifest::Image(manifest)),
-                    MediaType::Other(kind)
-                        if kind == "application/vnd.docker.container.image.v1+json" =>
-                    {
+                    MediaType::Other(kind) if kind == variant::DOCKER_CONFIG => {
                         Ok(Manifest::Image(manifest))
                     }
                     kind => not_an_image(format!("it has the type {kind}")),
@@ -151,17 +155,21 @@ pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T, I
         .map_err(|error| ImageError::NotAnImage { what: what.into(), cause: error.to_string() })
 }
 
-fn layers(
-    what: &str,
-    manifest: &ImageManifest,
-    configuration: &ImageConfiguration,
-) -> Result<Vec<(Part, Digest)>, ImageError> {
+fn check_processor(what: &str, configuration: &ImageConfiguration) -> Result<(), ImageError> {
     let (os, architecture) = (configuration.os(), configuration.architecture());
     let variant = configuration.variant().as_deref();
     if variant::rank(os, architecture, variant).is_none() {
         let there = variant::text(os, architecture, variant);
         return Err(ImageError::NoVariant { image: what.into(), here: variant::here(), there });
     }
+    Ok(())
+}
+
+fn layers(
+    what: &str,
+    manifest: &ImageManifest,
+    configuration: &ImageConfiguration,
+) -> Result<Vec<(Part, Digest)>, ImageError> {
     let plain = configuration.rootfs().diff_ids();
     if plain.len() != manifest.layers().len() {
         let cause = "its manifest and its configuration have different numbers of layers".into();

@@ -93,7 +93,7 @@ impl Unpacker {
         self.bytes
     }
 
-    /// Applies a plain tar. `what` names it for people.
+    /// Applies a plain tar, whose digest the caller checks. `what` names it for people.
     pub(crate) fn layer(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
         let mut archive = archive.take(self.archive_left);
         let applied = self.apply(what, &mut archive);
@@ -106,7 +106,7 @@ impl Unpacker {
     }
 
     fn apply(&mut self, what: &str, archive: impl Read) -> Result<(), ImageError> {
-        let mut entries = Entries::new(archive);
+        let mut entries = Entries::new(archive).with_open_end();
         let mut layer = Layer::default();
         while let Some(entry) = entries.next().map_err(ImageError::damaged(what))? {
             self.entries += 1;

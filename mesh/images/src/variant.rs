@@ -1,26 +1,32 @@
 //! The variant of an image for the processor of this board.
 
-use oci_spec::image::{Arch, Descriptor, Os};
+use std::env::consts::ARCH;
 
-/// A processor, as images name it.
-struct Processor {
-    architecture: Arch,
-    /// The variants that it can run, best first. An empty one means that the image names none.
-    variants: &'static [&'static str],
-}
+use oci_spec::image::{Arch, Descriptor, MediaType, Os};
 
-fn processor() -> Processor {
-    let (architecture, variants): (Arch, &'static [&'static str]) = match std::env::consts::ARCH {
-        "x86_64" => (Arch::Amd64, &["", "v1"]),
-        "aarch64" => (Arch::ARM64, &["v8", ""]),
-        "arm" if arm_v7() => (Arch::ARM, &["v7", "", "v6", "v5"]),
-        // An image that names no variant can need a v7. It is the last choice.
-        "arm" => (Arch::ARM, &["v6", "v5", ""]),
-        "x86" => (Arch::i386, &[""]),
-        "riscv64" => (Arch::RISCV64, &[""]),
-        other => (Arch::Other(other.to_owned()), &[""]),
+/// An index marks an attestation or a signature with one of these annotations.
+const NOTES: [&str; 2] = ["vnd.docker.reference.type", "io.containerd.manifest.subject"];
+/// The type of the configuration of an image in the format of Docker.
+pub(crate) const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
+
+/// The architectures and variants that a processor runs, best first. An empty variant means that the image names none. As with
+/// containerd, a 64-bit processor takes a 32-bit image last.
+fn runnable(processor: &str) -> Vec<(Arch, &'static str)> {
+    let all = |architecture: Arch, variants: &[&'static str]| -> Vec<_> {
+        variants.iter().map(|variant| (architecture.clone(), *variant)).collect()
     };
-    Processor { architecture, variants }
+    match processor {
+        "x86_64" => [all(Arch::Amd64, &["", "v1"]), all(Arch::i386, &[""])].concat(),
+        "aarch64" => {
+            [all(Arch::ARM64, &["v8", ""]), all(Arch::ARM, &["v8", "v7", "", "v6", "v5"])].concat()
+        }
+        "arm" if arm_v7() => all(Arch::ARM, &["v7", "", "v6", "v5"]),
+        // An image that names no variant can need a v7. It is the last choice.
+        "arm" => all(Arch::ARM, &["v6", "v5", ""]),
+        "x86" => all(Arch::i386, &[""]),
+        "riscv64" => all(Arch::RISCV64, &[""]),
+        other => all(Arch::Other(other.to_owned()), &[""]),
+    }
 }
 
 /// Whether this 32-bit program runs on an ARM v7 or later. A Raspberry Pi Zero has a v6.
@@ -30,8 +36,8 @@ fn arm_v7() -> bool {
 
 /// What this board runs, such as `linux/arm/v7`.
 pub(crate) fn here() -> String {
-    let Processor { architecture, variants } = processor();
-    text(&Os::Linux, &architecture, variants.first().copied())
+    let (architecture, variant) = &runnable(ARCH)[0];
+    text(&Os::Linux, architecture, Some(variant))
 }
 
 /// How people write a platform.
@@ -44,17 +50,34 @@ pub(crate) fn text(os: &Os, architecture: &Arch, variant: Option<&str>) -> Strin
 
 /// How well this board runs such an image: less is better. None: not at all.
 pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Option<usize> {
-    let here = processor();
-    if *os != Os::Linux || *architecture != here.architecture {
-        return None;
-    }
-    here.variants.iter().position(|known| *known == variant.unwrap_or(""))
+    let wanted = (architecture.clone(), variant.unwrap_or(""));
+    runnable(ARCH).iter().position(|known| *known == wanted).filter(|_| *os == Os::Linux)
+}
+
+/// Whether an entry of an index is an image or an index, and no note about one, such as an attestation or a signature.
+pub(crate) fn is_image(entry: &Descriptor) -> bool {
+    let is_marked = entry.annotations().iter().flatten().any(|(key, _)| NOTES.contains(&&**key));
+    let runs_nowhere = entry.platform().as_ref().is_some_and(|it| it.os().to_string() == "unknown");
+    // Some programs repeat the type of the configuration here.
+    let is_artifact = entry
+        .artifact_type()
+        .as_ref()
+        .is_some_and(|kind| *kind != MediaType::ImageConfig && kind.to_string() != DOCKER_CONFIG);
+    !(is_marked || runs_nowhere || is_artifact)
 }
 
 /// The best of the variants. The error lists what there is.
 pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
-    let platforms =
-        || variants.iter().filter_map(|variant| Some((variant, variant.platform().as_ref()?)));
+    let variants: Vec<&Descriptor> = variants.iter().filter(|it| is_image(it)).collect();
+    // The platform is optional. The configuration tells it then.
+    if let [only] = variants[..]
+        && only.platform().is_none()
+    {
+        return Ok(only);
+    }
+    let platforms = || {
+        variants.iter().copied().filter_map(|variant| Some((variant, variant.platform().as_ref()?)))
+    };
     let ranked = platforms().filter_map(|(variant, platform)| {
         let rank = rank(platform.os(), platform.architecture(), platform.variant().as_deref())?;
         Some((rank, variant))
@@ -63,12 +86,23 @@ pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
         return Ok(variant);
     }
     let mut there: Vec<String> = platforms()
-        // Notes about the image, such as signatures, have the platform "unknown".
-        .filter(|(_, platform)| platform.os().to_string() != "unknown")
         .map(|(_, platform)| {
             text(platform.os(), platform.architecture(), platform.variant().as_deref())
         })
         .collect();
     there.dedup();
     Err(if there.is_empty() { "nothing".to_owned() } else { there.join(", ") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arch, runnable};
+
+    #[test]
+    fn a_64_bit_raspberry_pi_takes_a_32_bit_image_last() {
+        let all = runnable("aarch64");
+        let rank = |wanted| all.iter().position(|it| *it == wanted).unwrap();
+        assert!(rank((Arch::ARM64, "")) < rank((Arch::ARM, "v7")));
+        assert!(rank((Arch::ARM, "v7")) < rank((Arch::ARM, "v6")));
+    }
 }

@@ -4,10 +4,11 @@
 mod common;
 
 use std::fs;
+use std::process::Command;
 
 use common::{Folder, Parts, architecture, archive, digest, entry, file, gzip, link};
 use hedgerow_images::{ImageError, Imported, Store};
-use serde_json::json;
+use serde_json::{Value, json};
 use tar::EntryType;
 
 fn layout() -> (Parts, String) {
@@ -137,4 +138,102 @@ fn names_the_processors_of_an_image_for_others() {
     let root = store.fetch("", &index, &parts, &|_| {}).unwrap().root;
     // The index and its manifest mean the same image.
     assert_eq!(store.get(&image).unwrap().root, root);
+}
+
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// The entry of an index for an image on this processor.
+fn variant(parts: &Parts, image: &str, processor: &str) -> Value {
+    let mut variant = parts.descriptor(image, MANIFEST);
+    variant["platform"] = json!({ "os": "linux", "architecture": processor });
+    variant
+}
+
+/// The entry of an index for a manifest with the empty configuration, as attestations and signatures have it.
+fn note(parts: &mut Parts, annotations: Value) -> Value {
+    let (empty, statement) = (parts.json(&json!({})), parts.json(&annotations));
+    let manifest = parts.json(&json!({
+        "schemaVersion": 2,
+        "config": parts.descriptor(&empty, "application/vnd.oci.empty.v1+json"),
+        "layers": [parts.descriptor(&statement, "application/vnd.in-toto+json")],
+    }));
+    let mut note = parts.descriptor(&manifest, MANIFEST);
+    note["annotations"] = annotations;
+    note
+}
+
+#[test]
+fn an_attestation_in_an_archive_is_skipped() {
+    let (mut parts, image) = layout();
+    let marks = json!({ "vnd.docker.reference.type": "attestation-manifest" });
+    let manifests = [variant(&parts, &image, architecture()), note(&mut parts, marks)];
+    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
+    let home = Folder::new("attestation");
+    let (store, imported) = import(&home, &saved(&parts, &index)).unwrap();
+    check(&store, &imported);
+}
+
+#[test]
+fn a_signature_in_an_archive_is_no_second_image() {
+    let (mut parts, image) = layout();
+    let signature = note(&mut parts, json!({ "io.containerd.manifest.subject": image }));
+    let mut files = parts.layout(&image, "1");
+    let mut index: Value = serde_json::from_slice(&files[1].1).unwrap();
+    index["manifests"].as_array_mut().unwrap().insert(0, signature);
+    files[1].1 = index.to_string().into_bytes();
+    let home = Folder::new("signature");
+    common::write(&home.0.join("layout"), &files);
+    let store = Store::open(&home.0.join("images")).unwrap();
+    let imported = store.import(&home.0.join("layout")).unwrap();
+    assert_eq!(imported.digest, image);
+    check(&store, &imported);
+}
+
+#[test]
+fn the_index_tells_the_processor_and_32_bits_are_the_last_choice() {
+    let home = Folder::new("fallback");
+    let store = Store::open(&home.0).unwrap();
+    let chosen = |variants: &[(&str, Option<&str>)]| {
+        let mut parts = Parts::default();
+        let entries = variants.iter().map(|(built_on, listed)| {
+            let image = parts.image(built_on, &[archive(&[file("a", built_on)])]);
+            listed.map_or(parts.descriptor(&image, MANIFEST), |it| variant(&parts, &image, it))
+        });
+        let entries: Vec<_> = entries.collect();
+        let index = parts.json(&json!({ "schemaVersion": 2, "manifests": entries }));
+        let image = store.fetch("", &index, &parts, &|_| {});
+        image.map(|image| fs::read_to_string(image.root.join("a")).unwrap()).ok()
+    };
+    let own = architecture();
+    assert_eq!(chosen(&[("s390x", Some(own))]).unwrap(), "s390x");
+    assert_eq!(chosen(&[(own, None)]).unwrap(), own);
+    assert_eq!(chosen(&[("s390x", None)]), None);
+    let small = match own {
+        "amd64" => "386",
+        "arm64" => "arm",
+        _ => return,
+    };
+    assert_eq!(chosen(&[(small, Some(small))]).unwrap(), small);
+    assert_eq!(chosen(&[(small, Some(small)), (own, Some(own))]).unwrap(), own);
+}
+
+#[test]
+fn takes_in_a_root_folder_that_umoci_has_inserted() {
+    if !common::installed(&["umoci"]) {
+        return;
+    }
+    let home = Folder::new("umoci");
+    common::write(&home.0.join("root"), &[("a".to_owned(), b"text".to_vec())]);
+    // umoci 0.4 ends the layer right behind the content of the last file.
+    for words in [
+        "init --layout layout",
+        "new --image layout:1",
+        "insert --rootless --image layout:1 root /",
+        "insert --rootless --opaque --image layout:1 root /",
+    ] {
+        let umoci = Command::new("umoci").args(words.split(' ')).current_dir(&home.0).status();
+        assert!(umoci.unwrap().success(), "{words}");
+    }
+    let store = Store::open(&home.0.join("images")).unwrap();
+    check(&store, &store.import(&home.0.join("layout")).unwrap());
 }

@@ -167,3 +167,16 @@ pub fn write(folder: &Path, files: &[(String, Vec<u8>)]) {
         fs::write(path, content).unwrap();
     }
 }
+
+/// Whether these programs are there. Says so if not.
+pub fn installed(programs: &[&str]) -> bool {
+    let paths = std::env::var_os("PATH").unwrap_or_default();
+    let missing = programs
+        .iter()
+        .find(|name| !std::env::split_paths(&paths).any(|path| path.join(name).exists()));
+    let Some(missing) = missing else { return true };
+    let text = format!("SKIPPED: {missing} is not installed; nothing was tested");
+    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{text}");
+    println!("{text}");
+    false
+}
