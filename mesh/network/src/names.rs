@@ -1,128 +1,266 @@
 //! `NAME.local`: the board that runs a service answers for its name on the LAN, by mDNS. Only services with a published
 //! port have a name, since a name without a known port leads nowhere. Of several instances, the first one has the name.
+//!
+//! A machine that hears another one answer for its name renames itself (RFC 6762, section 9). So a service never takes the
+//! name of a board, which may be off for now, and a board asks the LAN before it answers for a name. The library's own probe
+//! does not fit: after a conflict it would announce `NAME-2.local`, which no client knows.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use mdns_sd::{IfKind, ServiceDaemon, ServiceInfo};
+use hedgerow_core::interface::io::PublishedView;
+use mdns_sd::{HostnameResolutionEvent, IfKind, ServiceDaemon, ServiceInfo};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::publish::Places;
 
 /// How long clients may cache an answer, seconds. The time is short because a dead board cannot withdraw its answers.
 const TTL_SECONDS: u32 = 10;
+/// The questions of one probe.
+const QUESTIONS: usize = 3;
+/// The time for one question. The library sends it after up to 120 ms.
+const QUESTION_TIME: Duration = Duration::from_millis(300);
+/// The pause between two probes for a name that is in use.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// So long the former board of the service, or a cache in an access point, can be what answers. Later the name is left alone:
+/// a probe while its owner restarts would take it away.
+const PROBES_FOR: Duration = Duration::from_secs(TTL_SECONDS as u64 + 5);
 
 /// Answers for the names of services until it is dropped.
 #[derive(Debug)]
-pub struct Names(JoinHandle<()>);
+pub struct Names {
+    _task: Task,
+}
 
-impl Drop for Names {
-    fn drop(&mut self) {
-        self.0.abort();
+/// The services that do not get their name, and why. Cheap to clone.
+#[derive(Clone, Default, Debug)]
+pub struct Conflicts(Arc<Mutex<BTreeMap<String, String>>>);
+
+impl Conflicts {
+    /// Why this service has no name on the LAN, and what to do. None if this board knows no conflict.
+    pub fn of(&self, service: &str) -> Option<String> {
+        self.all().get(service).cloned()
+    }
+
+    fn note(&self, service: &str, owner: &str) {
+        let host = label(service);
+        let why = format!(
+            "{host}.local does not lead to this service: {owner} has that name. Give the service another name"
+        );
+        if self.all().insert(service.to_owned(), why.clone()).is_none() {
+            tracing::warn!(service, "{why}");
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Begins to answer. `hosts` are the addresses on which this board listens for other boards.
-pub fn start(hosts: Vec<IpAddr>, mut places: watch::Receiver<Places>) -> Names {
-    Names(tokio::spawn(async move {
-        let mut speaker = None;
+/// Begins to answer. `hosts` are the addresses on which this board listens for other boards. `boards` gives the names of all
+/// boards of the mesh.
+pub fn start<F: Future<Output = Vec<String>> + Send>(
+    hosts: Vec<IpAddr>,
+    mut places: watch::Receiver<Places>,
+    boards: impl Fn() -> F + Send + 'static,
+    conflicts: Conflicts,
+) -> Names {
+    let interfaces = match hosts.iter().any(IpAddr::is_unspecified) {
+        true => vec![IfKind::All],
+        false => hosts.into_iter().map(IfKind::Addr).collect(),
+    };
+    let speaker = Arc::new(Speaker { interfaces, daemon: Mutex::default(), conflicts });
+    let task = tokio::spawn(async move {
+        let mut claims: BTreeMap<String, (Claim, Task)> = BTreeMap::new();
         loop {
-            let mut here: BTreeMap<String, Named> = BTreeMap::new();
-            for place in places.borrow_and_update().iter() {
-                if place.ordinal == 0 && place.target.as_ref().is_some_and(|target| target.is_here)
-                {
-                    let named = Named { port_name: place.name.clone(), port: place.port };
-                    here.entry(place.service.clone()).or_insert(named);
+            let now = places.borrow_and_update().to_vec();
+            let boards = if now.is_empty() { Vec::new() } else { boards().await };
+            let wanted = wanted(&now, &boards);
+            for (service, (claim, mut task)) in std::mem::take(&mut claims) {
+                if wanted.get(&service) == Some(&claim) {
+                    claims.insert(service, (claim, task));
+                } else {
+                    // It must have cleaned up before the next claim of this service begins.
+                    task.0.abort();
+                    let _cancelled = (&mut task.0).await;
                 }
             }
-            if !here.is_empty() && speaker.is_none() {
-                speaker = Speaker::new(&hosts)
-                    .inspect_err(|error| {
-                        tracing::warn!(%error, "services have no names on the LAN: mDNS does not start");
-                    })
-                    .ok();
-            }
-            if let Some(speaker) = &mut speaker {
-                speaker.say(here);
+            for (service, claim) in wanted {
+                claims.entry(service.clone()).or_insert_with(|| {
+                    let holder = Holder { speaker: speaker.clone(), service, full_name: None };
+                    (claim.clone(), Task(tokio::spawn(holder.hold(claim))))
+                });
             }
             if places.changed().await.is_err() {
                 return;
             }
         }
-    }))
+    });
+    Names { _task: Task(task) }
 }
 
-/// What a name leads to.
+/// What this board does about the name of a service.
 #[derive(Clone, PartialEq, Eq)]
-struct Named {
-    port_name: String,
-    port: u16,
+enum Claim {
+    /// The service runs here.
+    Here { port_name: String, port: u16 },
+    /// A board has the same name. Every board says so.
+    LeftToBoard,
 }
 
-struct Speaker {
-    daemon: ServiceDaemon,
-    interfaces: Vec<IfKind>,
-    /// What was said, and under which full name.
-    said: BTreeMap<String, (Named, String)>,
-}
-
-impl Speaker {
-    fn new(hosts: &[IpAddr]) -> Result<Self, mdns_sd::Error> {
-        let daemon = ServiceDaemon::new()?;
-        daemon.disable_interface(vec![IfKind::LoopbackV4, IfKind::LoopbackV6])?;
-        let interfaces = match hosts.iter().any(IpAddr::is_unspecified) {
-            true => vec![IfKind::All],
-            false => hosts.iter().copied().map(IfKind::Addr).collect(),
+fn wanted(places: &[PublishedView], boards: &[String]) -> BTreeMap<String, Claim> {
+    let mut wanted = BTreeMap::new();
+    let is_on_lan = |place: &PublishedView| place.scope.host.is_none_or(|ip| !ip.is_loopback());
+    for place in places.iter().filter(|place| place.ordinal == 0 && is_on_lan(place)) {
+        let host = label(&place.service);
+        // Avahi uses the first part of a host name such as `pi.lan`.
+        let mut short_names = boards.iter().filter_map(|board| board.split('.').next());
+        let claim = if short_names.any(|board| board.eq_ignore_ascii_case(&host)) {
+            Claim::LeftToBoard
+        } else if place.target.as_ref().is_some_and(|target| target.is_here) {
+            Claim::Here { port_name: place.name.clone(), port: place.port }
+        } else {
+            continue;
         };
-        Ok(Self { daemon, interfaces, said: BTreeMap::new() })
+        wanted.entry(place.service.clone()).or_insert(claim);
     }
+    wanted
+}
 
-    /// Answers for exactly these services from now on.
-    fn say(&mut self, here: BTreeMap<String, Named>) {
-        self.said.retain(|service, (named, full_name)| {
-            let stays = here.get(service) == Some(named);
-            if !stays && let Err(error) = self.daemon.unregister(full_name) {
-                tracing::warn!(%error, service, "the name of this service stays on the LAN for some seconds");
-            }
-            stays
-        });
-        for (service, named) in here {
-            if self.said.contains_key(&service) {
-                continue;
-            }
-            match self.register(&service, &named) {
-                Ok(full_name) => drop(self.said.insert(service, (named, full_name))),
-                Err(error) => {
-                    tracing::warn!(%error, service, "this service has no name on the LAN")
+/// What stands before `.local`.
+fn label(service: &str) -> String {
+    service.replace(['_', '.'], "-")
+}
+
+/// Holds the name of one service. Dropping it withdraws the name.
+struct Holder {
+    speaker: Arc<Speaker>,
+    service: String,
+    /// What was registered.
+    full_name: Option<String>,
+}
+
+impl Holder {
+    async fn hold(mut self, claim: Claim) {
+        match claim {
+            Claim::LeftToBoard => self.speaker.conflicts.note(&self.service, "a board of the mesh"),
+            Claim::Here { port_name, port } => {
+                if let Err(error) = self.announce(&port_name, port).await {
+                    tracing::warn!(%error, service = self.service, "this service has no name on the LAN");
                 }
             }
         }
+        pending().await
     }
 
-    fn register(&self, service: &str, named: &Named) -> Result<String, mdns_sd::Error> {
+    async fn announce(&mut self, port_name: &str, port: u16) -> mdns_sd::Result<()> {
+        let Self { speaker, service, .. } = self;
+        let (host, began) = (format!("{}.local.", label(service)), Instant::now());
+        while let Some(owner) = speaker.probe(&host).await? {
+            speaker.conflicts.note(service, &format!("the machine at {owner}"));
+            if began.elapsed() > PROBES_FOR {
+                return Ok(());
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        speaker.conflicts.all().remove(service);
         // Browsers list `_http`. Other services are found by their own type.
-        let kind = if named.port_name == "http" { "_http" } else { "_hedgerow" };
-        let host = format!("{}.local.", service.replace(['_', '.'], "-"));
+        let kind = if port_name == "http" { "_http" } else { "_hedgerow" };
         let kind = format!("{kind}._tcp.local.");
-        let info = ServiceInfo::new(&kind, service, &host, "", named.port, None)?;
-        let mut info = info.enable_addr_auto();
-        info.set_interfaces(self.interfaces.clone());
+        let mut info = ServiceInfo::new(&kind, service, &host, "", port, None)?.enable_addr_auto();
+        info.set_interfaces(speaker.interfaces.clone());
         info.set_host_ttl(TTL_SECONDS)?;
         info.set_other_ttl(TTL_SECONDS)?;
-        // Only the board with the lease announces this name, so boards cannot conflict. A probe for other machines with the same
-        // name would delay each takeover by most of a second.
         info.set_requires_probe(false);
         let full_name = info.get_fullname().to_owned();
-        self.daemon.register(info)?;
-        Ok(full_name)
+        speaker.daemon()?.0.register(info)?;
+        self.full_name = Some(full_name);
+        Ok(())
     }
 }
 
-impl Drop for Speaker {
+impl Drop for Holder {
     fn drop(&mut self) {
-        self.say(BTreeMap::new());
+        self.speaker.conflicts.all().remove(&self.service);
+        let Some(full_name) = &self.full_name else { return };
+        if let Err(error) = self.speaker.daemon().and_then(|it| it.0.unregister(full_name)) {
+            tracing::warn!(%error, service = self.service, "the name of this service stays on the LAN for some seconds");
+        }
+    }
+}
+
+/// What all names of this board share.
+struct Speaker {
+    interfaces: Vec<IfKind>,
+    /// Started for the first name.
+    daemon: Mutex<Option<Arc<Daemon>>>,
+    conflicts: Conflicts,
+}
+
+impl Speaker {
+    fn daemon(&self) -> mdns_sd::Result<Arc<Daemon>> {
+        let mut daemon = self.daemon.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*daemon {
+            Some(daemon) => Ok(daemon.clone()),
+            None => Ok(daemon.insert(Arc::new(Daemon::on(vec![IfKind::All])?)).clone()),
+        }
+    }
+
+    /// The address of a machine that answers for this host name. None: the name is free.
+    async fn probe(&self, host: &str) -> mdns_sd::Result<Option<IpAddr>> {
+        // A new daemon has an empty cache, and so no answers of a board that is dead.
+        let daemon = Daemon::on(self.interfaces.clone())?;
+        for _ in 0..QUESTIONS {
+            let events = daemon.0.resolve_hostname(host, None)?;
+            let answer = async {
+                while let Ok(event) = events.recv_async().await {
+                    if let HostnameResolutionEvent::AddressesFound(_, addresses) = event {
+                        return addresses.iter().map(|it| it.to_ip_addr()).min();
+                    }
+                }
+                None
+            };
+            if let Ok(Some(owner)) = timeout(QUESTION_TIME, answer).await {
+                return Ok(Some(owner));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A thread of the library. Dropping it ends the thread.
+struct Daemon(ServiceDaemon);
+
+impl Daemon {
+    fn on(interfaces: Vec<IfKind>) -> mdns_sd::Result<Self> {
+        let daemon = Self(ServiceDaemon::new()?);
+        if !matches!(interfaces[..], [IfKind::All]) {
+            daemon.0.disable_interface(IfKind::All)?;
+            daemon.0.enable_interface(interfaces)?;
+        }
+        daemon.0.disable_interface(vec![IfKind::LoopbackV4, IfKind::LoopbackV6])?;
+        Ok(daemon)
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
         // An error means that its thread has ended already.
-        let _ = self.daemon.shutdown();
+        let _ = self.0.shutdown();
+    }
+}
+
+/// A task that ends when this is dropped.
+#[derive(Debug)]
+struct Task(JoinHandle<()>);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }

@@ -19,13 +19,13 @@ use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::node::Node;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::Board;
-use hedgerow_network::names::{self, Names};
+use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use tokio::sync::{mpsc, watch};
 
 pub(super) use self::client::Handle;
-use self::data::Look;
+use self::data::{Look, board_names};
 pub(crate) use self::settings::Wish;
 use self::settings::Wishes;
 use self::sweep::Sweeper;
@@ -68,6 +68,7 @@ pub(super) struct Services {
     /// The memory of other programs at the start, if this board tells it.
     other_memory: Option<u64>,
     _names: Option<Names>,
+    name_conflicts: Conflicts,
 }
 
 /// Something that the driver must pass to [`Services::on_news`].
@@ -97,8 +98,16 @@ impl Services {
         let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
         let looks = mpsc::channel(LOOKS_MAX);
         let (copies, copied) = Copies::new(stores);
-        let names =
-            settings.mdns.then(|| names::start(publish::hosts_of(&settings.listen), places));
+        let (asks, name_conflicts) = (looks.0.clone(), Conflicts::default());
+        let names = settings.mdns.then(|| {
+            let boards = move || board_names(asks.clone());
+            names::start(
+                publish::hosts_of(&settings.listen),
+                places,
+                boards,
+                name_conflicts.clone(),
+            )
+        });
         // An operator who sets `memory` has allowed for other programs. The boards of a test must not depend on its computer.
         let with_others = board.memory_bytes == memory_bytes("MemTotal")
             && !settings.listen.iter().any(|address| address.starts_with("/memory/"));
@@ -118,6 +127,7 @@ impl Services {
             metering,
             other_memory,
             _names: names,
+            name_conflicts,
         })
     }
 
@@ -136,6 +146,7 @@ impl Services {
             updates: self.updates.handle.clone(),
             looks: self.looks.0.clone(),
             wishes: Wishes::default(),
+            name_conflicts: self.name_conflicts.clone(),
         }
     }
 

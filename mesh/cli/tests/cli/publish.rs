@@ -223,6 +223,56 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     assert!(curl(&address()).status.success());
 }
 
+/// Is the machine `nas.local` at 192.0.2.2. Prints a line when it listens, and when another machine answers for its name.
+const NAS: &str = r#"
+import socket, struct
+name, own, group = b"\x03nas\x05local\0", socket.inet_aton("192.0.2.2"), "224.0.0.251"
+nas = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+nas.bind(("", 5353))
+nas.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group) + own)
+nas.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, own)
+print("listens", flush=True)
+while True:
+    packet, (sender, _) = nas.recvfrom(9000)
+    if sender == "192.0.2.2" or b"\x03nas" not in packet:
+        continue
+    if packet[2] & 0x80:
+        print("conflict", flush=True)
+    else:
+        record = name + struct.pack(">HHIH", 1, 0x8001, 120, 4) + own
+        nas.sendto(struct.pack(">6H", 0, 0x8400, 0, 1, 0, 0) + record, (group, 5353))
+"#;
+
+#[test]
+fn a_service_leaves_its_name_to_a_machine_that_has_it() {
+    let Some(lan) = Lan::new(2) else { return };
+    if !lan.output(1, "command -v python3").status.success() {
+        return skip("python3 is not installed");
+    }
+    let mut board = Board::new();
+    board.json(&["init", "home"]);
+    let heard = board.home.join("heard");
+    let mut nas = lan.enter(1);
+    nas.args(["timeout", "120", "python3", "-c", NAS]).stdout(fs::File::create(&heard).unwrap());
+    let mut nas = nas.spawn().unwrap();
+    until("the machine listens", || !fs::read(&heard).unwrap().is_empty());
+    lan.up(&mut board, 0, "Pihole", "sd");
+    until("a master reigns", || board.status().is_some_and(|it| it["master"]["reigns"] == true));
+    for (name, port, owner) in
+        [("nas", "28402", "the machine at 192.0.2.2"), ("pihole", "28403", "a board of the mesh")]
+    {
+        let file = board.home.join("echo.toml");
+        fs::write(&file, ECHO.replace("\"echo\"", &format!("{name:?}")).replace("28402", port))
+            .unwrap();
+        board.json(&["run", &file.display().to_string()]);
+        let told = format!("{name}.local does not lead to this service: {owner} has that name");
+        until(&told, || board.ps().to_string().contains(&told));
+    }
+    assert_eq!(fs::read_to_string(&heard).unwrap(), "listens\n");
+    lan.kill_all(1);
+    nas.wait().unwrap();
+}
+
 /// A broker that writes what it keeps into its state.
 const BROKER: &str = r#"
 name = "mqtt"

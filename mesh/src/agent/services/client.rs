@@ -26,6 +26,7 @@ pub(in crate::agent) struct Handle {
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
     pub(super) wishes: super::Wishes,
+    pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 
 impl Client {

@@ -10,7 +10,7 @@ use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 use serde::Serialize;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::Services;
@@ -117,11 +117,27 @@ impl Client {
         &self,
         look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
     ) -> Result<T, Gone> {
-        let (answer, answered) = oneshot::channel();
-        let look: Look = Box::new(move |services, node| drop(answer.send(look(services, node))));
-        self.services.looks.send(look).await.map_err(|_| Gone)?;
-        answered.await.map_err(|_| Gone)
+        look_through(&self.services.looks, look).await
     }
+}
+
+/// The names of all boards of the mesh. None when the node has stopped.
+pub(super) async fn board_names(looks: mpsc::Sender<Look>) -> Vec<String> {
+    let names = look_through(&looks, |_, node| {
+        let members = node.members().iter().filter(|(id, _)| !node.members().has_left(id));
+        members.map(|(_, member)| member.record.name.to_string()).collect()
+    });
+    names.await.unwrap_or_default()
+}
+
+async fn look_through<T: Send + 'static>(
+    looks: &mpsc::Sender<Look>,
+    look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
+) -> Result<T, Gone> {
+    let (answer, answered) = oneshot::channel();
+    let look: Look = Box::new(move |services, node| drop(answer.send(look(services, node))));
+    looks.send(look).await.map_err(|_| Gone)?;
+    answered.await.map_err(|_| Gone)
 }
 
 /// The snapshots and btrfs images of removed services, unless they hold data that is listed by itself.
