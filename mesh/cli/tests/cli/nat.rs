@@ -171,3 +171,23 @@ fn a_router_with_upnp_makes_a_board_reachable() {
     drop((barn, site));
     daemon.wait().unwrap();
 }
+
+#[test]
+fn a_router_that_takes_no_lease_time_forwards_the_port_until_the_board_stops() {
+    let Some(lab) = Lab::or_skip() else { return };
+    let (site, log) = (lab.site(Nat::Symmetric, Link::WAN).unwrap(), lab.folder().join("router"));
+    let mut router = site.router_command("python3");
+    router.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/nat/permanent_router.py"));
+    let mut router = router.stdout(std::fs::File::create(&log).unwrap()).spawn().unwrap();
+    let heard = || std::fs::read_to_string(&log).unwrap();
+
+    let hub = found(&lab);
+    wait(&hub, "the router listens", || !heard().is_empty());
+    let barn = hub.invite(site.host("barn").unwrap(), &[]).unwrap();
+    says(&barn, &["why", "barn"], "the router forwards port 4711");
+    barn.json(&["leave"]).unwrap();
+    wait(&barn, "the ports are closed", || heard().contains("delete TCP"));
+    assert_eq!(heard(), "listens\nadd UDP 4711\nadd TCP 4711\ndelete UDP 4711\ndelete TCP 4711\n");
+    drop((barn, site));
+    router.wait().unwrap();
+}

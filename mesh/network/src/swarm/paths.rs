@@ -192,6 +192,11 @@ impl Paths {
         }
     }
 
+    /// For a board that stops: see [`Reach::close_ports`].
+    pub(super) fn close_ports(&mut self) -> impl Future<Output = ()> + use<> {
+        self.reach.close_ports()
+    }
+
     /// Tries no further relay for this peer.
     pub(super) fn abort(&mut self, peer: &NodeId) {
         self.dials.abort(peer);

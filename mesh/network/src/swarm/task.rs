@@ -232,7 +232,9 @@ impl Task {
             End::Abandoned => None,
             End::Panic(reason) => Some(reason),
             End::Shutdown(done) => {
+                let ports_closed = self.paths.close_ports();
                 self.leave_everybody().await;
+                ports_closed.await;
                 drop(self);
                 // An error means that the caller did not wait.
                 let _told_or_gone = done.send(());

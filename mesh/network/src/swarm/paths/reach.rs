@@ -54,7 +54,7 @@ impl Reach {
     pub(super) fn tick(&mut self, turn: &mut Turn<'_>, sightings: &[Sighting]) {
         if self.home.as_ref() != turn.plan.addresses.first() {
             self.home = turn.plan.addresses.first().cloned();
-            self.upnp = Upnp::default();
+            drop(self.close_ports());
             self.hosts.values_mut().for_each(|host| host.due = None);
             turn.tell(PathNews::Changed);
         }
@@ -89,6 +89,11 @@ impl Reach {
         };
         let is_needed = self.hosts.iter().any(is_shut_in);
         self.upnp.tick(turn, is_needed);
+    }
+
+    /// Begins to close the ports that the router would keep open for ever. The future only waits for that.
+    pub(super) fn close_ports(&mut self) -> impl Future<Output = ()> + use<> {
+        std::mem::take(&mut self.upnp).close()
     }
 
     pub(super) fn on_checked(&mut self, ip: IpAddr, open: Option<Vec<Port>>) {

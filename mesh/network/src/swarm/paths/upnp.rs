@@ -11,15 +11,17 @@ use std::time::Duration;
 
 use hedgerow_core::policy::paths::ip_in;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 #[cfg(feature = "upnp")]
-use self::router::forward;
+use self::router::{Permanent, forward};
 use super::talk::Port;
 use super::{Done, Turn, UpnpError};
 
 /// The time between two requests. A router that has restarted has forgotten the port.
 const RENEWAL: Duration = Duration::from_secs(600);
+/// How long a board that stops waits for the router.
+const CLOSE_MAX: Duration = Duration::from_secs(2);
 
 /// The requests of this board in its present network.
 #[derive(Default)]
@@ -27,6 +29,7 @@ pub(super) struct Upnp {
     /// The outside port, or why there is none.
     pub(super) result: Option<Result<u16, UpnpError>>,
     due: Option<Instant>,
+    permanent: Permanent,
 }
 
 impl Upnp {
@@ -41,16 +44,46 @@ impl Upnp {
         let first = |quic| all().find(|it| it.0 == ip && it.1.is_quic() == quic).map(|it| it.1);
         let ports: Vec<Port> = [true, false].into_iter().filter_map(first).collect();
         self.due = Some(turn.now + RENEWAL);
-        let (tell, told) = oneshot::channel();
-        // A thread of its own: the runtime would wait for a silent router before it ends.
-        let thread = std::thread::Builder::new().name("upnp".into());
-        let _told_below = thread.spawn(move || tell.send(forward(ip, &ports)));
+        let permanent = self.permanent.clone();
+        let told = on_thread(move || forward(ip, &ports, &permanent));
         turn.jobs
             .spawn(async move { Done::Mapped(told.await.unwrap_or(Err(UpnpError::NotAsked))) });
     }
+
+    /// Asks the router at once to close the ports that have no lease. The future waits for that.
+    pub(super) fn close(self) -> impl Future<Output = ()> {
+        let Self { permanent, .. } = self;
+        let closed = (!permanent.is_empty()).then(|| on_thread(move || permanent.close()));
+        async move {
+            if let Some(closed) = closed {
+                let _closed_or_silent = timeout(CLOSE_MAX, closed).await;
+            }
+        }
+    }
+}
+
+/// Works on a thread of its own: the runtime would wait for a silent router before it ends.
+fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+    let (tell, told) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("upnp".into());
+    let _seen_by_the_receiver = thread.spawn(move || drop(tell.send(work())));
+    told
 }
 
 #[cfg(not(feature = "upnp"))]
-fn forward(_: IpAddr, _: &[Port]) -> Result<u16, UpnpError> {
+#[derive(Clone, Default)]
+struct Permanent(());
+
+#[cfg(not(feature = "upnp"))]
+impl Permanent {
+    fn is_empty(&self) -> bool {
+        true
+    }
+
+    fn close(&self) {}
+}
+
+#[cfg(not(feature = "upnp"))]
+fn forward(_: IpAddr, _: &[Port], _: &Permanent) -> Result<u16, UpnpError> {
     Err(UpnpError::NotBuiltIn)
 }

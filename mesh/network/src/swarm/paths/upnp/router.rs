@@ -1,6 +1,7 @@
 //! The requests to the router.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use igd_next::{AddPortError, Gateway, PortMappingProtocol, SearchOptions};
@@ -15,8 +16,32 @@ const SEARCH_MAX: Duration = Duration::from_secs(4);
 /// The outside ports that are tried, from the board's own number upwards. Other boards may have the first ones.
 const PORTS_TRIED: u16 = 16;
 
+/// The ports that the router would keep open for ever. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Permanent(Arc<Mutex<Vec<(Gateway, PortMappingProtocol, u16)>>>);
+
+impl Permanent {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
+
+    /// Asks the router to close them. Blocks.
+    pub(super) fn close(&self) {
+        let all = std::mem::take(&mut *self.all());
+        for (router, protocol, outside) in all {
+            if let Err(error) = router.remove_port(protocol, outside) {
+                tracing::warn!(%error, port = outside, "the router keeps a forwarded port: remove it there");
+            }
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, Vec<(Gateway, PortMappingProtocol, u16)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Returns the outside port that leads to all of `ports`. Blocks.
-pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, UpnpError> {
+pub(super) fn forward(ip: IpAddr, ports: &[Port], permanent: &Permanent) -> Result<u16, UpnpError> {
     let (bind_addr, timeout) = (SocketAddr::new(ip, 0), Some(SEARCH_MAX));
     let search = SearchOptions { bind_addr, timeout, ..SearchOptions::default() };
     let router = igd_next::search_gateway(search).map_err(|error| {
@@ -25,7 +50,7 @@ pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, UpnpError> {
     })?;
     let first = ports.first().map_or(0, |port| port.number());
     for outside in first..first.saturating_add(PORTS_TRIED) {
-        match ports.iter().try_for_each(|port| add(&router, outside, ip, *port)) {
+        match ports.iter().try_for_each(|port| add(&router, outside, ip, *port, permanent)) {
             Ok(()) => return Ok(outside),
             Err(AddPortError::PortInUse) => {}
             Err(error) => {
@@ -37,11 +62,30 @@ pub(super) fn forward(ip: IpAddr, ports: &[Port]) -> Result<u16, UpnpError> {
     Err(UpnpError::NoFreePort)
 }
 
-fn add(router: &Gateway, outside: u16, ip: IpAddr, port: Port) -> Result<(), AddPortError> {
+fn add(
+    router: &Gateway,
+    outside: u16,
+    ip: IpAddr,
+    port: Port,
+    permanent: &Permanent,
+) -> Result<(), AddPortError> {
     let protocol = match port {
         Port::Quic(_) => PortMappingProtocol::UDP,
         Port::Tcp(_) => PortMappingProtocol::TCP,
     };
     let inside = SocketAddr::new(ip, port.number());
-    router.add_port(protocol, outside, inside, LEASE_SECONDS, "Hedgerow")
+    let add = |seconds| router.add_port(protocol, outside, inside, seconds, "Hedgerow");
+    let (added, is_permanent) = match add(LEASE_SECONDS) {
+        // Error 725, for example from MikroTik.
+        Err(AddPortError::OnlyPermanentLeasesSupported) => (add(0), true),
+        added => (added, false),
+    };
+    // After a restart of the router, the port can belong to another board.
+    if matches!(added, Ok(()) | Err(AddPortError::PortInUse)) {
+        permanent.all().retain(|(_, kind, port)| (*kind, *port) != (protocol, outside));
+    }
+    if added.is_ok() && is_permanent {
+        permanent.all().push((router.clone(), protocol, outside));
+    }
+    added
 }
