@@ -1,5 +1,7 @@
 //! This computer: its data folder, its journal file, its operator, and what is known about its hardware and its faults.
 
+#[cfg(feature = "containers")]
+pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod faults;
 pub(crate) mod home;
@@ -9,6 +11,8 @@ pub(crate) mod journal;
     expect(unreachable_pub, reason = "`orders` publishes its types")
 )]
 pub(crate) mod operator;
+#[cfg(feature = "containers")]
+pub(crate) mod registries;
 #[cfg_attr(
     not(feature = "orders"),
     expect(unreachable_pub, reason = "`orders` publishes its types")

@@ -61,6 +61,7 @@ pub use crate::board::tickets::TicketEntry;
 pub use crate::runtime::data::Leftover;
 pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_core::service::order::Pace;
+pub use hedgerow_images::Registries;
 
 /// The time between two questions about an instance.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);

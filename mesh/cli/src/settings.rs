@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use hedgerow::net::remote::Access;
 use hedgerow::net::{Hardware, Home, NatSettings, Settings, write_durably};
-use hedgerow::orders::{Bytes, Mistake, decode};
+use hedgerow::orders::{Bytes, Mistake, Registries, decode};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::config::MembershipTiming;
 use hedgerow_core::trust::record::LABELS_MAX;
@@ -76,6 +76,21 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # Labels for the placement of services.
 #[labels]
 #site = "barn"
+
+# How this board gets container images. The keys mean what they mean to Docker.
+# Remove the # before [registries], too. A change needs no restart.
+#[registries]
+# Registries without TLS or without a trusted certificate, such as "nas.lan:5000"
+# or "192.168.1.0/24".
+#insecure_registries = []
+# Asked before Docker Hub, such as "http://nas.lan:5000".
+#registry_mirrors = []
+# Has a folder with certificates for each registry, such as nas.lan:5000/ca.crt.
+#certs_dir = "/etc/docker/certs.d"
+# Default: the variables HTTPS_PROXY, HTTP_PROXY and NO_PROXY.
+#https_proxy = "http://proxy.lan:3128"
+#http_proxy = "http://proxy.lan:3128"
+#no_proxy = "nas.lan,192.168.1.0/24"
 "#;
 
 /// `hedgerow.toml`.
@@ -95,6 +110,9 @@ struct File {
     class: Option<ClassName>,
     memory: Option<Bytes>,
     cores: Option<NonZeroU16>,
+    /// The library reads this table at each download. A mistake in it shall show at the start.
+    #[serde(rename = "registries")]
+    _registries: Option<Registries>,
 }
 
 /// Merges the settings from all sources.

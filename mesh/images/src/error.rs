@@ -50,12 +50,30 @@ pub enum ImageError {
     /// The certificate of the registry is not accepted.
     #[error(
         "this board does not trust the registry {registry}: {cause}. Check the clock of this board. For a registry of your own, \
-         add the certificate of its authority to those of the system (Debian: `update-ca-certificates`)"
+         save the certificate of its authority as /etc/docker/certs.d/{registry}/ca.crt, or set `certs_dir` or \
+         `insecure_registries` under [registries] in hedgerow.toml"
     )]
     Untrusted {
         /// The registry that was asked.
         registry: String,
         /// What is wrong with the certificate.
+        cause: String,
+    },
+    /// The registry answers without TLS, and the settings do not allow that.
+    #[error(
+        "the registry {registry} has no TLS. If you trust the network, write `insecure_registries = [\"{registry}\"]` under \
+         [registries] in hedgerow.toml, on each board. For a mirror, begin its address with http://"
+    )]
+    NoTls {
+        /// The registry that was asked.
+        registry: String,
+    },
+    /// The settings for registries, or a certificate among them, cannot be used.
+    #[error("cannot use {} for registries: {cause}", file.display())]
+    Settings {
+        /// The file with the fault.
+        file: PathBuf,
+        /// What is wrong with it.
         cause: String,
     },
     /// The digest cannot be one.
@@ -102,7 +120,8 @@ pub enum ImageError {
     },
     /// No answer, or a broken one.
     #[error(
-        "cannot reach the registry {registry}: {cause}. Check the name and the network of this board"
+        "cannot reach the registry {registry}: {cause}. Check the name and the network of this board. If it needs a proxy, \
+         or the registry has no TLS, set `https_proxy` or `insecure_registries` under [registries] in hedgerow.toml"
     )]
     Unreachable {
         /// The registry that was asked.

@@ -11,9 +11,9 @@ use crate::blobs::{self, Blobs};
 use crate::busy::{Claim, lock};
 use crate::digest::{self, Digest, Hashed};
 use crate::recipe::{Part, Recipe};
-use crate::registry::{Logins, Registry};
+use crate::registry::{Registry, Sources};
 use crate::room::Room;
-use crate::store::{Folder, Image};
+use crate::store::{Access, Folder, Image};
 use crate::unpack::Unpacker;
 use crate::{ImageError, compression};
 
@@ -39,12 +39,12 @@ pub enum Progress {
 /// One call of [`crate::Store::fetch`].
 pub(crate) struct Fetch<'a> {
     folder: &'a Folder,
-    logins: &'a Logins,
+    access: &'a Access,
     name: &'a str,
     others: &'a dyn Blobs,
     progress: &'a dyn Fn(Progress),
     /// Only a fetch that needs the registry connects to it.
-    registry: OnceCell<Registry>,
+    sources: OnceCell<Sources>,
     /// All parts of the image, so that nobody removes them before it is unpacked.
     claims: RefCell<Vec<Claim>>,
 }
@@ -52,18 +52,18 @@ pub(crate) struct Fetch<'a> {
 impl<'a> Fetch<'a> {
     pub(crate) fn new(
         folder: &'a Folder,
-        logins: &'a Logins,
+        access: &'a Access,
         name: &'a str,
         others: &'a dyn Blobs,
         progress: &'a dyn Fn(Progress),
     ) -> Fetch<'a> {
         Fetch {
             folder,
-            logins,
+            access,
             name,
             others,
             progress,
-            registry: OnceCell::new(),
+            sources: OnceCell::new(),
             claims: RefCell::default(),
         }
     }
@@ -159,7 +159,10 @@ impl<'a> Fetch<'a> {
             return Ok(());
         }
         Room::of(&self.folder.path, part.size)?;
-        if self.copy_from_others(part)? { Ok(()) } else { self.download(part, progress) }
+        if self.copy_from_others(part)? {
+            return Ok(());
+        }
+        self.sources()?.ask(|registry| self.download(registry, part, progress))
     }
 
     fn copy_from_others(&self, part: &Part) -> Result<bool, ImageError> {
@@ -180,8 +183,12 @@ impl<'a> Fetch<'a> {
         Ok(kept)
     }
 
-    fn download(&self, part: &Part, progress: &dyn Fn(u64)) -> Result<(), ImageError> {
-        let registry = self.registry()?;
+    fn download(
+        &self,
+        registry: &Registry,
+        part: &Part,
+        progress: &dyn Fn(u64),
+    ) -> Result<(), ImageError> {
         if part.manifest {
             let manifest = registry.manifest(&part.digest)?;
             let temporary = self.folder.temporary();
@@ -205,14 +212,13 @@ impl<'a> Fetch<'a> {
         Err(ImageError::Damaged { what, cause: "its content has another digest".into() })
     }
 
-    fn registry(&self) -> Result<&Registry, ImageError> {
-        match self.registry.get() {
-            Some(registry) => Ok(registry),
-            None => {
-                let registry = Registry::connect(self.name, self.logins)?;
-                Ok(self.registry.get_or_init(|| registry))
-            }
+    fn sources(&self) -> Result<&Sources, ImageError> {
+        if let Some(sources) = self.sources.get() {
+            return Ok(sources);
         }
+        let Access { logins, registries } = self.access;
+        let sources = Sources::of(self.name, registries()?, logins.clone())?;
+        Ok(self.sources.get_or_init(|| sources))
     }
 
     fn unpack(&self, recipe: &Recipe) -> Result<(), ImageError> {

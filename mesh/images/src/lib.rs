@@ -37,7 +37,8 @@ pub use health::HealthCheck;
 pub use oci_spec::image::ImageConfiguration;
 pub use recipe::{LAYERS_MAX, MANIFEST_BYTES_MAX};
 pub use registry::{
-    ATTEMPTS_MAX, Logins, MANIFEST_TIME_MAX, SILENCE_MAX, is_path, needed_logins, resolve,
+    ATTEMPTS_MAX, Logins, MANIFEST_TIME_MAX, Registries, SILENCE_MAX, is_path, needed_logins,
+    resolve,
 };
 pub use room::ROOM_LEFT_FREE;
 pub use store::{Image, Removed, Store};

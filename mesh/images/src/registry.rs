@@ -1,21 +1,27 @@
 //! Talks to the registry that the name of an image means.
 
 mod http;
+mod settings;
+mod sources;
+mod tls;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use docker_credential::DockerCredential;
 use oci_spec::distribution::{ParseError, Reference};
-use reqwest::StatusCode;
+use reqwest::{Client, StatusCode};
 use tokio::runtime::Runtime;
 
 use self::http::{Credentials, HttpError, Repository};
+use self::settings::Mirror;
+pub use self::settings::Registries;
+pub(crate) use self::sources::Sources;
 use crate::ImageError;
 use crate::digest::{self, Digest};
 use crate::recipe::Part;
@@ -27,30 +33,46 @@ pub const MANIFEST_TIME_MAX: Duration = Duration::from_secs(60);
 /// So often a download may break in a row without one byte more.
 pub const ATTEMPTS_MAX: u32 = 5;
 
-/// The digest that a name such as `redis:7` has in its registry now. A name that has a digest keeps it.
+/// [`Registries::resolve`] with the default settings.
 ///
 /// # Errors
 /// The registry has no such image, does not answer, or wants credentials.
 pub fn resolve(name: &str) -> Result<String, ImageError> {
-    if let Some(digest) = parse(name)?.digest() {
-        return Ok(Digest::parse(digest)?.to_string());
-    }
-    let digest = Registry::connect(name, &Logins::new())?.digest()?;
-    Ok(Digest::parse(&digest)?.to_string())
+    Registries::default().resolve(name)
 }
 
 /// A user and a password for each registry.
 pub type Logins = BTreeMap<String, (String, String)>;
 
-/// The credentials of this user that other boards need for an image. A public image needs none.
+/// [`Registries::needed_logins`] with the default settings.
 #[must_use]
 pub fn needed_logins(name: &str) -> Logins {
-    let Ok(image) = parse(name) else { return Logins::new() };
-    let host = image.resolve_registry();
-    let Some((user, password)) = credentials(host) else { return Logins::new() };
-    match Registry::reach(&image, &None).and_then(|registry| registry.digest()) {
-        Ok(_) => Logins::new(),
-        Err(_) => Logins::from([(host.to_owned(), (user, password))]),
+    Registries::default().needed_logins(name)
+}
+
+impl Registries {
+    /// The digest that a name such as `redis:7` has in its registry now. A name that has a digest keeps it.
+    ///
+    /// # Errors
+    /// The registry has no such image, does not answer, or wants credentials.
+    pub fn resolve(&self, name: &str) -> Result<String, ImageError> {
+        if let Some(digest) = parse(name)?.digest() {
+            return Ok(Digest::parse(digest)?.to_string());
+        }
+        let sources = Sources::of(name, self.clone(), Logins::new())?;
+        sources.ask(|registry| Ok(Digest::parse(&registry.digest()?)?.to_string()))
+    }
+
+    /// The credentials of this user that other boards need for an image. A public image needs none.
+    #[must_use]
+    pub fn needed_logins(&self, name: &str) -> Logins {
+        let Ok(image) = parse(name) else { return Logins::new() };
+        let host = image.resolve_registry();
+        let Some((user, password)) = credentials(host) else { return Logins::new() };
+        match Registry::reach(&image, &None, self).and_then(|registry| registry.digest()) {
+            Ok(_) => Logins::new(),
+            Err(_) => Logins::from([(host.to_owned(), (user, password))]),
+        }
     }
 }
 
@@ -62,10 +84,17 @@ pub fn is_path(name: &str) -> bool {
 
 /// A connection for one image.
 pub(crate) struct Registry {
-    image: Reference,
+    asked: Asked,
     repository: Repository,
-    is_anonymous: bool,
     runtime: Runtime,
+}
+
+/// What errors say about a connection.
+struct Asked {
+    image: Reference,
+    /// The registry or its mirror, with the port.
+    host: String,
+    is_anonymous: bool,
 }
 
 /// How a download went.
@@ -76,49 +105,73 @@ enum Pause {
 }
 
 impl Registry {
-    pub(crate) fn connect(name: &str, logins: &Logins) -> Result<Registry, ImageError> {
-        let image = parse(name)?;
+    fn connect(
+        image: &Reference,
+        logins: &Logins,
+        settings: &Registries,
+    ) -> Result<Registry, ImageError> {
         let host = image.resolve_registry();
         let own = credentials(host);
         if let Some((user, password)) = logins.get(host).cloned() {
-            let given = Registry::reach(&image, &Some((user, password)));
+            let given = Registry::reach(image, &Some((user, password)), settings);
             // The password in an old order may have expired.
             if own.is_none() || given.as_ref().is_ok_and(|it| it.digest().is_ok()) {
                 return given;
             }
         }
-        Registry::reach(&image, &own)
+        Registry::reach(image, &own, settings)
     }
 
-    fn reach(image: &Reference, credentials: &Credentials) -> Result<Registry, ImageError> {
-        let log_in = |scheme| Registry::log_in(image.clone(), credentials.clone(), scheme);
-        let host = image.resolve_registry();
-        let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
+    /// A mirror gets only the credentials for itself, never those for Docker Hub.
+    fn connect_mirror(
+        image: &Reference,
+        mirror: &Mirror,
+        settings: &Registries,
+    ) -> Result<Registry, ImageError> {
+        let host = mirror.host();
+        let client = client(host, settings.is_insecure(host), settings)?;
+        Registry::log_in(image, (host, mirror.url()), credentials(host), client)
+    }
+
+    fn reach(
+        image: &Reference,
+        credentials: &Credentials,
+        settings: &Registries,
+    ) -> Result<Registry, ImageError> {
+        let host = image.registry();
+        let is_insecure = settings.is_insecure(host);
+        let log_in = |scheme| {
+            let url = format!("{scheme}://{}", image.resolve_registry());
+            let client = client(host, is_insecure, settings)?;
+            Registry::log_in(image, (host, &url), credentials.clone(), client)
+        };
+        // As docker does: what stays on this board needs no encryption.
+        let may_be_plain = is_insecure || is_here(without_port(host));
         match log_in("https") {
-            // As docker does: what stays on this board needs no encryption.
-            Err(ImageError::Unreachable { .. }) if is_here(host) => log_in("http"),
+            Err(ImageError::Unreachable { .. } | ImageError::NoTls { .. }) if may_be_plain => {
+                log_in("http")
+            }
             connected => connected,
         }
     }
 
     fn log_in(
-        image: Reference,
+        image: &Reference,
+        (host, url): (&str, &str),
         credentials: Credentials,
-        scheme: &str,
+        client: Client,
     ) -> Result<Registry, ImageError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| ImageError::Unreachable {
-            registry: image.registry().to_owned(),
-            cause: error.to_string(),
-        })?;
+        let runtime = runtime.map_err(|error| unreachable(host, error.to_string()))?;
         let is_anonymous = credentials.is_none();
-        let login = Repository::log_in(scheme, &image, credentials);
-        let repository = runtime.block_on(in_time(&image, is_anonymous, login))?;
-        Ok(Registry { image, repository, is_anonymous, runtime })
+        let asked = Asked { image: image.clone(), host: host.to_owned(), is_anonymous };
+        let login = Repository::log_in(client, url, image.repository(), credentials);
+        let repository = runtime.block_on(asked.in_time(login))?;
+        Ok(Registry { asked, repository, runtime })
     }
 
     fn digest(&self) -> Result<String, ImageError> {
-        let reference = self.image.digest().or(self.image.tag()).unwrap_or("latest");
+        let reference = self.asked.image.digest().or(self.asked.image.tag()).unwrap_or("latest");
         if let Some(digest) = self.wait_for(self.repository.digest(reference))? {
             return Ok(digest);
         }
@@ -151,10 +204,7 @@ impl Registry {
             attempts = if have > best { 1 } else { attempts + 1 };
             best = best.max(have);
             if attempts == ATTEMPTS_MAX {
-                return Err(ImageError::Unreachable {
-                    registry: self.host().to_owned(),
-                    cause: pause,
-                });
+                return Err(unreachable(&self.asked.host, pause));
             }
             tracing::debug!(digest = %part.digest, have, cause = pause, "the download broke, and goes on");
             std::thread::sleep(Duration::from_millis(200) * attempts * attempts);
@@ -205,62 +255,87 @@ impl Registry {
             HttpError::Status(status, words) if status.is_server_error() => {
                 Pause::Broken(said(status, &words))
             }
-            error => Pause::Failed(explain(&self.image, self.is_anonymous, error)),
+            error => Pause::Failed(self.asked.explain(error)),
         }
-    }
-
-    fn host(&self) -> &str {
-        self.image.registry()
     }
 
     fn wait_for<T>(
         &self,
         request: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, ImageError> {
-        self.runtime.block_on(in_time(&self.image, self.is_anonymous, request))
+        self.runtime.block_on(self.asked.in_time(request))
     }
 }
 
-async fn in_time<T>(
-    image: &Reference,
-    is_anonymous: bool,
-    request: impl Future<Output = Result<T, HttpError>>,
-) -> Result<T, ImageError> {
-    match tokio::time::timeout(MANIFEST_TIME_MAX, request).await {
-        Ok(answer) => answer.map_err(|error| explain(image, is_anonymous, error)),
-        Err(_) => {
-            let cause = format!("no complete answer in {} s", MANIFEST_TIME_MAX.as_secs());
-            Err(ImageError::Unreachable { registry: image.registry().to_owned(), cause })
-        }
-    }
-}
-
-fn explain(image: &Reference, is_anonymous: bool, error: HttpError) -> ImageError {
-    let (registry, name) = (image.registry().to_owned(), image.whole());
-    match error {
-        HttpError::Request(error) => match innermost(&error) {
-            // The error of rustls is hidden in several errors of other types.
-            cause if cause.contains("peer certificate") => {
-                ImageError::Untrusted { registry, cause }
+impl Asked {
+    async fn in_time<T>(
+        &self,
+        request: impl Future<Output = Result<T, HttpError>>,
+    ) -> Result<T, ImageError> {
+        match tokio::time::timeout(MANIFEST_TIME_MAX, request).await {
+            Ok(answer) => answer.map_err(|error| self.explain(error)),
+            Err(_) => {
+                let cause = format!("no complete answer in {} s", MANIFEST_TIME_MAX.as_secs());
+                Err(unreachable(&self.host, cause))
             }
-            cause => ImageError::Unreachable { registry, cause },
-        },
-        HttpError::Refused if is_anonymous => ImageError::CredentialsNeeded { registry, name },
-        HttpError::Refused => ImageError::CredentialsRefused { registry, name },
-        HttpError::NotFound => ImageError::NoSuchImage { registry, name },
-        HttpError::Status(status, words) => {
-            ImageError::Registry { registry, name, cause: said(status, &words) }
         }
-        HttpError::TooLarge(bytes) => ImageError::TooLarge {
-            what: format!("an answer of the registry {registry} about {name}"),
-            limit: format!("{bytes} bytes"),
-        },
     }
+
+    fn explain(&self, error: HttpError) -> ImageError {
+        let (registry, name) = (self.host.clone(), self.image.whole());
+        match error {
+            // The errors of rustls and of a proxy are hidden in several errors of other types.
+            HttpError::Request(error) => match innermost(&error) {
+                cause if cause.contains("peer certificate") => {
+                    let cause = cause.trim_start_matches("unexpected error: ").to_owned();
+                    ImageError::Untrusted { registry, cause }
+                }
+                cause if causes(&error).any(|it| it.to_string().starts_with("tunnel error")) => {
+                    unreachable(&registry, format!("the proxy does not connect to it: {cause}"))
+                }
+                cause if cause.contains("InvalidContentType") => ImageError::NoTls { registry },
+                cause
+                    if cause.contains("received fatal alert") && cause.contains("Certificate") =>
+                {
+                    let advice = "It wants a client certificate, as `client.cert` and `client.key` \
+                                  in its folder in /etc/docker/certs.d (`certs_dir`)";
+                    unreachable(&registry, format!("{cause}. {advice}"))
+                }
+                cause => ImageError::Unreachable { registry, cause },
+            },
+            HttpError::Refused if self.is_anonymous => {
+                ImageError::CredentialsNeeded { registry, name }
+            }
+            HttpError::Refused => ImageError::CredentialsRefused { registry, name },
+            HttpError::NotFound => ImageError::NoSuchImage { registry, name },
+            HttpError::Status(status, words) => {
+                ImageError::Registry { registry, name, cause: said(status, &words) }
+            }
+            HttpError::TooLarge(bytes) => ImageError::TooLarge {
+                what: format!("an answer of the registry {registry} about {name}"),
+                limit: format!("{bytes} bytes"),
+            },
+        }
+    }
+}
+
+/// A client with the certificates and the proxies for this host.
+fn client(host: &str, is_insecure: bool, settings: &Registries) -> Result<Client, ImageError> {
+    let tls = tls::config(&settings.certs_of(host), is_insecure)?;
+    http::client(tls, settings.proxies()).map_err(|error| unreachable(host, innermost(&error)))
+}
+
+fn unreachable(host: &str, cause: String) -> ImageError {
+    ImageError::Unreachable { registry: host.to_owned(), cause }
 }
 
 /// Whether this host, without a port, is the board itself.
 fn is_here(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: Ipv4Addr| ip.is_loopback())
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+fn without_port(host: &str) -> &str {
+    host.rsplit_once(':').map_or(host, |(name, _)| name)
 }
 
 fn said(status: StatusCode, words: &str) -> String {
@@ -296,10 +371,10 @@ fn credentials(host: &str) -> Credentials {
 }
 
 /// The first cause. The outer errors repeat the address only.
-fn innermost(error: &dyn Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
+fn innermost(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&error| error.source())
 }

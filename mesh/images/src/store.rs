@@ -8,6 +8,7 @@
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::os::unix::fs::DirBuilderExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,14 +24,23 @@ use crate::fetch::{Fetch, Progress};
 use crate::files::{self, Packed};
 use crate::recipe::{Part, Recipe};
 use crate::refusals::Refusals;
-use crate::{HealthCheck, ImageError, Logins, blobs, tree};
+use crate::{HealthCheck, ImageError, Logins, Registries, blobs, tree};
 
 /// The images of one board. Clones share them. All methods block: call them from a thread that may.
 #[derive(Clone)]
 pub struct Store {
     folder: Arc<Folder>,
-    logins: Logins,
+    access: Access,
 }
+
+/// What a download needs beside the name of the image.
+#[derive(Clone)]
+pub(crate) struct Access {
+    pub(crate) logins: Logins,
+    pub(crate) registries: Arc<ReadRegistries>,
+}
+
+type ReadRegistries = dyn Fn() -> Result<Registries, ImageError> + Send + Sync + RefUnwindSafe;
 
 /// An image that is unpacked here.
 #[derive(Clone, Debug)]
@@ -60,13 +70,26 @@ impl Store {
     /// # Errors
     /// The folder cannot be written, or another process has it open.
     pub fn open(folder: &Path) -> Result<Store, ImageError> {
-        Folder::open(folder).map(|folder| Store { folder: Arc::new(folder), logins: Logins::new() })
+        let registries = Arc::new(|| Ok(Registries::default()));
+        let access = Access { logins: Logins::new(), registries };
+        Folder::open(folder).map(|folder| Store { folder: Arc::new(folder), access })
     }
 
     /// The same images, with credentials that are tried before those of this board.
     #[must_use]
     pub fn with_logins(&self, logins: &Logins) -> Store {
-        Store { folder: self.folder.clone(), logins: logins.clone() }
+        let access = Access { logins: logins.clone(), ..self.access.clone() };
+        Store { folder: self.folder.clone(), access }
+    }
+
+    /// The same images, with other settings for registries. `read` is called once for each image that needs its registry.
+    #[must_use]
+    pub fn with_registries(
+        &self,
+        read: impl Fn() -> Result<Registries, ImageError> + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Store {
+        let access = Access { registries: Arc::new(read), ..self.access.clone() };
+        Store { folder: self.folder.clone(), access }
     }
 
     /// The image with this digest, if it is unpacked here. The digest is that of its manifest, or of the index that has a
@@ -91,7 +114,7 @@ impl Store {
         others: &dyn Blobs,
         progress: &dyn Fn(Progress),
     ) -> Result<Image, ImageError> {
-        Fetch::new(&self.folder, &self.logins, name, others, progress).run(&Digest::parse(digest)?)
+        Fetch::new(&self.folder, &self.access, name, others, progress).run(&Digest::parse(digest)?)
     }
 
     /// Gets the parts of the image as [`Store::fetch`] does, and does not unpack them.
@@ -105,7 +128,7 @@ impl Store {
         others: &dyn Blobs,
         progress: &dyn Fn(Progress),
     ) -> Result<(), ImageError> {
-        Fetch::new(&self.folder, &self.logins, name, others, progress).load(&Digest::parse(digest)?)
+        Fetch::new(&self.folder, &self.access, name, others, progress).load(&Digest::parse(digest)?)
     }
 
     /// Packs a file, or the content of a folder, as a part that other boards can get.
@@ -128,7 +151,7 @@ impl Store {
     ) -> Result<(), ImageError> {
         let part =
             Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
-        Fetch::new(&self.folder, &self.logins, "", others, &|_| {}).files(&part, into)
+        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).files(&part, into)
     }
 
     /// Gets the archive that [`Store::unpack_files`] will need, and checks that the disk has at least its size free after that.
@@ -138,7 +161,7 @@ impl Store {
     pub fn fetch_files(&self, packed: &Packed, others: &dyn Blobs) -> Result<(), ImageError> {
         let part =
             Part { digest: Digest::parse(&packed.digest)?, size: packed.bytes, manifest: false };
-        Fetch::new(&self.folder, &self.logins, "", others, &|_| {}).packed_files(&part)?;
+        Fetch::new(&self.folder, &self.access, "", others, &|_| {}).packed_files(&part)?;
         crate::room::Room::of(&self.folder.path, packed.bytes).map(drop)
     }
 

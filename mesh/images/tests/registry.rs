@@ -2,6 +2,8 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod common;
+#[path = "registry/settings.rs"]
+mod settings;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,13 +13,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-use common::{Folder, Parts, architecture, archive, entry, file, folder, hard_link, link};
+use common::{
+    Folder, Parts, architecture, archive, entry, file, folder, hard_link, installed, link,
+};
 use hedgerow_images::{ImageError, Progress, Store, needed_logins, resolve};
 use serde_json::json;
 use tar::EntryType;
 
 /// Runs the test in a process of its own, which has no credentials or proxies of the person who runs it. True: this is that
-/// process, and `home` is where it looks for credentials and certificates.
+/// process, and `home` is where it looks for credentials and certificates. It has no certificates at first.
 fn alone(test: &str, home: &Path) -> bool {
     const INNER: &str = "HEDGEROW_IMAGES_TEST";
     if std::env::var_os(INNER).is_some() {
@@ -26,22 +30,20 @@ fn alone(test: &str, home: &Path) -> bool {
     let mut inner = Command::new(std::env::current_exe().unwrap());
     inner.args(["--exact", test, "--nocapture"]).env(INNER, "1").env("DOCKER_CONFIG", home);
     inner.env("SSL_CERT_FILE", home.join("trusted.pem")).env("SSL_CERT_DIR", home);
-    certificate(home, "trusted");
-    for proxy in
-        ["http_proxy", "HTTP_PROXY", "https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]
-    {
-        inner.env_remove(proxy);
+    for proxy in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"] {
+        inner.env_remove(proxy).env_remove(proxy.to_lowercase());
     }
     assert!(inner.status().unwrap().success());
     false
 }
 
-/// Makes a certificate for 127.0.0.1 that is its own authority. Returns the settings of a registry that uses it.
+/// Makes a certificate for `nas.test` as the manual of the registry does: it is its own authority. Returns the settings of a
+/// registry that uses it.
 fn certificate(folder: &Path, name: &str) -> serde_json::Value {
     let [certificate, key] = ["pem", "key"].map(|end| folder.join(name).with_extension(end));
     let words = format!(
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
-         -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+         -addext subjectAltName=DNS:nas.test"
     );
     let mut openssl = Command::new("openssl");
     openssl.args(words.split(' ')).arg("-out").arg(&certificate).arg("-keyout").arg(&key);
@@ -97,18 +99,6 @@ fn registry(home: &Path, auth: &serde_json::Value, tls: &serde_json::Value) -> S
     panic!("docker-registry does not start");
 }
 
-fn installed(programs: &[&str]) -> bool {
-    let paths = std::env::var_os("PATH").unwrap_or_default();
-    let missing = programs
-        .iter()
-        .find(|name| !std::env::split_paths(&paths).any(|path| path.join(name).exists()));
-    let Some(missing) = missing else { return true };
-    let text = format!("SKIPPED: {missing} is not installed; nothing was tested");
-    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{text}");
-    println!("{text}");
-    false
-}
-
 fn push(layout: &Path, server: &Server, credentials: &[&str]) {
     let status = Command::new("skopeo")
         .args(["--insecure-policy", "copy", "--quiet", "--dest-tls-verify=false"])
@@ -150,9 +140,7 @@ fn fetches_what_skopeo_pushed() {
     push(&home.0.join("layout"), &server, &["--dest-creds=user:secret"]);
     let name = format!("{}/busybox:1", server.address);
 
-    let error = resolve(&name).unwrap_err();
-    assert!(matches!(error, ImageError::Untrusted { .. }), "{error}");
-    fs::copy(home.0.join("registry.pem"), std::env::var_os("SSL_CERT_FILE").unwrap()).unwrap();
+    // As with docker, a registry on loopback may have any certificate.
     let error = resolve(&name).unwrap_err();
     assert!(matches!(error, ImageError::CredentialsNeeded { .. }), "{error}");
     let login = |user: &str, password: &str| {
@@ -224,7 +212,7 @@ fn answer(connection: &mut TcpStream, content: &[u8], ranges: &Mutex<Vec<String>
 #[test]
 fn a_broken_download_goes_on_where_it_stopped() {
     let home = Folder::new("broken");
-    if !installed(&["openssl"]) || !alone("a_broken_download_goes_on_where_it_stopped", &home.0) {
+    if !alone("a_broken_download_goes_on_where_it_stopped", &home.0) {
         return;
     }
     let mut parts = Parts::default();
@@ -267,6 +255,10 @@ fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Re
     while reader.read_line(&mut request)? > 2 {}
     let (status, body) = match request.split(' ').nth(1).unwrap() {
         path if path.starts_with("/token") && path.contains("endless-token") => (200, None),
+        path if path.starts_with("/token") && path.contains("no-tokens") => (
+            503,
+            Some(json!({ "errors": [{ "code": "UNAUTHORIZED", "message": "down" }] }).to_string()),
+        ),
         path if path.starts_with("/token") && path.ends_with("&service=test") => {
             (200, Some(json!({ "access_token": token.to_string() }).to_string()))
         }
@@ -301,7 +293,7 @@ fn answer_with_tokens(mut connection: TcpStream, token: &mut u32) -> std::io::Re
 fn tokens_are_renewed_and_no_answer_is_read_without_end() {
     let home = Folder::new("endless");
     let test = "tokens_are_renewed_and_no_answer_is_read_without_end";
-    if !installed(&["openssl"]) || !alone(test, &home.0) {
+    if !alone(test, &home.0) {
         return;
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -315,6 +307,7 @@ fn tokens_are_renewed_and_no_answer_is_read_without_end() {
         ("endless-token", "is too large"),
         ("endless-manifest", "is too large"),
         ("endless-error", "500 Internal Server Error"),
+        ("no-tokens", "now: down (503 Service Unavailable)"),
         ("busy", "slow down (429 Too Many Requests)"),
     ] {
         let error = resolve(&format!("{address}/{name}:1")).unwrap_err().to_string();

@@ -60,6 +60,8 @@ pub(crate) const ORIGINS: &str = "compose";
 /// begins with [`RESERVED`](hedgerow_sys::files::RESERVED), so that this release hides it, too.
 pub(crate) const FOLDERS: [&str; 9] =
     [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES, PROGRAM, ORIGINS, SET_ASIDE];
+/// The file with the settings of the board.
+pub(crate) const SETTINGS: &str = "hedgerow.toml";
 /// The files of the node and of the `hedgerow` program.
 const FILES: [&str; 9] = [
     "identity.key",
@@ -70,7 +72,7 @@ const FILES: [&str; 9] = [
     "journal",
     "ticket",
     "tickets.log",
-    "hedgerow.toml",
+    SETTINGS,
 ];
 
 /// A node's data folder. Cheap to clone.

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
-use hedgerow_images::{ImageError, is_path, needed_logins, resolve};
+use hedgerow_images::{ImageError, is_path};
 use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
 use super::{Error, Orders, Progress, Result};
+use crate::board::registries;
 
 /// The programs that may have images on this board. Both understand `save`.
 pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
@@ -61,9 +62,9 @@ pub(super) fn short_name(image: &str) -> String {
 
 async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {
     let wanted = name.to_owned();
-    let found =
-        spawn_blocking(move || resolve(&wanted).map(|digest| (digest, needed_logins(&wanted))))
-            .await;
+    let settings = registries::read(&orders.home).map_err(Error::Image)?;
+    let resolve = move || settings.resolve(&wanted).map(|it| (it, settings.needed_logins(&wanted)));
+    let found = spawn_blocking(resolve).await;
     let notes = orders.home.join(DIGESTS);
     let noted = std::fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
     let mut digests: BTreeMap<String, String> = noted.unwrap_or_default();
@@ -79,7 +80,10 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         Err(error) => error,
     };
     let instead = match (&error, digests.remove(name)) {
-        (ImageError::Unreachable { .. } | ImageError::Registry { .. }, Some(digest)) => {
+        (
+            ImageError::Unreachable { .. } | ImageError::NoTls { .. } | ImageError::Registry { .. },
+            Some(digest),
+        ) => {
             let warning =
                 format!("{error}. {name} stays the image of the last `run` on this board.");
             orders.report(Progress::Warning(&warning));
@@ -128,7 +132,7 @@ pub(super) async fn saved(orders: &Orders, engine: &str, name: &str) -> Result<O
     let unique = HEXLOWER.encode(&random_seed()[..8]);
     let archive = Archive(orders.home.join(format!("{engine}-{unique}.tar")));
     let mut save = Command::new(engine);
-    save.args(["save", "--output"]).arg(&archive.0).arg(name).kill_on_drop(true);
+    save.args(["save", "--output"]).arg(&archive.0).arg(with_tag(name)).kill_on_drop(true);
     // Only the agent itself may report to systemd.
     save.env_remove("NOTIFY_SOCKET");
     save.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -136,6 +140,12 @@ pub(super) async fn saved(orders: &Orders, engine: &str, name: &str) -> Result<O
         true => import(orders, &archive.0).await.map(Some),
         false => Ok(None),
     }
+}
+
+/// To `docker save`, a name without a tag means all its tags, and not `latest`.
+fn with_tag(name: &str) -> String {
+    let last = name.rsplit('/').next().unwrap_or_default();
+    if last.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") }
 }
 
 /// A file that is removed at the end.

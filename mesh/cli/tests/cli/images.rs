@@ -1,4 +1,4 @@
-//! Images that only one board can reach: in a file, or in the docker of that board.
+//! Images that only one board can reach: in a file, in the docker of that board, or in a registry that its settings allow.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -15,6 +15,7 @@ use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
 };
+use crate::harness::site::Site;
 
 /// Writes an image that says hello, as `docker save` does.
 fn save_image(folder: &Path, archive: &Path) {
@@ -98,13 +99,14 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     });
     let folder = board.home.parent().unwrap().to_owned();
     save_image(&folder, &folder.join("hello.tar"));
-    let image = format!("{}/hello:1", empty_registry());
+    // To `docker save`, a name without a tag would mean all tags.
+    let image = format!("{}/hello", empty_registry());
     // The only program that the command finds.
     let programs = folder.join("programs");
     fs::create_dir(&programs).unwrap();
     symlink(BUSYBOX, programs.join("cp")).unwrap();
     let docker = format!(
-        "#!/bin/sh\n[ \"$1 $2 $4\" = 'save --output {image}' ] && exec cp {}/hello.tar \"$3\"\n",
+        "#!/bin/sh\n[ \"$1 $2 $4\" = 'save --output {image}:latest' ] && exec cp {}/hello.tar \"$3\"\n",
         folder.display()
     );
     fs::write(programs.join("docker"), docker).unwrap();
@@ -179,4 +181,39 @@ fn a_project_in_the_current_folder_is_built_once_and_has_its_settings() {
     let ran = command(&["-f", "compose.yaml", "-f", "all.yaml"]).json();
     assert_eq!((&ran["instance"], &ran["state"]), (&"all".into(), &"running".into()), "{ran}");
     assert!(boards[0].text(&["rm", "all"]).out.contains("stops on every board"));
+}
+
+#[test]
+fn the_command_and_the_agent_follow_the_settings_for_registries() {
+    let Some(mut site) = Site::new("") else { return };
+    let settings = fs::read_to_string(site.path("registry.yml")).unwrap();
+    fs::write(site.path("nas.yml"), settings.replace("127.0.0.1", "192.0.2.2")).unwrap();
+    site.spawn(1, "nas.log", &["docker-registry", "serve", "nas.yml"]);
+    site.sees(0, "curl -s --noproxy '*' http://192.0.2.2:5000/v2/", "{}");
+    site.push_tools("");
+    let mut board = Board::new();
+    board.json(&["init", "home"]);
+    site.lan.up(&mut board, 0, "pi-0", "sd");
+    until("a master reigns", || {
+        board.status().is_some_and(|status| status["master"]["reigns"] == true)
+    });
+    let file = board.home.join("hedgerow.toml");
+    // The person who runs the test may have a proxy.
+    let set =
+        |line: &str| fs::write(&file, format!("[registries]\nno_proxy = '*'\n{line}")).unwrap();
+    set("");
+    site.boards.push(board);
+    let compose = "name: idle\nservices: { idle: { image: '192.0.2.2:5000/tools', command: sleep 600, stop_grace_period: 1s } }";
+    fs::write(site.path("compose.yaml"), compose).unwrap();
+
+    let told = site.run("compose.yaml").failure(1, "image");
+    let line = r#"insecure_registries = ["192.0.2.2:5000"]"#;
+    assert!(told.contains(line), "{told}");
+    set(&line.replace("registries", "registry"));
+    let told = site.run("compose.yaml").failure(1, "image");
+    assert!(told.contains("hedgerow.toml") && told.contains("line 3"), "{told}");
+    // The agent runs on.
+    set(line);
+    assert_eq!(site.run("compose.yaml").json()["state"], "running");
+    site.boards[0].json(&["rm", "idle"]);
 }

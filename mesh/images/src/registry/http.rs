@@ -6,10 +6,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use http_auth::ChallengeParser;
-use oci_spec::distribution::Reference;
 use reqwest::header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, WWW_AUTHENTICATE};
 use reqwest::redirect::Policy;
-use reqwest::{Client, Method, Request, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, Method, Proxy, Request, RequestBuilder, Response, StatusCode, Url};
+use rustls::ClientConfig;
 use serde::Deserialize;
 
 use super::{SILENCE_MAX, is_here};
@@ -70,24 +70,34 @@ pub(super) struct Repository {
     token: Mutex<Option<String>>,
 }
 
+/// A client that uses only these proxies, and leaves redirects to [`follow`].
+pub(super) fn client(tls: ClientConfig, proxies: Vec<Proxy>) -> reqwest::Result<Client> {
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .no_proxy()
+        .redirect(Policy::none())
+        .read_timeout(SILENCE_MAX)
+        .connect_timeout(CONNECT_MAX)
+        .user_agent(concat!("hedgerow/", env!("CARGO_PKG_VERSION")));
+    proxies.into_iter().fold(builder, reqwest::ClientBuilder::proxy).build()
+}
+
 impl Repository {
-    /// Asks the registry how to log in, and does that. `scheme` is `https` or `http`.
+    /// Asks the registry at `registry`, such as `https://ghcr.io`, how to log in for the repository `name`, and does that.
     pub(super) async fn log_in(
-        scheme: &str,
-        image: &Reference,
+        client: Client,
+        registry: &str,
+        name: &str,
         credentials: Credentials,
     ) -> Result<Self, HttpError> {
-        // Another part of the program can have chosen the cryptography before. That one is fine, too.
-        _ = rustls::crypto::ring::default_provider().install_default();
-        let client = Client::builder()
-            .redirect(Policy::none())
-            .read_timeout(SILENCE_MAX)
-            .connect_timeout(CONNECT_MAX)
-            .user_agent(concat!("hedgerow/", env!("CARGO_PKG_VERSION")))
-            .build()?;
-        let root = format!("{scheme}://{}/v2/", image.resolve_registry());
-        let challenge = Challenge::of(&follow(client.get(&root)).await?);
-        let name = image.repository().to_owned();
+        let root = format!("{registry}/v2/");
+        let answer = follow(client.get(&root)).await?;
+        let challenge = Challenge::of(&answer);
+        // Such an answer has no challenge, so the next request would look like one with wrong credentials.
+        if is_passing(answer.status()) {
+            successful(answer).await?;
+        }
+        let name = name.to_owned();
         let url = root + &name;
         let repository =
             Self { client, name, url, credentials, challenge, token: Mutex::default() };
@@ -223,6 +233,11 @@ fn loses_encryption(from: &Url, to: &Url) -> bool {
     from.scheme() == "https" && to.scheme() != "https" && !to.host_str().is_some_and(is_here)
 }
 
+/// Whether the server is broken or busy. That says nothing about the image or the credentials.
+fn is_passing(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
+}
+
 /// The answer, or the error that it tells.
 async fn successful(answer: Response) -> Result<Response, HttpError> {
     #[derive(Deserialize)]
@@ -244,7 +259,8 @@ async fn successful(answer: Response) -> Result<Response, HttpError> {
     let envelope = serde_json::from_slice::<Envelope>(&bytes).ok();
     let Told { code, message } =
         envelope.and_then(|it| it.errors.into_iter().next()).unwrap_or_default();
-    Err(match (status.as_u16(), &*code) {
+    let meaning = if is_passing(status) { "" } else { &*code };
+    Err(match (status.as_u16(), meaning) {
         (401, _) | (403, "") | (_, "UNAUTHORIZED" | "DENIED") => HttpError::Refused,
         (404, _) | (_, "MANIFEST_UNKNOWN" | "NAME_UNKNOWN" | "NOT_FOUND" | "BLOB_UNKNOWN") => {
             HttpError::NotFound

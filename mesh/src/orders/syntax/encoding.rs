@@ -1,12 +1,10 @@
 //! Files that people write, in the encodings that editors write.
-//!
-//! Editors on Windows save as UTF-16, or put a mark before UTF-8: both say themselves what they are. Older
-//! encodings such as Latin-1 do not, so a guess could change a password in silence.
 
 use std::path::Path;
 
 use hedgerow_core::words::shell::quoted;
 
+use crate::board::encoding::text_of;
 use crate::orders::{Error, Result};
 
 /// The text of a file with these bytes, without a mark of its encoding. Messages call the file `shown`.
@@ -14,19 +12,7 @@ use crate::orders::{Error, Result};
 /// # Errors
 /// The encoding is unknown. The message has the line, and says how to convert the file.
 pub fn decode(shown: &str, bytes: &[u8]) -> Result<String> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let pairs = bytes.chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)]));
-        char::decode_utf16(pairs).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
-    match bytes {
-        [0xff, 0xfe, text @ ..] => return Ok(wide(text, u16::from_le_bytes)),
-        [0xfe, 0xff, text @ ..] => return Ok(wide(text, u16::from_be_bytes)),
-        _ => {}
-    }
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    std::str::from_utf8(text).map(str::to_owned).map_err(|error| {
-        let before = &text[..error.valid_up_to()];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
+    text_of(bytes).map_err(|line| {
         let message = format!(
             "{shown}:{line}: a letter there is not in UTF-8, so the file was probably saved as Latin-1 \
              (also called ANSI or Windows-1252). Save it as UTF-8 in your editor, or convert it: `iconv \

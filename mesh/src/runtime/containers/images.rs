@@ -29,6 +29,7 @@ use super::left::Volumes;
 use super::parts::fetch::{Seeker, Wanted};
 use super::parts::{self, Found};
 use crate::board::home::IMAGES;
+use crate::board::registries;
 use crate::copies::messages::WireError;
 use crate::runtime::backend::Job;
 use crate::runtime::error::OciError;
@@ -43,6 +44,7 @@ const PROGRAMS: [(&str, &str); 2] = [("runc", "runc"), ("nft", "nftables")];
 /// The images of this board.
 pub(crate) struct Images {
     me: NodeId,
+    home: PathBuf,
     folder: PathBuf,
     /// Opened at the first use.
     store: Mutex<Option<Store>>,
@@ -73,6 +75,7 @@ impl Images {
     pub(crate) fn at(home: &Path, me: NodeId) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             me,
+            home: home.to_owned(),
             folder: home.join(IMAGES),
             store: Mutex::default(),
             seeker: Seeker::default(),
@@ -160,7 +163,11 @@ impl Images {
         let mut store = self.store.lock().unwrap_or_else(PoisonError::into_inner);
         match &*store {
             Some(store) => Ok(store.clone()),
-            None => Ok(store.insert(Store::open(&self.folder)?).clone()),
+            None => {
+                let home = self.home.clone();
+                let opened = Store::open(&self.folder)?;
+                Ok(store.insert(opened.with_registries(move || registries::read(&home))).clone())
+            }
         }
     }
 
