@@ -1,5 +1,7 @@
 //! `build`: the arguments with which docker or podman builds the image of a container.
 
+use std::collections::BTreeMap;
+
 use hedgerow_core::service::containers::Containers;
 
 use crate::error::{ComposeError, Place};
@@ -54,6 +56,8 @@ pub struct Build {
     pub when: BuildWhen,
     /// What follows `docker build`. Its paths are absolute.
     pub arguments: Vec<String>,
+    /// The variables in which the arguments expect secrets.
+    pub environment: BTreeMap<String, String>,
     /// The Dockerfile, if the arguments want it on standard input.
     pub input: Option<String>,
 }
@@ -119,7 +123,8 @@ pub(crate) fn read(
         };
         let mut arguments = vec![format!("--tag={image}")];
         arguments.extend(plain_options(&node, paths, warnings)?);
-        arguments.extend(sources(&node, all, file, paths)?);
+        arguments.extend(sources(&node, all, paths)?);
+        let environment = secrets(&node, file, paths, &mut arguments)?;
         let input = node.get("dockerfile_inline").map(Node::text).transpose()?.map(str::to_owned);
         let context = node.get("context");
         let at = context.map_or(&node.at, |it| &it.at);
@@ -137,7 +142,7 @@ pub(crate) fn read(
             (None, None) => {}
         }
         arguments.extend(["--".to_owned(), context]);
-        builds.push(Build { at: node.at, image, when, arguments, input });
+        builds.push(Build { at: node.at, image, when, arguments, environment, input });
     }
     Ok(builds)
 }
@@ -193,7 +198,6 @@ fn plain_options(
 fn sources(
     build: &Node,
     containers: &Containers,
-    file: &Node,
     paths: &Paths<'_>,
 ) -> Result<Vec<String>, ComposeError> {
     let mut all = Vec::new();
@@ -215,22 +219,37 @@ fn sources(
             None => format!("--ssh={name}"),
         });
     }
+    Ok(all)
+}
+
+/// Adds an option for each secret, and returns the variables that these options name.
+fn secrets(
+    build: &Node,
+    file: &Node,
+    paths: &Paths<'_>,
+    arguments: &mut Vec<String>,
+) -> Result<BTreeMap<String, String>, ComposeError> {
+    let mut environment = BTreeMap::new();
     for item in build.get("secrets").map_or(&[][..], Node::items) {
         let name = item.get("source").unwrap_or(item).text()?;
         let id = item.get("target").map_or(Ok(name), Node::text)?;
         let declared = |key| file.get("secrets")?.get(name)?.get(key);
-        all.push(match (declared("file"), declared("environment")) {
-            (Some(path), _) => {
-                format!(
-                    "--secret=id={id},src={}",
-                    paths.absolute(&path.at, path.text()?)?.display()
-                )
+        let value = match (declared("file"), declared("content"), declared("environment")) {
+            (Some(path), ..) => {
+                let path = paths.absolute(&path.at, path.text()?)?;
+                arguments.push(format!("--secret=id={id},src={}", path.display()));
+                continue;
             }
-            (_, Some(variable)) => format!("--secret=id={id},env={}", variable.text()?),
+            (_, Some(content), _) => content.text()?.to_owned(),
+            (.., Some(variable)) => paths.variables.get(variable.text()?).unwrap_or_default(),
             _ => return Err(item.error(format!("`{name}` needs a `file` below `secrets`"))),
-        });
+        };
+        paths.variables.budget.spend_at(value.len(), &item.at)?;
+        let variable = format!("BUILD_SECRET_{}", environment.len());
+        arguments.push(format!("--secret=id={id},env={variable}"));
+        environment.insert(variable, value);
     }
-    Ok(all)
+    Ok(environment)
 }
 
 /// An address stays as it is, and a path becomes absolute.

@@ -113,6 +113,7 @@ pub(crate) const SERVICE: Keys = Keys {
         ("pid", OWN_NAMESPACES),
         ("platform", "each board takes the variant of the image for its own processor"),
         ("post_start", "put the command into the image, or into `entrypoint`"),
+        ("pre_start", "make it a service, and wait for `service_completed_successfully`"),
         ("pre_stop", "put the command into the image, or into `entrypoint`"),
         ("runtime", "Hedgerow uses the runtime of the board"),
         ("storage_opt", NO_DISK_LIMITS),

@@ -207,6 +207,17 @@ impl Loader<'_> {
                 take_over(names, variables)?;
             }
         }
+        for kind in ["secrets", "configs"] {
+            for (_, declared) in file.get_mut(kind).map_or(&mut [][..], Node::entries_mut) {
+                for (key, node) in declared.entries_mut() {
+                    let name = node.text().ok().filter(|_| key.name == "environment");
+                    if let Some(value) = name.and_then(|name| variables.get(name)) {
+                        self.budget.spend_at(value.len(), &key.at)?;
+                        (key.name, node.value) = ("content".to_owned(), Value::Text(value));
+                    }
+                }
+            }
+        }
         Ok(file)
     }
 

@@ -110,6 +110,11 @@ impl<'a> Tree<'a> {
     fn error(&self, error: &ScanError) -> ComposeError {
         let marker = error.marker();
         let at = Place { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 };
+        let mut lines = self.text.lines().zip(1..).take(at.line);
+        if let Some((_, line)) = lines.find(|(line, _)| line.starts_with("```")) {
+            let problem = "this line is from a Markdown page: remove the lines with ```";
+            return Place { line, column: 1, ..at }.error(problem);
+        }
         // The parser stops before or after a strange space.
         let lines = self.text.lines().take(at.line + 1).zip(1..);
         let strange = lines.filter_map(|(line, number)| Some((number, strange_space(line)?)));

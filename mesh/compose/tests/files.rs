@@ -89,6 +89,7 @@ fn an_error_names_the_place_and_what_to_write() {
         ("services:\n  -web:\n    image: nginx", ":2:3: `-web` cannot be the name"),
         ("services: {}", ":1:11: there is no service to run"),
         ("include: [a.yaml]\nservices: {}", ":1:11: there is no file a.yaml"),
+        ("```yaml\nservices: {}\n```", ":1:1: this line is from a Markdown page"),
         ("services:\n  web: [", ":2:8: this is not YAML: "),
         (
             "services:\n  web:\n    image:\u{a0}nginx\n    user: me",

@@ -49,7 +49,11 @@ pub(super) async fn find(
             let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
             match images::find(orders, &mut one, Path::new("")).await {
                 Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
-                Err(Error::Image(why)) => orders.report(Progress::Note(&format!("{why}."))),
+                Err(Error::Image(why)) => {
+                    let note =
+                        format!("No registry gives {}, so it must be built ({why}).", build.image);
+                    orders.report(Progress::Note(&note));
+                }
                 Err(other) => return Err(other),
             }
             containers.logins.extend(one.logins);
@@ -97,7 +101,7 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
     let log = log.map_err(|error| Error::file("write", &path, error))?;
     let status = async {
         let mut command = command(engine);
-        command.arg("build").args(&build.arguments);
+        command.arg("build").args(&build.arguments).envs(&build.environment);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log.try_clone()?);
         let mut child = command.spawn()?;
         if let (Some(mut pipe), Some(input)) = (child.stdin.take(), &build.input) {

@@ -153,7 +153,7 @@ struct PortEntry {
 }
 
 #[derive(Deserialize, Debug)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "keys such as `every` and `commit`")]
 struct ReplicateTable {
     every: Option<Millis>,
     #[serde(default)]
@@ -181,7 +181,7 @@ enum CommitWord {
 }
 
 #[derive(Deserialize, Debug, Default)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "keys such as `class` and `labels`")]
 struct Place {
     #[serde(default)]
     class: List<Class, 3>,
@@ -193,21 +193,21 @@ struct Place {
 }
 
 #[derive(Deserialize, Debug, Default)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "keys such as `max` and `within`")]
 struct RestartTable {
     max: Option<u16>,
     within: Option<Millis>,
 }
 
 #[derive(Deserialize, Debug, Default)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "keys such as `memory` and `pids`")]
 struct LimitsTable {
     memory: Option<Bytes>,
     pids: Option<u32>,
 }
 
 #[derive(Deserialize, Debug, Default, Clone, Copy)]
-#[serde(deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default, expecting = "keys such as `hourly` and `daily`")]
 struct KeepStatesTable {
     hourly: u16,
     daily: u16,

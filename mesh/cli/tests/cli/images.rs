@@ -11,6 +11,7 @@ use std::thread;
 use serde_json::Value;
 
 use crate::harness::board::{Board, finish_within, until};
+use crate::harness::docker::Docker;
 use crate::harness::loopback::{BUSYBOX, FIRST, up};
 pub(crate) use crate::harness::loopback::{
     add_board, mesh_of, own_network, save_image_with, sha256,
@@ -134,51 +135,66 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
     assert!(told.contains("has no image"), "{told}");
 }
 
-/// Stands in for docker. It notes its builds, has an image after one, and fails for the target `broken`.
-const BUILDER: &str = r#"#!/bin/sh
-case "$*" in
-  version) ;;
-  *--target=broken*) echo 'no such stage' >&2; exit 1 ;;
-  build*) echo "$*" >>builds ;;
-  save*) [ -e builds ] && /bin/busybox cp hello.tar "$3" ;;
-esac
+const BUILT: &str = r#"
+name: hello
+x-hedgerow: {about: old}
+services:
+  web:
+    stop_signal: SIGKILL
+    build:
+      context: app
+      args: [WORD=hello]
+      dockerfile_inline: |
+        FROM scratch
+        COPY . /
+        ARG WORD
+        ENV WORD=$$WORD
+        CMD ["/busybox", "sh", "-c", "echo $$WORD $$(/busybox cat /note); exec /busybox sleep 999"]
 "#;
 
 #[test]
-fn a_project_in_the_current_folder_is_built_once_and_has_its_settings() {
-    let Some(_network) = own_network() else { return };
+fn docker_builds_the_project_of_the_current_folder() {
+    let Some(lan) = own_network() else { return };
+    let Some(docker) = Docker::start(&lan, 0) else { return };
     let boards = mesh_of(1);
     let folder = boards[0].home.parent().unwrap().to_owned();
-    save_image(&folder, &folder.join("hello.tar"));
+    fs::create_dir(folder.join("app")).unwrap();
+    fs::copy(BUSYBOX, folder.join("app/busybox")).unwrap();
     for (name, text) in [
-        ("compose.yaml", "name: hello\nservices: {web: {build: .}}\nx-hedgerow: {about: old}"),
+        ("app/note", "one"),
+        ("compose.yaml", BUILT),
         ("compose.override.yaml", "x-hedgerow: {about: greets, keep: memory}"),
-        ("broken.yaml", "services: {web: {build: {target: broken}}}"),
+        ("broken.yaml", "services: {web: {build: {target: missing}}}"),
         ("all.yaml", "name: all\nx-hedgerow: {everywhere: true}"),
     ] {
         fs::write(folder.join(name), text).unwrap();
     }
     let command = |words: &[&str]| {
         let mut command = boards[0].command(&["-o", "json", "run"]);
-        command.args(words).current_dir(&folder).env("PATH", &folder);
-        finish_within(command, "", crate::harness::board::PATIENCE * 2)
+        docker.offer_to(command.args(words).current_dir(&folder));
+        command
     };
-    let told = command(&[]).failure(1, "image");
-    assert!(told.contains("compose.yaml:2:25: docker or podman must build hello-web"), "{told}");
+    let finish = |command| finish_within(command, "", crate::harness::board::PATIENCE * 2);
+    let mut without = command(&[]);
+    without.env("PATH", &folder);
+    let told = finish(without).failure(1, "image");
+    assert!(told.contains("compose.yaml:8:7: docker or podman must build hello-web"), "{told}");
 
-    fs::write(folder.join("docker"), BUILDER.replace("/bin/busybox", BUSYBOX)).unwrap();
-    fs::set_permissions(folder.join("docker"), fs::Permissions::from_mode(0o755)).unwrap();
-    let builds = || fs::read_to_string(folder.join("builds")).unwrap().lines().count();
-    for (words, count) in [(&[][..], 1), (&["."], 1), (&["compose.yaml", "--build"], 2)] {
-        let ran = command(&[words, &["--keep", "volumes"]].concat()).json();
+    let mut images = Vec::new();
+    for (words, says) in [(&[][..], "hello one"), (&["."], ""), (&["--build"], "hello two")] {
+        let ran = finish(command(&[words, &["--keep", "volumes"]].concat())).json();
         assert_eq!((&ran["state"], &ran["about"]), (&"running".into(), &"greets".into()), "{ran}");
-        assert_eq!(builds(), count, "{words:?}");
+        until(says, || boards[0].text(&["logs", "hello"]).out.contains(says));
+        images.push(docker.run(&["images", "--quiet", "hello-web"]));
+        fs::write(folder.join("app/note"), "two").unwrap();
     }
-    let told = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]).failure(1, "image");
-    assert!(told.contains("no such stage"), "{told}");
+    assert!(images[0] == images[1] && images[1] != images[2], "only `--build` builds again");
+    let broken = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]);
+    let told = finish(broken).failure(1, "image");
+    assert!(told.contains("failed to reach build target missing"), "{told}");
     boards[0].json(&["rm", "hello"]);
 
-    let ran = command(&["-f", "compose.yaml", "-f", "all.yaml"]).json();
+    let ran = finish(command(&["-f", "compose.yaml", "-f", "all.yaml"])).json();
     assert_eq!((&ran["instance"], &ran["state"]), (&"all".into(), &"running".into()), "{ran}");
     assert!(boards[0].text(&["rm", "all"]).out.contains("stops on every board"));
 }

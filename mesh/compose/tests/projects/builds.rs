@@ -29,6 +29,17 @@ secrets: {key: {file: key.txt}}";
 }
 
 #[test]
+fn a_secret_of_an_included_file_reaches_its_build_in_a_variable() {
+    let inner = "services: {a: {build: {secrets: [key]}}}\nsecrets: {key: {environment: KEY}}";
+    let files = [("compose.yaml", "include: [a/b.yaml]"), ("a/b.yaml", inner), ("a/.env", "KEY=1")];
+    let folder = Folder::new("secret", &files);
+    let build = folder.read("").unwrap().builds.remove(0);
+    let arguments = folder.short(&build.arguments.join(" "));
+    assert_eq!(arguments, "--tag=secret-a --secret=id=key,env=BUILD_SECRET_0 -- a");
+    assert_eq!(build.environment["BUILD_SECRET_0"], "1");
+}
+
+#[test]
 fn no_registry_is_asked_for_a_name_that_the_file_does_not_give() {
     for (keys, expected) in [
         ("", BuildWhen::NotLocal),

@@ -104,6 +104,7 @@ volumes: {named: }",
             ("x/a.yaml", "services: {cache: {image: redis, volumes: [./data:/a]}}"),
             ("b.yaml", "services: {cache: {user: $WHO}}"),
             ("y.env", "WHO=you"),
+            ("y/.env", "WHO=nobody"),
         ],
     );
     let compose = folder.read("").unwrap();

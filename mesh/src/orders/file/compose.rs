@@ -170,6 +170,7 @@ health = { tcp = 80 }"#;
             ("", "place:\n  constraints:\n  - node.id == 1\n  - x", "6: "),
             ("", "heavy: true\naddress: 192.168.1.50/99", "4: "),
             ("", "heavy: true\nspare: 99", "4: "),
+            ("", "restart: always", "3: invalid type: string \"always\", expected keys such as"),
             ("", "keep:", "3: a value is missing"),
             ("", "image: redis", "3: `image` is no key of `x-hedgerow`: write `image` below a"),
             ("", "health: {command: [ls]}", "3: a command runs in one container"),

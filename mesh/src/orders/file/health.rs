@@ -16,7 +16,7 @@ const HERE: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 pub(super) struct HealthTable(pub(super) Health);
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "keys such as `tcp` and `every`")]
 struct Table {
     http: Option<Url>,
     tcp: Option<TcpPort>,
