@@ -26,7 +26,7 @@ use crate::{settings, text};
 type Check = fn(&Board) -> Vec<Found>;
 
 /// Everything that is looked at, in this order. The name stands before each line of the result.
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("board", board::agent),
     ("clock", board::clock),
     ("disk", disk::folder),
@@ -37,6 +37,7 @@ const CHECKS: [(&str, Check); 10] = [
     ("addresses", network::addresses),
     ("ports", network::ports),
     ("firewall", network::firewall),
+    ("forwarding", network::forwarding),
 ];
 
 /// The width of the column with the results.

@@ -38,6 +38,7 @@ mod texts;
 mod user;
 mod volumes;
 
+pub use network::probe::{WayOutError, try_way_out};
 pub use root::LAYERS;
 pub use supervisor::main;
 pub use texts::NOTES as TEXT_NOTES;

@@ -12,6 +12,7 @@
 mod calls;
 mod layout;
 mod links;
+pub(crate) mod probe;
 mod rules;
 mod space;
 mod stand_ins;
@@ -275,6 +276,8 @@ fn attach(
         // As with docker, each user of the container may listen on low ports, and may ping.
         set(&["ipv4/ip_unprivileged_port_start"], "0");
         set(&["ipv4/ping_group_range"], "0 2147483647");
+        // Images for VPNs look for the 1 that docker's containers inherit. A board may have another value.
+        set(&["ipv4/ip_forward"], "1");
         set(&["ipv6/conf/default/disable_ipv6"], "1");
         links::up(links::LOOPBACK)
     })?;

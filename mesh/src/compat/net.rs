@@ -14,9 +14,11 @@ pub use crate::board::journal::JournalError;
 #[cfg(feature = "net")]
 pub use crate::copies::efforts::DeltaView;
 
-/// Faults of this board's disk and clock.
+/// Faults of this board's disk, clock and firewall.
 pub mod faults {
     pub use crate::board::faults::*;
+    #[cfg(feature = "containers")]
+    pub use crate::runtime::firewall::examine_forwarding;
 }
 
 /// Remote commands.

@@ -1,11 +1,14 @@
-//! The network as this board sees it: its addresses, its ports, its firewall. Nothing is sent.
+//! The network as this board sees it: its addresses, its ports, its firewall. Nothing is sent to other computers.
 
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, UdpSocket};
 
+use hedgerow::net::faults::{as_root, examine_forwarding};
+use rustix::process::geteuid;
+
+use super::services::has;
 use super::{Board, Found};
-use hedgerow::net::faults::as_root;
 
 /// The beginnings of the names of interfaces that lead only to containers and virtual machines here.
 const INSIDE: [&str; 6] = ["docker", "br-", "veth", "virbr", "lxc", "hedge-"];
@@ -97,4 +100,12 @@ pub(super) fn firewall(board: &Board) -> Vec<Found> {
             vec![Found::weak(text).mend(as_root(&format!("ufw allow {port}")))]
         }
     }
+}
+
+/// Whether containers reach other computers. Only root can read the rules, and make networks for a test.
+pub(super) fn forwarding(_: &Board) -> Vec<Found> {
+    if !geteuid().is_root() || !has("runc") || !has("nft") {
+        return Vec::new();
+    }
+    vec![examine_forwarding().map_or_else(Found::fault, Found::ok)]
 }

@@ -120,8 +120,6 @@ fn add_to_command_line(found: Found, word: &str) -> Found {
 
 /// Whether this board can run containers.
 pub(super) fn containers(_: &Board) -> Vec<Found> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let has = |program: &str| std::env::split_paths(&path).any(|it| it.join(program).exists());
     let missing: Vec<&str> = [("runc", "runc"), ("nft", "nftables")]
         .into_iter()
         .filter_map(|(program, package)| (!has(program)).then_some(package))
@@ -137,6 +135,12 @@ pub(super) fn containers(_: &Board) -> Vec<Found> {
         // Most boards need none.
         (false, _) => Found::ok(format!("for containers, install {}", missing.join(" and "))),
     }]
+}
+
+/// Whether this program is installed.
+pub(super) fn has(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|it| it.join(program).exists())
 }
 
 /// The first two numbers in the version of CRIU. Debian 12 has one that is too old.

@@ -11,7 +11,9 @@
 //! | [`forwarding`] | `net.ipv4.ip_forward`, and who has turned it on |
 //! | [`others`] | openings in iptables and firewalld |
 //! | [`obstacles`] | chains of other tables that drop the packets of containers |
+//! | [`examine`] | the check of `hedgerow doctor` |
 
+mod examine;
 mod forwarding;
 mod obstacles;
 mod others;
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use rustix::process::geteuid;
 
+pub use self::examine::examine_forwarding;
 use self::repair::Repairer;
 use crate::board::faults::Fault;
 use crate::board::home::IMAGES;

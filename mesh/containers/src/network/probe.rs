@@ -1,0 +1,62 @@
+//! Tries the way of a container to other computers, without any other computer.
+//!
+//! ```text
+//! a namespace in the place of a router ──▶ board ──▶ a namespace in the place of the LAN
+//! ```
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::time::Duration;
+
+use super::{Space, links, set, uplink};
+
+/// Beside the addresses of cables, in the range for tests of networks (RFC 2544).
+const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 18, 128, 0);
+const OUTSIDE_PAIRS: u32 = 1 << 14;
+/// A first packet that is lost is repeated after a second.
+const CONNECT_MAX: Duration = Duration::from_millis(1500);
+
+/// Why no connection was made.
+#[derive(Debug, thiserror::Error)]
+pub enum WayOutError {
+    /// The test itself is not possible.
+    #[error("cannot make the networks for a test: {0}")]
+    Setup(#[from] io::Error),
+    /// The board has dropped or refused it.
+    #[error("a test connection through this board has failed ({0})")]
+    Closed(#[source] io::Error),
+}
+
+/// Makes one TCP connection through the board. Its cables disappear afterwards.
+///
+/// # Errors
+/// The board does not forward it, or does not give it its own address.
+pub fn try_way_out() -> Result<(), WayOutError> {
+    let (id, routes) = (std::process::id(), links::Routes::read()?);
+    let (inside, outside) = (Space::new()?, Space::new()?);
+    uplink(&id.to_string(), &inside, &routes)?;
+
+    let first = OUTSIDE.to_bits() + id % OUTSIDE_PAIRS * 2;
+    let (near, far, name) = (first.into(), (first + 1).into(), format!("hedgerow{id:x}"));
+    links::cable((&name, 0), None, (&name, 0), &outside, routes.mtu)?;
+    set(&[&format!("ipv6/conf/{name}/disable_ipv6")], "1");
+    let connect = |own, other| {
+        let cable = links::index(&name)?;
+        links::address(cable, own, 32)?;
+        links::up(cable)?;
+        links::route_to(other, cable)
+    };
+    connect(near, far)?;
+    // It has a route to the board alone, so it can answer only if the board masquerades.
+    let listener = outside.enter(|| {
+        connect(far, near)?;
+        TcpListener::bind((far, 0))
+    })?;
+    let target = listener.local_addr()?;
+    let connected = inside.enter(|| {
+        // If a routing rule of the board sends the packet elsewhere, no router passes it on.
+        set(&["ipv4/ip_default_ttl"], "2");
+        Ok(TcpStream::connect_timeout(&target, CONNECT_MAX))
+    })?;
+    connected.map(drop).map_err(WayOutError::Closed)
+}
