@@ -22,6 +22,7 @@ mod disk;
 mod doctor;
 mod drills;
 mod faults;
+mod firewalls;
 mod floating;
 mod flow;
 mod folders;

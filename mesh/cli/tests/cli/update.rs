@@ -15,7 +15,7 @@ use crate::writers::Writers;
 
 /// The commits of the releases.
 pub(crate) const RELEASE_0_1: &str = "5f2ce83";
-const RELEASE_0_3: &str = "7a045d4";
+pub(crate) const RELEASE_0_3: &str = "7a045d4";
 
 /// Each board has a link to its own program in the service's folder, so the service is updated with it.
 const KV: &str = r#"
