@@ -159,7 +159,7 @@ impl Workloads {
             hosts,
             images: Images::at(home, node),
             #[cfg(feature = "containers")]
-            firewall: has_shim.then(|| firewall::Firewall::start(home)).unwrap_or_default(),
+            firewall: if has_shim { firewall::Firewall::start(home) } else { Default::default() },
         };
         let drills = Drills::new(home, &backends, workers.clone());
         let everywhere = Everywhere::start(backends.clone(), services.clone());
