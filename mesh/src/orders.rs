@@ -27,7 +27,9 @@ mod leftovers;
 mod lifecycle;
 mod moves;
 mod operator;
+mod paths;
 mod placing;
+mod preview;
 mod run;
 mod secrets;
 mod syntax;
@@ -35,7 +37,7 @@ mod trial;
 
 use std::fmt::{self, Debug};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -54,6 +56,7 @@ pub use self::file::ServiceFile;
 pub use self::file::image::Keep;
 pub use self::lifecycle::Stopped;
 pub use self::placing::Placing;
+pub use self::preview::{Preview, PreviewContainer, PreviewMount, PreviewPath, PreviewPort};
 pub use self::run::{ImageService, Run, Source, Started};
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
@@ -147,6 +150,8 @@ pub struct Orders {
     board: Arc<dyn Board>,
     program: String,
     progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
+    /// If this is set, nothing is changed or stored, and what would happen is noted here.
+    preview: Option<Arc<Mutex<Preview>>>,
 }
 
 /// An open step. Dropping it ends the step.
@@ -159,7 +164,13 @@ impl Orders {
         board: Arc<dyn Board>,
         progress: impl Fn(Progress<'_>) + Send + Sync + 'static,
     ) -> Self {
-        Self { home, board, program: "hedgerow".to_owned(), progress: Arc::new(progress) }
+        Self {
+            home,
+            board,
+            program: "hedgerow".to_owned(),
+            progress: Arc::new(progress),
+            preview: None,
+        }
     }
 
     /// Sets the first words of the commands that errors suggest, such as `hedgerow --home DIR`.

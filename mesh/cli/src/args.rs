@@ -124,15 +124,21 @@ pub(crate) enum Command {
     Run {
         #[command(flatten)]
         files: crate::service::FileArgs,
-        /// A path outside of the compose file's folder whose content belongs to the service and is copied to its standby.
+        /// A path of the compose file whose content belongs to the service and is copied to its standby.
         #[arg(long, value_name = "PATH")]
         state: Vec<PathBuf>,
-        /// A path outside of the compose file's folder that each board has for itself.
+        /// A path of the compose file that each board has for itself. With /var/run/docker.sock: docker's real socket.
         #[arg(long, value_name = "PATH")]
         local: Vec<PathBuf>,
         /// Go on although a volume with data is dropped, or an edited file is overwritten. That data is kept until `prune`.
         #[arg(long)]
         set_aside: bool,
+        /// Only print what would happen. Nothing is changed, pulled or built.
+        #[arg(long)]
+        dry_run: bool,
+        /// The same as `--output json`.
+        #[arg(long)]
+        json: bool,
         #[command(flatten)]
         choices: crate::service::Choices,
         #[command(flatten)]

@@ -165,6 +165,7 @@ impl From<orders::Error> for Failure {
             Error::Encoding(_)
             | Error::ServiceFile { .. }
             | Error::ComposeFile(_)
+            | Error::Undecided(_)
             | Error::Containers(_)
             | Error::Secrets(_)
             | Error::NameTaken { .. } => Exit::Config,

@@ -65,7 +65,7 @@ fn main() -> ExitCode {
         return code;
     }
     let mut args = Args::parse();
-    if let Command::Doctor { json: true } = args.command {
+    if let Command::Doctor { json: true } | Command::Run { json: true, .. } = args.command {
         args.output = Output::Json;
     }
     let json = args.output == Output::Json;
@@ -102,9 +102,9 @@ fn run(context: &Context, command: Command) -> Outcome {
             client(see::ping(context, &node, count, interval.0))
         }
         Command::Events { follow } => client(see::events(context, follow)),
-        Command::Run { files, state, local, set_aside, choices, image } => {
+        Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, files, (options, choices, set_aside), image))
+            client(service::run(context, files, (options, choices, set_aside), dry_run, image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),

@@ -7,7 +7,9 @@ mod choices;
 mod files;
 pub(crate) mod logs;
 pub(crate) mod placement;
+mod preview;
 pub(crate) mod progress;
+mod question;
 pub(crate) mod see;
 
 use hedgerow::control::schema::InstanceView;
@@ -32,6 +34,7 @@ pub(crate) async fn run(
     context: &Context,
     files: FileArgs,
     (options, choices, set_aside): (Options, Choices, bool),
+    dry_run: bool,
     image: ImageArgs,
 ) -> Outcome {
     let ImageArgs { image, name, volumes, imports, ports, env, command } = image;
@@ -48,7 +51,19 @@ pub(crate) async fn run(
     run.placing = choices.placing();
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
     (run.set_aside, run.build) = (set_aside, build);
-    match show_stuck(context, context.orders().run(&run).await)? {
+    for path in run.compose.state.iter_mut().chain(&mut run.compose.local) {
+        *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
+    }
+    if dry_run {
+        return preview::show(context, &run).await;
+    }
+    let mut started = context.orders().run(&run).await;
+    if let Err(Error::Undecided(paths)) = &started
+        && question::ask(context, paths, &mut run.compose)
+    {
+        started = context.orders().run(&run).await;
+    }
+    match show_stuck(context, started)? {
         Started::Running(instance) if instance.is_everywhere() => context.show(&instance, |it| {
             let head =
                 format!("{} runs here, and starts on every other board that fits.", it.instance);

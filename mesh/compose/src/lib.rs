@@ -3,6 +3,7 @@
 
 mod budget;
 mod builds;
+mod decisions;
 mod env_file;
 mod error;
 mod extends;
@@ -18,6 +19,7 @@ mod ports;
 mod project;
 mod service;
 mod settings;
+mod survey;
 mod units;
 mod variables;
 mod volumes;
@@ -29,9 +31,10 @@ use std::path::{Path, PathBuf};
 
 use budget::Budget;
 pub use builds::{Build, BuildWhen};
+pub use decisions::{Decision, Kept, Known, Reason};
 pub use error::{ComposeError, Place};
 pub use files::Files;
-use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers, Mount};
+use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers};
 use hedgerow_core::service::placement::Placement;
 use mounts::Paths;
 use project::Project;
@@ -54,6 +57,8 @@ pub struct Compose {
     pub ports: Vec<Port>,
     /// What the volumes contain before the first start.
     pub imports: Vec<Import>,
+    /// What happens to each mounted path.
+    pub paths: Vec<Decision>,
     /// The replicas, the constraints and the reserved memory. Boards of release 0.3.0 can read only the default.
     pub placement: Placement,
     /// The images that docker or podman can build, each after those of the containers that start before its own.
@@ -83,7 +88,7 @@ pub struct Import {
     pub path: PathBuf,
 }
 
-/// What to do with paths outside of the folder of the compose file. They apply to everything below them, too.
+/// Decisions about mounted paths, which replace the default. They apply to everything below them, too.
 #[derive(Clone, Default, Debug)]
 pub struct Options {
     /// Absolute paths whose content is state.
@@ -96,17 +101,22 @@ pub struct Options {
 /// `environment` are the variables of the caller.
 ///
 /// # Errors
-/// The file cannot be read, or the mesh cannot run it as its author wants.
+/// The file cannot be read, the mesh cannot run it as its author wants, or `options` must decide about a path.
 pub fn read(
     path: &Path,
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
 ) -> Result<Compose, ComposeError> {
-    read_again(path, environment, options, &Containers::default())
+    let compose = read_again(path, environment, options, &Known::default())?;
+    let questions: Vec<_> = compose.paths.iter().filter(|it| it.is_question()).cloned().collect();
+    match questions.is_empty() {
+        true => Ok(compose),
+        false => Err(Place::whole(path).error(Decision::unanswered(&questions))),
+    }
 }
 
-/// As [`read`], for a service that has the containers `before`. A mounted path stays in the volume that has its data, also if a
-/// folder above it is mounted or is not mounted any more.
+/// As [`read`], in a mesh with other services or an earlier version. A mounted path keeps its decision, and stays in the volume
+/// that has its data, whatever is mounted above it. An [undecided](Kept::Undecided) path is no error here.
 ///
 /// # Errors
 /// As for [`read`].
@@ -114,9 +124,9 @@ pub fn read_again(
     path: &Path,
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
-    before: &Containers,
+    known: &Known,
 ) -> Result<Compose, ComposeError> {
-    read_files(&Files::at(path, environment)?, environment, options, before)
+    read_files(&Files::at(path, environment)?, environment, options, known)
 }
 
 /// As [`read_again`], for the files of a project.
@@ -127,7 +137,7 @@ pub fn read_files(
     files: &Files,
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
-    before: &Containers,
+    known: &Known,
 ) -> Result<Compose, ComposeError> {
     let (budget, mut warnings) = (Budget::default(), Warnings::default());
     let Project { file, ref folder, folders, variables, name, is_named } =
@@ -143,24 +153,18 @@ pub fn read_files(
     for (key, service) in &services {
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
     }
-    let mut volumes = Volumes::find(folder, options, &file, (&binds, before), &mut warnings)?;
+    let mut volumes = Volumes::find(folder, options, &file, (&binds, known), &mut warnings)?;
     let mut containers = Vec::new();
-    for ((key, node), (name, binds)) in services.iter().zip(&binds) {
+    for ((key, node), (_, binds)) in services.iter().zip(&binds) {
         let mut container = service::read(key, node, &paths, &mut warnings)?;
         let runs = |name: &str| services.iter().any(|(other, _)| other.name == name);
         container.after = service::after(node, all, &runs, &mut warnings)?;
-        for bind in binds {
-            let source = volumes.source(name, bind, &mut warnings)?;
-            container.change_options(|options| bind.add_to(options, source.volume().is_some()));
-            let (target, read_only) = (bind.target.clone(), bind.read_only);
-            container.mounts.push(Mount { target, source, read_only });
-        }
-        volumes.mount_inner(binds, &mut container.mounts, &mut warnings);
+        volumes.mount(&mut container, binds, &mut warnings)?;
         containers.push(container);
     }
     networks::connect(&file, &services, &mut containers, &mut warnings)?;
     let ports = ports::read(&services, &mut containers, &mut warnings)?;
-    let containers = Containers { containers, ..Containers::default() };
+    let containers = Containers { containers, files: volumes.texts(), ..Containers::default() };
     check_order(&services, &containers)?;
     let placement = placement::read(&services, &containers, &mut warnings)?;
     let builds = builds::read(&services, &containers, &file, &paths, &mut warnings)?;
@@ -171,6 +175,7 @@ pub fn read_files(
         containers,
         ports,
         imports,
+        paths: volumes.decisions(),
         placement,
         builds,
         settings,

@@ -7,10 +7,15 @@ use hedgerow_core::service::containers::{Options, Propagation};
 use crate::error::{ComposeError, Place};
 use crate::keys::MOUNT;
 use crate::project::Folders;
+use crate::survey;
 use crate::units::bytes;
 use crate::variables::Variables;
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
+
+/// The options of a tmpfs that pass to the kernel.
+const TMPFS_OPTIONS: &str = "async atime dev diratime dirsync exec gid mode mpol noatime nodev nodiratime noexec norelatime \
+                             nostrictatime nosuid nr_blocks nr_inodes relatime size strictatime suid sync uid";
 
 /// One thing that a service mounts.
 pub(crate) struct Bind {
@@ -19,8 +24,16 @@ pub(crate) struct Bind {
     pub(crate) target: String,
     pub(crate) from: Origin,
     pub(crate) read_only: bool,
+    /// Whether a missing source may become a folder.
+    pub(crate) may_create: bool,
+    /// Whether the source is the path behind a named volume.
+    pub(crate) is_named: bool,
+    /// Whether the source or the target ends with a slash.
+    has_slash: bool,
     no_copy: bool,
     propagation: Option<Propagation>,
+    /// The options of a tmpfs, without its size in bytes.
+    tmpfs: Vec<String>,
 }
 
 impl Bind {
@@ -34,6 +47,37 @@ impl Bind {
         if let Some(propagation) = self.propagation {
             options.propagation.insert(self.target.clone(), propagation);
         }
+        if !self.tmpfs.is_empty() {
+            options.tmpfs.insert(self.target.clone(), self.tmpfs.clone());
+        }
+    }
+
+    /// Whether the author of this mount has a file in mind.
+    pub(crate) fn is_named_like_file(&self, source: &Path) -> bool {
+        !self.has_slash && survey::is_named_like_file(source, Path::new(&self.target))
+    }
+
+    /// Makes this a tmpfs with options such as `size=64m,uid=1000`.
+    fn in_memory(mut self, options: &str, warnings: &mut Warnings) -> Result<Self, ComposeError> {
+        let mut size = 0;
+        for option in options.split(',').map(str::trim) {
+            let (name, value) = option.split_once('=').unwrap_or((option, ""));
+            match name {
+                "" | "rw" | "defaults" => {}
+                "ro" => self.read_only = true,
+                "size" if !value.ends_with('%') => {
+                    let wrong = || self.at.error("write the size like `size=64m`");
+                    size = bytes(value).ok_or_else(wrong)?;
+                }
+                _ if TMPFS_OPTIONS.split(' ').any(|it| it == name) => {
+                    self.tmpfs.push(option.to_owned());
+                }
+                _ => {
+                    warnings.add(&self.at, format_args!("`{option}` is unknown and has no effect"))
+                }
+            }
+        }
+        Ok(Self { from: Origin::Memory(size), ..self })
     }
 }
 
@@ -47,6 +91,8 @@ pub(crate) enum Origin {
     Path(PathBuf),
     /// In memory, with this limit in bytes. 0: no limit.
     Memory(u64),
+    /// In the order. `kind` is `secrets` or `configs`.
+    Text { kind: &'static str, name: String, text: String },
 }
 
 /// Finds the paths of a file.
@@ -104,22 +150,20 @@ pub(crate) fn read(
     let mut binds = Vec::new();
     let items = |key| service.get(key).map_or(&[][..], Node::items);
     for item in items("volumes") {
-        binds.push(match item.value {
+        let bind = match item.value {
             Value::Map(_) => long(item, paths, warnings)?,
             _ => short(item, paths)?,
-        });
+        };
+        binds.push(with_driver(bind, file, paths, warnings)?);
     }
     for item in items("tmpfs") {
         let text = item.text()?;
         let (target, options) = text.split_once(':').unwrap_or((text, ""));
-        let size = options.split(',').find_map(|option| option.strip_prefix("size="));
-        let size = size.map_or(Some(0), bytes);
-        let size = size.ok_or_else(|| item.error("write the size like `size=64m`"))?;
-        binds.push(bind(item, target, Origin::Memory(size), false)?);
+        binds.push(bind(item, target, Origin::Memory(0), false)?.in_memory(options, warnings)?);
     }
     for (key, folder) in [("secrets", "/run/secrets/"), ("configs", "/")] {
         for item in items(key) {
-            binds.push(single_file(item, key, folder, file, paths)?);
+            binds.push(single_file(item, (key, folder), file, paths, warnings)?);
         }
     }
     // The last one counts: a service can replace what it takes over from another one with `extends`.
@@ -138,8 +182,56 @@ fn bind(at: &Node, target: &str, from: Origin, read_only: bool) -> Result<Bind, 
             target.trim_start_matches(['.', '/'])
         )));
     }
-    let target = plain(Path::new(target)).to_string_lossy().into_owned();
-    Ok(Bind { at: at.at.clone(), target, from, read_only, no_copy: false, propagation: None })
+    Ok(Bind {
+        at: at.at.clone(),
+        target: plain(Path::new(target)).to_string_lossy().into_owned(),
+        from,
+        read_only,
+        may_create: true,
+        is_named: false,
+        has_slash: target.ends_with('/'),
+        no_copy: false,
+        propagation: None,
+        tmpfs: Vec::new(),
+    })
+}
+
+/// The `driver_opts` of a named volume can make it a path or a tmpfs.
+fn with_driver(
+    bind: Bind,
+    file: &Node,
+    paths: &Paths<'_>,
+    warnings: &mut Warnings,
+) -> Result<Bind, ComposeError> {
+    let Origin::Volume(name, part) = &bind.from else { return Ok(bind) };
+    let driver = file.get("volumes").and_then(|all| all.get(name)?.get("driver_opts"));
+    let Some(driver) = driver else { return Ok(bind) };
+    let text = |key| driver.get(key).map_or(Ok(""), Node::text);
+    let (kind, options, device) = (text("type")?, text("o")?, text("device")?);
+    let has = |option| options.split(',').any(|it| it.trim() == option);
+    if kind == "tmpfs" {
+        let text = "is in memory: each container has one of its own, and it is not copied";
+        warnings.add(&driver.at, format_args!("the volume `{name}` {text}"));
+        return bind.in_memory(options, warnings);
+    }
+    if !has("bind") && !has("rbind") {
+        let what = if kind.is_empty() { "another driver" } else { kind };
+        return Err(driver.error(format!(
+            "the volume `{name}` needs {what}, and Hedgerow mounts only paths and tmpfs: mount it on each board, and write that path in the service"
+        )));
+    }
+    if device.is_empty() {
+        return Err(driver.error("`device` is missing: the path of the folder"));
+    }
+    let part = part.as_deref().unwrap_or_default().trim_matches('/');
+    let from = Origin::Path(plain(&paths.absolute(&driver.at, device)?.join(part)));
+    Ok(Bind {
+        from,
+        is_named: true,
+        has_slash: true,
+        read_only: bind.read_only || has("ro"),
+        ..bind
+    })
 }
 
 /// `SOURCE:TARGET:OPTIONS`
@@ -179,7 +271,8 @@ fn short(item: &Node, paths: &Paths<'_>) -> Result<Bind, ComposeError> {
         }
         _ => Origin::Volume(source.to_owned(), None),
     };
-    Ok(Bind { no_copy, propagation, ..bind(item, target, from, read_only)? })
+    let bind = bind(item, target, from, read_only)?;
+    Ok(Bind { no_copy, propagation, has_slash: bind.has_slash || source.ends_with('/'), ..bind })
 }
 
 fn long(item: &Node, paths: &Paths<'_>, warnings: &mut Warnings) -> Result<Bind, ComposeError> {
@@ -218,7 +311,21 @@ fn long(item: &Node, paths: &Paths<'_>, warnings: &mut Warnings) -> Result<Bind,
     let no_copy = no_copy.map_or(Ok(false), Node::flag)?;
     let propagation = item.get("bind").and_then(|bind| bind.get("propagation"));
     let propagation = propagation.map_or(Ok(None), |node| propagation_of(node, warnings))?;
-    Ok(Bind { no_copy, propagation, ..bind(item, &target, from, read_only)? })
+    let may_create = item.get("bind").and_then(|bind| bind.get("create_host_path"));
+    let may_create = may_create.map_or(Ok(true), Node::flag)?;
+    let mode = item.get("tmpfs").and_then(|tmpfs| tmpfs.get("mode")).filter(|_| kind == "tmpfs");
+    let tmpfs = mode.map(mode_of).transpose()?.map(|mode| format!("mode={mode:o}"));
+    let tmpfs = tmpfs.into_iter().collect();
+    Ok(Bind { no_copy, propagation, may_create, tmpfs, ..bind(item, &target, from, read_only)? })
+}
+
+/// As with docker, only a number that begins with a zero is octal.
+fn mode_of(node: &Node) -> Result<u32, ComposeError> {
+    let text = node.text()?;
+    let radix = if text.starts_with('0') { 8 } else { 10 };
+    let mode = u32::from_str_radix(text.trim_start_matches("0o"), radix).ok();
+    mode.filter(|mode| *mode <= 0o7777)
+        .ok_or_else(|| node.error(format!("`{text}` must be a mode, such as `0o1777`")))
 }
 
 fn propagation_of(
@@ -243,29 +350,57 @@ pub(crate) fn size_of(node: &Node) -> Result<u64, ComposeError> {
 /// A secret or a config of the service: one file that the program reads.
 fn single_file(
     item: &Node,
-    key: &str,
-    folder: &str,
+    (key, folder): (&'static str, &str),
     file: &Node,
     paths: &Paths<'_>,
+    warnings: &mut Warnings,
 ) -> Result<Bind, ComposeError> {
     let name = item.get("source").unwrap_or(item).text()?;
     let Some(declared) = file.get(key).and_then(|all| all.get(name)) else {
         return Err(item.error(format!("`{name}` is missing in `{key}` at the end of the file")));
     };
-    let Some(source) = declared.get("file") else {
-        return Err(declared.error(format!(
-            "Hedgerow takes `{name}` from a file only: put it into one and write `file: ./{name}.txt`"
-        )));
+    let from = match declared.get("file") {
+        Some(source) => {
+            let (at, source) = (&source.at, paths.absolute(&source.at, source.text()?)?);
+            if !source.is_file() {
+                return Err(at.error(format!("there is no file {}: create it", source.display())));
+            }
+            Origin::Path(source)
+        }
+        None => {
+            if let Some(node) = ["uid", "gid", "mode"].iter().find_map(|key| item.get(key)) {
+                let text = "`uid`, `gid` and `mode` have no effect: root owns the file, and all can read it";
+                warnings.add(&node.at, text);
+            }
+            Origin::Text { kind: key, name: name.to_owned(), text: text_of(name, declared, paths)? }
+        }
     };
-    let at = &source.at;
-    let source = paths.absolute(at, source.text()?)?;
-    if !source.is_file() {
-        return Err(at.error(format!("there is no file {}: create it", source.display())));
-    }
     let target = item.get("target").map_or(Ok(name), Node::text)?;
     let target = match target.starts_with('/') {
         true => target.to_owned(),
         false => format!("{folder}{target}"),
     };
-    bind(item, &target, Origin::Path(source), true)
+    bind(item, &target, from, true)
+}
+
+/// The content of a secret or config that names no file.
+fn text_of(name: &str, declared: &Node, paths: &Paths<'_>) -> Result<String, ComposeError> {
+    let text = match (declared.get("content"), declared.get("environment")) {
+        (Some(content), _) => content.text()?.to_owned(),
+        (None, Some(node)) => {
+            let variable = node.text()?;
+            paths.variables.get(variable).ok_or_else(|| {
+                node.error(format!(
+                    "the variable `{variable}` has no value: set it in the file `.env`"
+                ))
+            })?
+        }
+        (None, None) => {
+            return Err(declared.error(format!(
+                "`{name}` needs `file`, `content` or `environment`: put it into a file, and write `file: ./{name}.txt`"
+            )));
+        }
+    };
+    paths.variables.budget.spend_at(text.len(), &declared.at)?;
+    Ok(text)
 }

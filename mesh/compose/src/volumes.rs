@@ -1,49 +1,32 @@
-//! Decides for each mount whether its content is state, and in which volume it is.
+//! Finds the volume that has the content of each mount.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::service::containers::{Containers, Mount, Source};
+use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 
+use crate::decisions::{Decision, Decisions, Kept, Known, Rule, is_top};
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
-use crate::{Import, Options};
-
-/// Paths that belong to the board, and all below them.
-const OF_THE_BOARD: &[&str] = &[
-    "/dev",
-    "/etc/group",
-    "/etc/hostname",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/os-release",
-    "/etc/passwd",
-    "/etc/ssl/certs",
-    "/etc/timezone",
-    "/lib/firmware",
-    "/lib/modules",
-    "/proc",
-    "/run",
-    "/sys",
-    "/tmp/.X11-unix",
-    "/usr/share/zoneinfo",
-    "/usr/src",
-    "/var/lib/docker",
-    "/var/log",
-    "/var/run",
-];
+use crate::{Import, Options, survey};
 
 /// The volumes of the service.
 pub(crate) struct Volumes<'a> {
     /// The folder of the compose file.
     folder: &'a Path,
     options: &'a Options,
+    before: &'a Containers,
+    decisions: Decisions,
     /// Each volume, and what it is for people.
     names: BTreeMap<String, String>,
     /// Folders and files of this computer, and the volume that each becomes.
     roots: BTreeMap<PathBuf, String>,
+    /// The empty folders that the image fills, because they are named volumes.
+    unfilled: BTreeSet<PathBuf>,
+    /// The secrets and configs that are no files of this computer, by their paths in the volumes.
+    texts: BTreeMap<String, String>,
 }
 
 impl<'a> Volumes<'a> {
@@ -52,48 +35,53 @@ impl<'a> Volumes<'a> {
         folder: &'a Path,
         options: &'a Options,
         file: &Node,
-        (binds, before): (&[(String, Vec<Bind>)], &Containers),
+        (binds, known): (&[(String, Vec<Bind>)], &'a Known),
         warnings: &mut Warnings,
     ) -> Result<Self, ComposeError> {
-        let mut all = Self { folder, options, names: BTreeMap::new(), roots: BTreeMap::new() };
+        let (decisions, names, roots, unfilled, texts) = Default::default();
+        let before = &known.before;
+        let mut all = Self { folder, options, before, decisions, names, roots, unfilled, texts };
         for (key, volume) in file.get("volumes").map_or(Ok(&[][..]), Node::map)? {
             if !is_plain(&key.name) {
                 let problem =
                     "cannot be the name of a volume: use letters, digits, `-`, `_` and `.`";
                 return Err(key.at.error(format!("`{}` {problem}", key.name)));
             }
-            if let Some(options) = volume.get("driver_opts") {
-                return Err(options.error(
-                    "Hedgerow keeps volumes itself and cannot use `driver_opts`: mount the share on each board, and mount its path in the service",
-                ));
+            if volume.get("driver_opts").is_some() {
+                continue;
             }
             if volume.get("external").map_or(Ok(false), Node::flag)? {
                 warnings.add(&key.at, format_args!("the volume `{}` begins empty", key.name));
             }
             all.names.insert(key.name.clone(), format!("the volume `{}`", key.name));
         }
-        let mut paths: Vec<(&PathBuf, &Place)> = Vec::new();
-        for bind in binds.iter().flat_map(|(_, binds)| binds) {
-            if let Origin::Path(path) = &bind.from
-                && all.is_state(&bind.at, path)?
-            {
-                paths.push((path, &bind.at));
-            }
-        }
-        // A folder comes before all that is in it. What is in it becomes a part of its volume.
-        paths.sort_by_key(|(path, _)| *path);
         let unnamed = binds.iter().flat_map(|(service, binds)| {
             let unnamed = binds.iter().filter(|bind| matches!(bind.from, Origin::Unnamed));
             unnamed.map(move |bind| volume_name(&format!("{service}{}", bind.target)))
         });
         let taken: BTreeSet<String> = all.names.keys().cloned().chain(unnamed).collect();
+        let binds = || binds.iter().flat_map(|(_, binds)| binds);
+        let rule = Rule { folder, options, known, taken: taken.clone() };
+        all.decisions = rule.decide(binds(), warnings)?;
+        let mut paths: Vec<(&PathBuf, &Place)> = Vec::new();
+        for bind in binds() {
+            if let Origin::Path(path) = &bind.from
+                && all.is_state(path)
+            {
+                paths.push((path, &bind.at));
+                all.unfilled
+                    .extend((bind.is_named && survey::is_empty(path)).then(|| path.clone()));
+            }
+        }
+        // A folder comes before all that is in it. What is in it becomes a part of its volume.
+        paths.sort_by_key(|(path, _)| *path);
         for (path, at) in &paths {
             let is_free = |up: &&Path| {
                 let name = all.name_of(up);
                 let is_rival = |other: &Path| other != *up && all.name_of(other) == name;
                 !taken.contains(&name) && !paths.iter().any(|(other, _)| is_rival(other))
             };
-            let kept = path.ancestors().filter(|up| all.was_root(up, path, before)).find(is_free);
+            let kept = path.ancestors().filter(|up| all.was_root(up, path)).find(is_free);
             let root = match (kept, all.root_of(path)) {
                 (Some(kept), Some((root, _))) if !root.starts_with(kept) => kept,
                 (_, Some(_)) => continue,
@@ -106,14 +94,30 @@ impl<'a> Volumes<'a> {
         Ok(all)
     }
 
+    /// Gives the container its mounts.
+    pub(crate) fn mount(
+        &mut self,
+        container: &mut Container,
+        binds: &[Bind],
+        warnings: &mut Warnings,
+    ) -> Result<(), ComposeError> {
+        for bind in binds {
+            let source = self.source(&container.name, bind, warnings)?;
+            let is_made = matches!(&bind.from, Origin::Path(path) if self.decisions[path].is_made);
+            container.change_options(|options| {
+                bind.add_to(options, source.volume().is_some());
+                options.create.extend(is_made.then(|| bind.target.clone()));
+            });
+            let (target, read_only) = (bind.target.clone(), bind.read_only);
+            container.mounts.push(Mount { target, source, read_only });
+        }
+        self.mount_inner(binds, &mut container.mounts, warnings);
+        Ok(())
+    }
+
     /// Adds a mount for each volume that lies in a mounted folder, so that the container sees one tree there. `mounts` are those
     /// of `binds`, in their order.
-    pub(crate) fn mount_inner(
-        &self,
-        binds: &[Bind],
-        mounts: &mut Vec<Mount>,
-        warnings: &mut Warnings,
-    ) {
+    fn mount_inner(&self, binds: &[Bind], mounts: &mut Vec<Mount>, warnings: &mut Warnings) {
         for (bind, outer) in binds.iter().zip(mounts.clone()) {
             let Origin::Path(path) = &bind.from else { continue };
             for (root, name) in self.roots.iter().filter(|_| outer.source.volume().is_some()) {
@@ -133,7 +137,7 @@ impl<'a> Volumes<'a> {
                     continue;
                 }
                 let (target, source) =
-                    (target.display().to_string(), Source::Volume(inside(root, name, root)));
+                    (target.display().to_string(), Source::Volume(self.inside(root, name, root)));
                 mounts.push(Mount { target, source, ..outer.clone() });
             }
         }
@@ -141,15 +145,15 @@ impl<'a> Volumes<'a> {
 
     /// The name of the volume that a folder or file becomes.
     fn name_of(&self, root: &Path) -> String {
-        volume_name(&root.strip_prefix(self.folder).unwrap_or(root).to_string_lossy())
+        name_of(self.folder, root)
     }
 
-    /// Whether `up` is a volume of the containers `before`, and has the data of `path`.
-    fn was_root(&self, up: &Path, path: &Path, before: &Containers) -> bool {
-        let name = self.name_of(up);
+    /// Whether `up` is a volume of the present order, and has the data of `path`.
+    fn was_root(&self, up: &Path, path: &Path) -> bool {
+        let (name, before) = (self.name_of(up), self.before);
+        let is_given = self.options.state.iter().any(|it| up.starts_with(it));
         let is_state = up.starts_with(self.folder)
-            || !path.starts_with(self.folder)
-                && self.options.state.iter().any(|it| up.starts_with(it));
+            || !path.starts_with(self.folder) && (is_given || up == path || !is_top(up));
         let mut mounts = before.containers.iter().flat_map(|container| &container.mounts);
         is_state
             && match up == path {
@@ -159,7 +163,7 @@ impl<'a> Volumes<'a> {
     }
 
     /// What the container mounts.
-    pub(crate) fn source(
+    fn source(
         &mut self,
         service: &str,
         bind: &Bind,
@@ -167,6 +171,13 @@ impl<'a> Volumes<'a> {
     ) -> Result<Source, ComposeError> {
         Ok(match &bind.from {
             Origin::Memory(bytes) => Source::Tmpfs(*bytes),
+            Origin::Text { kind, name, text } => {
+                let volume = volume_name(&format!("{kind}-{name}"));
+                self.claim(&bind.at, &volume, format!("`{name}` of `{kind}`"))?;
+                let path = format!("{volume}/{}", volume_name(name));
+                self.texts.insert(path.clone(), text.clone());
+                Source::Volume(path)
+            }
             Origin::Unnamed => {
                 let name = volume_name(&format!("{service}{}", bind.target));
                 self.claim(&bind.at, &name, format!("`{}` of `{service}`", bind.target))?;
@@ -183,10 +194,12 @@ impl<'a> Volumes<'a> {
                     None => name.clone(),
                 })
             }
-            Origin::Path(path) => match self.root_of(path) {
-                Some((root, name)) => Source::Volume(inside(root, name, path)),
+            Origin::Path(path) => match self.root_of(path).filter(|_| self.is_state(path)) {
+                Some((root, name)) => Source::Volume(self.inside(root, name, path)),
                 None => {
-                    if path.ends_with("docker.sock") {
+                    // `run` tells about the usual places of this socket.
+                    let is_usual = path.parent().is_some_and(|folder| folder.ends_with("run"));
+                    if path.ends_with("docker.sock") && !is_usual {
                         let text = "the container sees the containers of docker on its board, and not those of Hedgerow";
                         warnings.add(&bind.at, text);
                     }
@@ -198,8 +211,19 @@ impl<'a> Volumes<'a> {
 
     /// What is copied into the volumes at the first start.
     pub(crate) fn imports(&self) -> Vec<Import> {
-        let there = self.roots.iter().filter(|(path, _)| path.exists());
+        let there =
+            self.roots.iter().filter(|(path, _)| path.exists() && !self.unfilled.contains(*path));
         there.map(|(path, name)| Import { volume: name.clone(), path: path.clone() }).collect()
+    }
+
+    /// The texts that the order brings into the volumes.
+    pub(crate) fn texts(&self) -> BTreeMap<String, String> {
+        self.texts.clone()
+    }
+
+    /// What happens to each mounted path.
+    pub(crate) fn decisions(&self) -> Vec<Decision> {
+        self.decisions.values().cloned().collect()
     }
 
     fn root_of(&self, path: &Path) -> Option<(&Path, &str)> {
@@ -207,29 +231,22 @@ impl<'a> Volumes<'a> {
             .find_map(|up| self.roots.get_key_value(up).map(|(root, name)| (&**root, &**name)))
     }
 
-    /// Whether the content of this path is state. If not, it is of the board.
-    fn is_state(&self, at: &Place, path: &Path) -> Result<bool, ComposeError> {
-        let below = |roots: &[PathBuf]| roots.iter().any(|root| path.starts_with(root));
-        if below(&self.options.local) {
-            return Ok(false);
+    fn is_state(&self, path: &Path) -> bool {
+        self.decisions[path].kept == Kept::State
+    }
+
+    /// The path in the volume that has the content of `root`. A file is in its volume under its own name.
+    fn inside(&self, root: &Path, volume: &str, path: &Path) -> String {
+        if let Some(part) = path.strip_prefix(root).ok().filter(|_| path != root) {
+            return format!("{volume}/{}", part.display());
         }
-        if below(&self.options.state) || path.starts_with(self.folder) {
-            // Docker makes a folder, and the program then looks for its file in vain.
-            if !path.exists() && path.extension().is_some_and(|end| end != "d") {
-                return Err(at.error(format!(
-                    "there is no {}: create this file, or a folder if the service needs one",
-                    path.display()
-                )));
-            }
-            return Ok(true);
-        }
-        if path == Path::new("/") || OF_THE_BOARD.iter().any(|root| path.starts_with(root)) {
-            return Ok(false);
-        }
-        let path = path.display();
-        Err(at.error(format!(
-            "{path} is not in the folder of this file: move it there, or use a named volume. Or run with `--state {path}` if the standby needs a copy, or with `--local {path}` if each board has its own"
-        )))
+        let file = format!("{volume}/{}", root.file_name().unwrap_or_default().display());
+        let had = |name: &str| {
+            let mut mounts = self.before.containers.iter().flat_map(|it| &it.mounts);
+            mounts.any(|mount| matches!(&mount.source, Source::Volume(it) if it == name))
+        };
+        let is_file = if root.exists() { root.is_file() } else { had(&file) && !had(volume) };
+        if is_file { file } else { volume.to_owned() }
     }
 
     /// Gives the volume to one owner. Names stay the same when the file changes, so two owners never get numbers.
@@ -243,14 +260,9 @@ impl<'a> Volumes<'a> {
     }
 }
 
-/// The path in the volume that has the content of `root`. A file is in its volume under its own name.
-fn inside(root: &Path, volume: &str, path: &Path) -> String {
-    let part = match path.strip_prefix(root) {
-        Ok(part) if !part.as_os_str().is_empty() => part,
-        _ if root.is_file() => Path::new(root.file_name().unwrap_or_default()),
-        _ => return volume.to_owned(),
-    };
-    format!("{volume}/{}", part.display())
+/// The name of the volume that a folder or file becomes. `folder` is that of the compose file.
+pub(crate) fn name_of(folder: &Path, root: &Path) -> String {
+    volume_name(&root.strip_prefix(folder).unwrap_or(root).to_string_lossy())
 }
 
 /// A valid name of a volume for this path.

@@ -69,9 +69,7 @@ fn an_error_names_the_place_and_what_to_write() {
         ("volumes: ['.\\site:/html']", "4:15: write paths with `/`"),
         ("volumes: [\"./site.conf:/x\"]", "4:15: there is no "),
         ("volumes: [\"./data:/a\", \"data:/b\"]", "4:15: the volume `data` and the path "),
-        ("volumes: [\"/srv/www:/html:ro\"]", "4:15: /srv/www is not in the folder of this file"),
-        ("volumes: [\"~/www:/html\"]", "4:15: /home/pi/www is not in the folder of this file"),
-        ("volumes: [\"../www:/html\"]", "4:15: "),
+        ("volumes: [\"~/tv:/a\"]", " Hedgerow cannot tell whether the standby needs a copy"),
         ("secrets: [password]", "4:15: `password` is missing in `secrets`"),
         ("extra_hosts: [\"nas:nas.lan\"]", "4:19: `nas.lan` must be an IP address"),
         ("volumes_from: [db]", "4:19: Hedgerow does not know `volumes_from`"),
@@ -120,7 +118,10 @@ fn a_key_without_effect_is_named() {
             "deploy: {placement: {constraints: [node.role==manager]}}",
             "4:40: this constraint has no",
         ),
-        ("volumes: [/var/run/docker.sock:/x]", "4:15: the container sees the containers of docker"),
+        (
+            "volumes: [/run/user/1000/docker.sock:/x]",
+            "4:15: the container sees the containers of docker",
+        ),
         ("network_mode: host\nports: [80]", "5:12: `ports` has no effect with"),
     ] {
         let compose = read("warned", service(lines)).unwrap();

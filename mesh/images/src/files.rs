@@ -30,41 +30,85 @@ pub struct Packed {
     pub bytes: u64,
 }
 
-pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
-    #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
-    let [top, store] = [path, &folder.path].map(fs::canonicalize);
-    let top = top.map_err(ImageError::disk("read", path))?;
-    if store.is_ok_and(|store| store.starts_with(&top)) {
-        return Err(ImageError::HoldsTheStore(top));
+impl Packed {
+    /// What [`Store::pack_files`](crate::Store::pack_files) of the store in the folder `store` would return. It writes nothing.
+    ///
+    /// # Errors
+    /// The files cannot be read, change meanwhile, or are too many.
+    pub fn without_storing(path: &Path, store: &Path) -> Result<Self, ImageError> {
+        let listed = Listed::of(path, store)?;
+        let unread = || ImageError::disk::<io::Error>("read", path);
+        let (from, to) = io::pipe().map_err(unread())?;
+        std::thread::scope(|scope| {
+            let sum = scope.spawn(move || {
+                let mut counted = from.take(u64::MAX);
+                let digest = digest::of(&mut counted)?.to_string();
+                Ok(Self { digest, bytes: u64::MAX - counted.limit() })
+            });
+            listed.write(to, path)?;
+            sum.join().expect("a hash does not panic").map_err(unread())
+        })
     }
-    // A program may swap anything below `top` meanwhile, so no further link is followed.
-    let root = beneath::Folder::open("/").map_err(ImageError::disk("read", path))?;
-    let entries = list(&root, &top)?;
-    let is_folder = entries.first().is_some_and(|(_, top)| top.is_folder());
-    Room::of(&folder.path, entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
+}
+
+pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
+    let listed = Listed::of(path, &folder.path)?;
+    Room::of(&folder.path, listed.entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;
     let temporary = folder.temporary();
     let mut file = temporary.file()?;
     let unwritten = || ImageError::disk::<io::Error>("write", &temporary.0);
-    let mut archive = Builder::new(zstd::Encoder::new(&file, 1).map_err(unwritten())?);
-    let mut names = HashMap::new();
-    let appended = entries.iter().try_for_each(|(entry, meta)| {
-        let name = match is_folder {
-            true => Path::new(".").join(entry.strip_prefix(&top).unwrap_or(entry)),
-            false => path.file_name().unwrap_or_default().into(),
-        };
-        append(&mut archive, &mut names, (&root, entry), meta, name)
-            .map_err(ImageError::disk("copy", entry))
-    });
-    // The files of a database fit together only if they are of one moment.
-    if let Some((entry, _)) = entries.iter().find(|(entry, meta)| has_changed(&root, entry, meta)) {
-        return Err(ImageError::Changing(entry.clone()));
-    }
-    appended?;
-    archive.into_inner().and_then(zstd::Encoder::finish).map_err(unwritten())?;
+    listed.write(&file, &temporary.0)?;
     let bytes = file.stream_position().map_err(unwritten())?;
     let digest = file.rewind().and_then(|()| digest::of(&mut file)).map_err(unwritten())?;
     folder.blobs.keep_checked(&temporary.0, &file, &digest)?;
     Ok(Packed { digest: digest.to_string(), bytes })
+}
+
+/// The files of an archive.
+struct Listed<'a> {
+    /// As the operator has named it.
+    path: &'a Path,
+    /// The same without links.
+    top: PathBuf,
+    root: beneath::Folder,
+    entries: Vec<(PathBuf, Status)>,
+}
+
+impl<'a> Listed<'a> {
+    fn of(path: &'a Path, store: &Path) -> Result<Self, ImageError> {
+        #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
+        let [top, store] = [path, store].map(fs::canonicalize);
+        let top = top.map_err(ImageError::disk("read", path))?;
+        if store.is_ok_and(|store| store.starts_with(&top)) {
+            return Err(ImageError::HoldsTheStore(top));
+        }
+        // A program may swap anything below `top` meanwhile, so no further link is followed.
+        let root = beneath::Folder::open("/").map_err(ImageError::disk("read", path))?;
+        Ok(Self { path, entries: list(&root, &top)?, top, root })
+    }
+
+    /// `shown` is the name of `to` in errors.
+    fn write(&self, to: impl Write, shown: &Path) -> Result<(), ImageError> {
+        let Self { path, top, root, entries } = self;
+        let is_folder = entries.first().is_some_and(|(_, top)| top.is_folder());
+        let unwritten = || ImageError::disk::<io::Error>("write", shown);
+        let mut archive = Builder::new(zstd::Encoder::new(to, 1).map_err(unwritten())?);
+        let mut names = HashMap::new();
+        let appended = entries.iter().try_for_each(|(entry, meta)| {
+            let name = match is_folder {
+                true => Path::new(".").join(entry.strip_prefix(top).unwrap_or(entry)),
+                false => path.file_name().unwrap_or_default().into(),
+            };
+            append(&mut archive, &mut names, (root, entry), meta, name)
+                .map_err(ImageError::disk("copy", entry))
+        });
+        // The files of a database fit together only if they are of one moment.
+        if let Some((entry, _)) = entries.iter().find(|(it, meta)| has_changed(root, it, meta)) {
+            return Err(ImageError::Changing(entry.clone()));
+        }
+        appended?;
+        archive.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(unwritten())
+    }
 }
 
 /// `top` and all files, folders and links below it. Sockets, pipes and devices hold no data.

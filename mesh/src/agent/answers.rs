@@ -2,7 +2,7 @@
 
 mod paths;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use hedgerow_core::base::bounded::Text;
@@ -36,6 +36,10 @@ pub struct Status {
     /// The services on this board that can reach its keys, each with the reason and what to do.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed: BTreeMap<String, String>,
+    /// The paths of the board that each instance can write to, and of which no standby has a copy. Only the boards with its
+    /// order know them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub not_copied: BTreeMap<String, BTreeSet<String>>,
     /// The ports that every board answers on for a service, and where each leads now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<PublishedView>,
@@ -121,13 +125,15 @@ impl Client {
             seen,
             workloads,
             exposed: BTreeMap::new(),
+            not_copied: BTreeMap::new(),
             published: self.places().to_vec(),
             warnings,
         };
         #[cfg(feature = "net")]
         let status = {
             let exposed = self.exposed().into_iter().map(|(name, why)| (name, why.to_owned()));
-            Status { exposed: exposed.collect(), ..status }
+            let exposed = exposed.collect();
+            Status { exposed, not_copied: self.not_copied(&status.workloads).await?, ..status }
         };
         Ok(status)
     }

@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::images::{self, ENGINES};
+use super::preview::UNREAD;
 use super::{Error, Orders, Progress, Result};
 
 /// The file in the data folder with the output of the last build.
@@ -31,6 +32,12 @@ pub(super) async fn find(
     is_forced: bool,
 ) -> Result<()> {
     if builds.is_empty() {
+        return Ok(());
+    }
+    if orders.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
+        let images = containers.containers.iter_mut().map(|container| &mut container.image);
+        let built = images.filter(|image| builds.iter().any(|build| build.image == image.name));
+        built.for_each(|image| UNREAD.clone_into(&mut image.digest));
         return Ok(());
     }
     let engine = engine().await;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use hedgerow_compose::{Compose, Files};
+use hedgerow_compose::{Compose, Files, Known, Options};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerPort, Containers, Image, VOLUMES,
@@ -45,14 +45,10 @@ pub(super) async fn from_compose(
     files: &Files,
     run: &Run,
 ) -> Result<(ServiceSpec, bool)> {
-    let read =
-        |before: &Containers| hedgerow_compose::read_files(files, &variable, &run.compose, before);
-    let mut compose = read(&Containers::default())?;
-    if let Some(view) = orders.find(&compose.name).await?
-        && let Some(present) = orders.present(view).await?
-    {
-        compose = read(&present.containers)?;
-    }
+    let read = |options: &Options, known: &Known| {
+        hedgerow_compose::read_files(files, &variable, options, known)
+    };
+    let compose = orders.decide_paths(&run.compose, read).await?;
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_compose::ComposeError;
+use hedgerow_compose::{ComposeError, Decision};
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
 use hedgerow_core::service::containers::ContainersError;
 use hedgerow_images::ImageError;
@@ -29,6 +29,9 @@ pub enum Error {
     /// The compose file is wrong.
     #[error(transparent)]
     ComposeFile(#[from] ComposeError),
+    /// The user must say for these paths of a compose file whether they are state.
+    #[error("{}", Decision::unanswered(.0))]
+    Undecided(Vec<Decision>),
     /// The containers do not make a service.
     #[error("{0}")]
     Containers(String),
@@ -123,7 +126,7 @@ impl Error {
             Self::Usage(_) => "usage",
             Self::Encoding(_) => "encoding",
             Self::ServiceFile { .. } => "service-file",
-            Self::ComposeFile(_) => "compose-file",
+            Self::ComposeFile(_) | Self::Undecided(_) => "compose-file",
             Self::Containers(_) => "containers",
             Self::Secrets(_) => "secrets",
             Self::NameTaken { .. } => "name-taken",

@@ -25,13 +25,15 @@ impl Orders {
     /// The file is wrong, an image is not found, or another service has the name or a published port.
     pub async fn describe(&self, file: &Path, to: &Path) -> Result<()> {
         let spec = containers::with_images(self, ServiceFile::read(file)?.spec, file, &[]).await?;
+        let spec = self.replace_socket(spec, &[]).await?;
         refuse_conflicts(self, &spec, true).await?;
         write_durably(to, serde_json::json!(spec).to_string().as_bytes())
             .map_err(|error| Error::file("write", to, error))
     }
 }
 
-pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Started> {
+/// The specification as all members get it.
+pub(super) async fn for_all_members(orders: &Orders, mut spec: ServiceSpec) -> Result<ServiceSpec> {
     if let Some(what) = readable_parts(&spec) {
         orders.report(Progress::Warning(&format!(
             "with `everywhere = true`, {what} unencrypted to every member, whatever `place` says: put no password there"
@@ -50,6 +52,11 @@ pub(super) async fn run(orders: &Orders, mut spec: ServiceSpec) -> Result<Starte
         let (code, message) = ("update-first".to_owned(), message.to_owned());
         return Err(Error::Refused(ReplyError { code, message }));
     }
+    Ok(spec)
+}
+
+pub(super) async fn run(orders: &Orders, spec: ServiceSpec) -> Result<Started> {
+    let spec = for_all_members(orders, spec).await?;
     refuse_conflicts(orders, &spec, true).await?;
     let (name, digest) = (spec.name.to_string(), spec.digest());
     order(orders, &name, EverywhereAction::Run(Box::new(spec))).await?;

@@ -16,6 +16,7 @@ use hedgerow_sys::random_seed;
 use tokio::process::Command;
 use tokio::task::spawn_blocking;
 
+use super::preview::UNREAD;
 use super::{Error, Orders, Progress, Result};
 use crate::board::registries;
 
@@ -38,8 +39,11 @@ pub(super) async fn find(
         let image = &mut container.image;
         let digest = match known.get(&image.name) {
             Some(digest) => digest.clone(),
-            None if is_path(&image.name) => import(orders, &folder.join(&image.name)).await?,
-            None => look_up(orders, &image.name, &mut containers.logins).await?,
+            None => match is_path(&image.name) {
+                true => import(orders, &folder.join(&image.name)).await,
+                false => look_up(orders, &image.name, &mut containers.logins).await,
+            }
+            .or_else(|error| orders.refuse(error).map(|()| UNREAD.to_owned()))?,
         };
         known.insert(image.name.clone(), digest.clone());
         image.digest = digest;
@@ -71,6 +75,9 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
     let error = match found.map_err(|error| Error::Failed(error.to_string()))? {
         Ok((digest, logins)) => {
             all_logins.extend(logins.clone());
+            if orders.is_preview() {
+                return Ok(digest);
+            }
             digests.insert(name.to_owned(), digest.clone());
             // Only a later run without the registry needs the note.
             let _ = write_durably(&notes, serde_json::json!(digests).to_string().as_bytes());
@@ -91,6 +98,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         }
         // docker may have a much older image of this name, which must not meet the newer data.
         (ImageError::Name { .. } | ImageError::Digest(_), _) | (_, Some(_)) => None,
+        (_, None) if orders.is_preview() => is_in_engine(name).await.then(|| UNREAD.to_owned()),
         (_, None) => from_engine(orders, name).await?,
     };
     instead.ok_or(Error::Image(error))
@@ -148,6 +156,17 @@ fn with_tag(name: &str) -> String {
     if last.contains([':', '@']) { name.to_owned() } else { format!("{name}:latest") }
 }
 
+async fn is_in_engine(name: &str) -> bool {
+    for engine in ENGINES {
+        let mut inspect = Command::new(engine);
+        inspect.args(["image", "inspect", name]).kill_on_drop(true).env_remove("NOTIFY_SOCKET");
+        if inspect.output().await.is_ok_and(|output| output.status.success()) {
+            return true;
+        }
+    }
+    false
+}
+
 /// A file that is removed at the end.
 struct Archive(PathBuf);
 
@@ -160,6 +179,9 @@ impl Drop for Archive {
 
 /// The board takes in the image in an archive or folder.
 async fn import(orders: &Orders, path: &Path) -> Result<String> {
+    if orders.is_preview() {
+        return for_the_board(path).map(|_| UNREAD.to_owned());
+    }
     let _step = orders.step(Progress::Began(&format!("reading {}", path.display())));
     orders.board.import_image(for_the_board(path)?).await
 }

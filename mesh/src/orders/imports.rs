@@ -10,11 +10,13 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Compose, Import};
-use hedgerow_core::service::containers::Containers;
+use hedgerow_core::service::containers::{Containers, Seed};
+use hedgerow_images::Packed;
 use hedgerow_sys::beneath::{Folder, Way};
+use tokio::task::spawn_blocking;
 
 use super::{Error, Orders, Progress, Result, images};
-use crate::board::home::ORIGINS;
+use crate::board::home::{IMAGES, ORIGINS};
 
 /// The most text that an order carries, with the names of its files, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
@@ -35,8 +37,11 @@ pub(super) async fn add(
     for import in beside.chain(&given) {
         let Import { volume, path } = import;
         let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
-        let seed = orders.board.import_files(images::for_the_board(path)?).await?;
-        containers.seeds.insert(volume.clone(), seed);
+        orders.previews(|preview| drop(preview.imports.insert(volume.clone(), path.clone())));
+        match pack(orders, path).await {
+            Ok(seed) => drop(containers.seeds.insert(volume.clone(), seed)),
+            Err(error) => orders.refuse(error)?,
+        }
         drop(step);
         match (!given.contains(import)).then(|| texts(import, &mut room)).flatten() {
             Some(texts) => containers.files.extend(texts),
@@ -48,6 +53,19 @@ pub(super) async fn add(
         }
     }
     Ok(())
+}
+
+/// A preview only finds out what the board would pack.
+async fn pack(orders: &Orders, path: &Path) -> Result<Seed> {
+    let path = images::for_the_board(path)?;
+    if !orders.is_preview() {
+        return orders.board.import_files(path).await;
+    }
+    let packer = orders.board.status().await?.nodes.iter().find(|it| it.me).map(|it| it.node);
+    let store = orders.home.join(IMAGES);
+    let packed = spawn_blocking(move || Packed::without_storing(&path, &store)).await;
+    let packed = packed.map_err(|error| Error::Failed(error.to_string()))?.map_err(Error::Image)?;
+    Ok(Seed { digest: packed.digest, bytes: packed.bytes, packer })
 }
 
 fn parse(containers: &Containers, text: &str) -> Result<Import> {
@@ -111,7 +129,10 @@ pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) 
         && other != file
         && other.exists()
     {
-        return Err(Error::NameTaken { name: name.clone(), other });
+        orders.refuse(Error::NameTaken { name: name.clone(), other })?;
+    }
+    if orders.is_preview() {
+        return Ok(());
     }
     fs::create_dir_all(origins)
         .and_then(|()| fs::write(&note, file.into_os_string().into_vec()))

@@ -55,8 +55,10 @@ impl Orders {
     /// It would leave data behind, and [`Run::set_aside`] is not set.
     pub(super) async fn check_data(&self, spec: &ServiceSpec, run: &Run) -> Result<Checked> {
         let mut checked = Checked { name: spec.name.to_string(), began: None, former: None };
-        // Whoever runs a former name again wants to keep that service.
-        let _ = fs::remove_file(self.note_of(&spec.name, RENAMED));
+        if !self.is_preview() {
+            // Whoever runs a former name again wants to keep that service.
+            let _ = fs::remove_file(self.note_of(&spec.name, RENAMED));
+        }
         if spec.state.is_none() {
             return Ok(checked);
         }
@@ -71,7 +73,7 @@ impl Orders {
             checked.former = self.stopped_for(&spec.name).await?;
         }
         self.warn_of_idle_imports(&view, run).await?;
-        if run.set_aside {
+        if run.set_aside && !self.is_preview() {
             return Ok(checked);
         }
         let Some(present) = self.present(view).await? else {
@@ -91,10 +93,11 @@ impl Orders {
                 parts = self.left_behind(&present, spec).await;
             }
         }
-        match parts {
-            parts if parts.is_empty() => Ok(checked),
-            parts => Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") }),
+        if !parts.is_empty() && !run.set_aside {
+            return Err(Error::LeavesData { name: checked.name, parts: parts.join(". ") });
         }
+        self.previews(|preview| preview.set_aside.extend(parts));
+        Ok(checked)
     }
 
     fn tell_who_imports(&self, spec: &ServiceSpec) {
@@ -259,6 +262,10 @@ impl Orders {
             if !run.set_aside {
                 let (name, volumes) = (spec.name.to_string(), full.join(", "));
                 return Err(Error::Renamed { name, former, volumes });
+            }
+            let removed = format!("The service {former} is removed, with {}", full.join(", "));
+            if self.previews(|preview| preview.set_aside.push(removed)) {
+                return Ok(None);
             }
             let former = Name::capped(&former);
             self.write_note(&former, RENAMED, spec.name.as_bytes());

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Files, Options};
+use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 
@@ -25,7 +26,7 @@ pub struct Run {
     pub placing: Placing,
     /// `VOLUME=PATH`: the folders with which new volumes begin.
     pub imports: Vec<String>,
-    /// What to do with paths outside of the folder of a compose file.
+    /// Decisions about the paths of a compose file. For every container, `local` can name docker's socket.
     pub compose: Options,
     /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
     pub set_aside: bool,
@@ -77,6 +78,12 @@ pub enum Started {
     Pending(String),
 }
 
+/// A specification that is ready for its order.
+pub(super) enum Prepared {
+    Everywhere(ServiceSpec),
+    Placed { spec: ServiceSpec, encrypted: Box<ServiceSpec> },
+}
+
 impl Run {
     /// The service as its description has it.
     pub fn new(source: Source) -> Self {
@@ -99,6 +106,17 @@ impl Orders {
     /// # Errors
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
+        match self.prepare(run).await? {
+            Prepared::Everywhere(spec) => everywhere::run(self, spec).await,
+            Prepared::Placed { spec, encrypted } => {
+                let checked = self.check_data(&spec, run).await?;
+                checked.finish(self, self.order_and_wait(*encrypted).await).await
+            }
+        }
+    }
+
+    /// Reads the description, and takes in its images and files.
+    pub(super) async fn prepare(&self, run: &Run) -> Result<Prepared> {
         let Run { source, choices, imports, .. } = run;
         let memory = choices.keep_memory();
         let (mut secrets, mut file) = (Secrets::default(), None);
@@ -108,7 +126,7 @@ impl Orders {
             Source::Compose(files) => {
                 let (spec, is_everywhere) = containers::from_compose(self, files, run).await?;
                 if is_everywhere {
-                    return everywhere::run(self, self.place(spec, run).await?).await;
+                    return Ok(Prepared::Everywhere(self.complete(spec, run).await?));
                 }
                 spec
             }
@@ -125,13 +143,13 @@ impl Orders {
                 }
                 let spec = containers::with_images(self, read.spec, path, imports).await?;
                 if read.is_everywhere {
-                    return everywhere::run(self, self.place(spec, run).await?).await;
+                    return Ok(Prepared::Everywhere(self.complete(spec, run).await?));
                 }
                 (secrets, file) = (read.secrets, Some(&**path));
                 spec
             }
         };
-        let mut spec = self.place(choices.apply(spec)?, run).await?;
+        let mut spec = self.complete(choices.apply(spec)?, run).await?;
         if let Some(plain) = containers::without_no_copy(&spec) {
             // The volumes of a service that runs so have begun already, and a restart would change nothing.
             let digest = secrets.encrypt(self, plain.clone(), file).await?.digest();
@@ -142,8 +160,16 @@ impl Orders {
         }
         let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
         self.board_speaks(encrypted.wire_version(), "read this file").await?;
-        let checked = self.check_data(&spec, run).await?;
-        checked.finish(self, self.order_and_wait(encrypted).await).await
+        Ok(Prepared::Placed { spec, encrypted: Box::new(encrypted) })
+    }
+
+    /// The steps that are the same for each kind of description.
+    async fn complete(&self, mut spec: ServiceSpec, run: &Run) -> Result<ServiceSpec> {
+        if let Some(mut all) = spec.containers().filter(|_| self.is_preview()) {
+            self.assume_images(&spec.name, &mut all).await?;
+            spec.later.containers = Text::capped(&all.to_json()?);
+        }
+        self.place(self.replace_socket(spec, &run.compose.local).await?, run).await
     }
 
     async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {

@@ -61,8 +61,11 @@ impl Backend for Oci {
         let mut fallback = None;
         // A drill works on a copy.
         let has_data = matches!(state, State::Chosen { .. });
-        let all = self.fitting(job).map_err(|error| match error {
-            OciError::NotMounted { .. } => NotRun::Missing(error.to_string()),
+        let made = |all: Containers| disks::make(&job.folder, &all.containers).map(|()| all);
+        let all = self.fitting(job).and_then(made).map_err(|error| match error {
+            OciError::NotMounted { .. } | OciError::NoDisk { .. } => {
+                NotRun::Missing(error.to_string())
+            }
             error => error.into(),
         })?;
         if all.memory {
@@ -149,7 +152,9 @@ impl Oci {
         disks::check(&job.folder, &all.containers)?;
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
+            let create = container.options().create;
             let paths = container.mounts.iter().filter_map(|mount| match &mount.source {
+                _ if create.contains(&mount.target) => None,
                 Source::Board(path) => (!mount.source.is_optional()).then_some(path),
                 Source::Volume(_) | Source::Tmpfs(_) => None,
             });

@@ -70,6 +70,13 @@ pub(super) enum OciError {
         point.display(), note.display()
     )]
     NotMounted { container: String, path: String, point: PathBuf, note: PathBuf },
+    #[error(
+        "container {container} waits for {path}: no disk is mounted at {}; to go on without it, make the folder",
+        point.display()
+    )]
+    NoDisk { container: String, path: String, point: PathBuf },
+    #[error("container {container}: cannot make the folder {path}: {source}")]
+    NotMade { container: String, path: String, source: io::Error },
     #[error("cannot import the volume {name}: {source}")]
     Seed { name: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: {source}", path.display())]

@@ -206,6 +206,12 @@ impl Everywhere {
         })
     }
 
+    /// The specification of a service that shall run here.
+    pub(crate) fn spec(&self, name: &str) -> Option<ServiceSpec> {
+        let wish = self.wish.borrow();
+        wish.services.values().map(|it| &it.spec).find(|spec| *spec.name == *name).cloned()
+    }
+
     /// The containers whose images are needed.
     pub(crate) fn containers(&self) -> Vec<String> {
         let wish = self.wish.borrow();

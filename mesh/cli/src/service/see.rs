@@ -1,6 +1,9 @@
 //! `ps` and `resolve`: the services, and where they can be reached.
 
+use std::collections::BTreeSet;
+
 use hedgerow::control::schema::{InstanceView, ResolvedView, Status};
+use serde::Serialize;
 
 use crate::client::segment;
 use crate::context::Context;
@@ -9,13 +12,26 @@ use crate::names::ShortName;
 use crate::output::{active, copy, wants_no_standby};
 use crate::text::{Table, wrap};
 
+/// An instance in `ps`.
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    view: &'a InstanceView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_copied: Option<&'a BTreeSet<String>>,
+}
+
 /// Lists every instance.
 ///
 /// # Errors
 /// No daemon answers.
 pub(crate) async fn ps(context: &Context) -> Outcome {
     let status: Status = context.client().get("/v1/status").await?;
-    context.show(&status.workloads, |instances| {
+    let instances = &status.workloads;
+    let listed = instances
+        .iter()
+        .map(|view| Listed { view, not_copied: status.not_copied.get(&view.instance) });
+    context.show(&listed.collect::<Vec<_>>(), |_| {
         let services = match (instances.is_empty(), &status.master) {
             (false, _) => table(instances),
             (true, Some(_)) => "Nothing runs yet; `hedgerow run FILE` runs a service.\n".to_owned(),
@@ -24,7 +40,11 @@ pub(crate) async fn ps(context: &Context) -> Outcome {
         let waits = Some(&status.waits_for).filter(|why| !why.is_empty());
         let warnings = waits.into_iter().chain(&status.warnings);
         let warnings = warnings.map(|warning| wrap(warning, 2) + "\n");
-        services + &warnings.collect::<String>()
+        let not_copied = status.not_copied.iter().map(|(name, paths)| {
+            let paths = paths.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            wrap(&format!("{name} can write to paths that are not copied: {paths}"), 2) + "\n"
+        });
+        services + &not_copied.chain(warnings).collect::<String>()
     })
 }
 

@@ -3,6 +3,7 @@
 mod confined;
 mod failing;
 mod hostile;
+mod paths;
 mod settings;
 mod shells;
 mod supervisor;

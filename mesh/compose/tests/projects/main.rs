@@ -10,8 +10,8 @@ mod variables;
 use std::fs;
 use std::path::PathBuf;
 
-use hedgerow_compose::{Compose, Files, Options};
-use hedgerow_core::service::containers::{Container, Containers};
+use hedgerow_compose::{Compose, Files, Known, Options};
+use hedgerow_core::service::containers::Container;
 
 /// A folder with files.
 struct Folder(PathBuf);
@@ -37,7 +37,7 @@ impl Folder {
     /// Reads exactly these files.
     fn listed(&self, first: &str, others: &[&str]) -> Compose {
         let files = Files::listed(self.0.join(first), others.iter().map(|it| self.0.join(it)));
-        hedgerow_compose::read_files(&files, &|_| None, &Options::default(), &Containers::default())
+        hedgerow_compose::read_files(&files, &|_| None, &Options::default(), &Known::default())
             .unwrap()
     }
 

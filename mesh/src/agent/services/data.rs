@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::{Instance, Update};
@@ -48,9 +49,11 @@ impl Client {
     }
 
     async fn look_at(&self, service: Name, paths: Vec<String>) -> Result<ServiceData, Gone> {
-        let found = self.look(move |_, node| {
+        let found = self.look(move |services, node| {
             let instance = node.directory().instance_named(&service);
-            (instance.to_string(), node.ordered(&instance).map(|(it, at)| (it.clone(), at)))
+            let everywhere = || Some((services.workloads.everywhere.spec(&service)?, Epoch(0)));
+            let ordered = node.ordered(&instance).map(|(it, at)| (it.clone(), at));
+            (instance.to_string(), ordered.or_else(everywhere))
         });
         let (name, known) = found.await?;
         let folder = self.home.join(SERVICES).join(name);
@@ -113,7 +116,7 @@ impl Client {
         self.look(|services, node| services.sweeper.sweep(node)).await
     }
 
-    async fn look<T: Send + 'static>(
+    pub(super) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
     ) -> Result<T, Gone> {

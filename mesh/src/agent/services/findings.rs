@@ -1,16 +1,22 @@
 //! What this board sees of its services beyond the answers of its node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, UNKNOWN};
+use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
+use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::plain::{clean, date};
 use tokio::task::spawn_blocking;
 
 use crate::agent::{AskError, Client};
 use crate::board::home::Home;
 use crate::copies::efforts::DeltaView;
+
+/// No file below these paths outlives a reboot.
+const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
 
 impl Client {
     /// How this board packs the deltas for these members.
@@ -35,6 +41,23 @@ impl Client {
             view.why = all.join("; ");
         }
         views
+    }
+
+    /// The writable paths of the board in each instance whose order this board has.
+    pub(in crate::agent) async fn not_copied(
+        &self,
+        views: &[InstanceView],
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, AskError> {
+        let names: Vec<String> = views.iter().map(|view| view.instance.clone()).collect();
+        let ordered = self.look(move |_, node| {
+            let with_containers = |name: String| {
+                let instance = node.directory().instance_named(&Name::capped(&name));
+                Some((name, node.ordered(&instance)?.0.later.containers.to_string()))
+            };
+            names.into_iter().filter_map(with_containers).collect::<Vec<_>>()
+        });
+        let all = ordered.await?.into_iter().map(|(name, json)| (name, written_paths(&json)));
+        Ok(all.filter(|(_, paths)| !paths.is_empty()).collect())
     }
 
     /// The findings about a service that the node does not have.
@@ -101,6 +124,21 @@ impl Client {
         let this = self.clone();
         spawn_blocking(move || this.locked_out(&this.home)).await.unwrap_or_default()
     }
+}
+
+/// The paths of the board in which these containers can leave data.
+fn written_paths(containers: &str) -> BTreeSet<String> {
+    let containers = Containers::parse(containers).unwrap_or_default().containers;
+    let mounts = containers.into_iter().flat_map(|container| container.mounts);
+    let paths = mounts.filter_map(|mount| match mount.source {
+        _ if mount.read_only || mount.source.is_optional() => None,
+        Source::Board(path) => Some(path),
+        Source::Volume(_) | Source::Tmpfs(_) => None,
+    });
+    let has_no_data = |path: &Path| {
+        WITHOUT_DATA.iter().any(|top| path.starts_with(top)) && !path.starts_with("/run/media")
+    };
+    paths.filter(|path| !has_no_data(Path::new(path))).collect()
 }
 
 /// How clients reach a service that do not know which board runs it.

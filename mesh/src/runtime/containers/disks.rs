@@ -3,18 +3,21 @@
 //! After a reboot, a disk may come late or not at all. Its mount point is an empty folder then, and no container may get that
 //! folder. So a note in the service's folder says below which mount point each path was seen. The service waits for that mount
 //! as it waits for the disk of its state. These folders belong to the operator, so they get no mark, and any disk counts.
+//!
+//! An order can ask for a missing folder to be made. That waits, too, if the note or `/etc/fstab` expects a disk above it.
 
 #![warn(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source};
-use hedgerow_sys::beneath::{Folder, Way};
+use hedgerow_sys::beneath::{Folder, Refused, Way};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::runtime::error::OciError;
@@ -31,7 +34,82 @@ type Note = BTreeMap<String, PathBuf>;
 /// Notes the mount points of the paths, unless one is missing. A standby does this, too.
 pub(super) fn check(service: &Path, all: &[Container]) -> Result<(), OciError> {
     // The plan exists while the service runs.
-    check_beside(service, all, &containers_of(&Plan::load(service).unwrap_or_default()))
+    check_beside(service, all, &containers_of(&Plan::load(service).unwrap_or_default()))?;
+    for (container, path) in to_make(all) {
+        let real = nearest(Path::new(path)).map(|(way, rest)| way.real.join(rest));
+        let real = real.unwrap_or_else(|_| path.into());
+        let mut expected = read(service).into_values().chain(points_of_fstab());
+        if let Some(point) = expected.find(|it| real.starts_with(it) && !is_mount_point(it)) {
+            let (container, path) = (container.clone(), path.clone());
+            return Err(OciError::NoDisk { container, path, point });
+        }
+    }
+    Ok(())
+}
+
+/// Makes the missing folders that the order asks for, and notes their disks. Call it after [`check`].
+pub(super) fn make(service: &Path, all: &[Container]) -> Result<(), OciError> {
+    let missing = to_make(all);
+    for &(container, path) in &missing {
+        make_one(Path::new(path), all).map_err(|source| OciError::NotMade {
+            container: container.clone(),
+            path: path.clone(),
+            source,
+        })?;
+    }
+    if missing.is_empty() { Ok(()) } else { check(service, all) }
+}
+
+/// A container may have left a link in a folder that it can write to. That link must not lead out of the folder.
+fn make_one(path: &Path, all: &[Container]) -> io::Result<()> {
+    let (way, rest) = nearest(path)?;
+    for mount in all.iter().flat_map(|it| &it.mounts).filter(|mount| !mount.read_only) {
+        if let Source::Board(folder) = &mount.source
+            && let Ok(folder) = Way::of(Path::new(folder))
+            && way.links.iter().any(|link| link.path.starts_with(&folder.real))
+            && !way.real.starts_with(&folder.real)
+        {
+            return Err(Refused::Outside.into());
+        }
+    }
+    Folder::open_real(&way.real)?.make_folders(rest, 0o755).map(drop)
+}
+
+/// The missing paths that may be made, each with the name of its container.
+fn to_make(all: &[Container]) -> Vec<(&String, &String)> {
+    let mut missing = Vec::new();
+    for container in all {
+        let create = container.options().create;
+        for mount in container.mounts.iter().filter(|mount| create.contains(&mount.target)) {
+            if let Source::Board(path) = &mount.source
+                && !exists(Path::new(path))
+            {
+                missing.push((&container.name, path));
+            }
+        }
+    }
+    missing
+}
+
+/// The way to the part of a path that exists, and the rest.
+fn nearest(path: &Path) -> io::Result<(Way, &Path)> {
+    let there = path.ancestors().find(|up| exists(up)).ok_or(io::ErrorKind::NotFound)?;
+    Ok((Way::of(there)?, path.strip_prefix(there).expect("it is an ancestor")))
+}
+
+#[expect(clippy::disallowed_methods, reason = "it only looks at a path of the operator")]
+fn exists(path: &Path) -> bool {
+    path.exists()
+}
+
+/// The real mount points of the disks that the board expects beside its root.
+#[expect(clippy::disallowed_methods, reason = "a file of the operator")]
+fn points_of_fstab() -> Vec<PathBuf> {
+    let text = fs::read_to_string("/etc/fstab").unwrap_or_default();
+    let points = text.lines().filter_map(|line| line.split('#').next()?.split_whitespace().nth(1));
+    let points = points.filter(|point| point.starts_with('/') && *point != "/");
+    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    points.map(|point| fs::canonicalize(&point).unwrap_or(point)).collect()
 }
 
 /// Notes the mount points for a service that runs. It returns at once: the caller passes on the lease, and a disk can hang.

@@ -70,13 +70,19 @@ impl Shells {
     }
 
     /// Runs a file in the folder `service`. Each container has a name, its volumes and further keys. `HERE` is the folder of
-    /// the test, and all in it that is not in `service` belongs to the board.
+    /// the test, and its folders `talk` and `board` belong to the board.
     pub(super) fn try_run(
         &self,
         service: &str,
         containers: &[(&str, &str, &str)],
         options: &[&str],
     ) -> Ended {
+        self.write(service, containers);
+        finish(self.command_run(service, options), "")
+    }
+
+    /// Only writes that file.
+    pub(super) fn write(&self, service: &str, containers: &[(&str, &str, &str)]) {
         let mut text = "volumes: {named: , plain: , short: , long: }\nservices:\n".to_owned();
         for (name, volumes, keys) in containers {
             text += &format!(
@@ -86,13 +92,13 @@ impl Shells {
         }
         let file = self.folder(service).join("compose.yaml");
         fs::write(&file, text.replace("HERE", self.place.0.to_str().unwrap())).unwrap();
-        finish(self.command_run(service, options), "")
     }
 
     /// Orders the last file again, and waits for a reason why it does not run.
     pub(super) fn fails_to_run(&self, service: &str, options: &[&str], why: &str) {
         let mut run = self.command_run(service, options);
         let mut run = run.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        until("it is ordered", || self.boards[0].ps().to_string().contains(service));
         self.until(service, why, |it| {
             it["state"] != "stopped" && it["why"].as_str().unwrap().contains(why)
         });

@@ -1,0 +1,87 @@
+//! `run --dry-run`: prints what an order would do.
+
+use std::net::SocketAddr;
+
+use hedgerow::orders::{Preview, PreviewContainer, PreviewPort, Run};
+
+use crate::context::Context;
+use crate::exit::Outcome;
+use crate::text::wrap;
+
+/// Prints the preview.
+///
+/// # Errors
+/// The error with which `run` would end before its order.
+pub(super) async fn show(context: &Context, run: &Run) -> Outcome {
+    let preview = context.orders().preview(run).await?;
+    context.show(&preview, for_people)?;
+    preview.refused.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn for_people(it: &Preview) -> String {
+    let mut lines = vec![wrap(&head(it), 0)];
+    let mut section = |title: &str, rows: Vec<String>| {
+        lines.extend((!rows.is_empty()).then(|| format!("{title}:")));
+        lines.extend(rows.iter().map(|row| wrap(&format!("  {row}"), 6)));
+    };
+    section("Program", it.program.iter().cloned().collect());
+    section("State folder", it.state.iter().cloned().collect());
+    section("Containers", it.containers.iter().flat_map(container).collect());
+    section("Built if needed", it.builds.iter().cloned().collect());
+    section("Paths", it.paths.iter().map(|path| path.about.clone()).collect());
+    let imports = it.imports.iter().map(|(name, path)| format!("{name}: {}", path.display()));
+    section("Imports into new or read-only volumes", imports.collect());
+    section("Ports", it.ports.iter().map(port).collect());
+    let networks = it.networks.iter().map(|(name, all)| format!("{name}: {}", all.join(", ")));
+    section("Networks", networks.collect());
+    section("Would be set aside", it.set_aside.clone());
+    section("Warnings", it.warnings.clone());
+    section("Would be refused", it.refused.iter().map(ToString::to_string).collect());
+    lines.push("This was a dry run: nothing was changed.".to_owned());
+    lines.join("\n")
+}
+
+fn head(it: &Preview) -> String {
+    let is = match it.change {
+        "new" => "is a new service".to_owned(),
+        "changed" => "exists, and would be changed".to_owned(),
+        "unchanged" if it.unchecked.is_empty() => "exists, and is unchanged".to_owned(),
+        "unchanged" => {
+            let images: Vec<&str> = it.unchecked.iter().map(String::as_str).collect();
+            format!(
+                "exists, and is unchanged unless one of these images differs: {}",
+                images.join(", ")
+            )
+        }
+        _ => "exists, but this board does not know its order".to_owned(),
+    };
+    let runs = match it.instances {
+        None => " It runs on every board that fits.".to_owned(),
+        Some(count @ 2..) => format!(" It has {count} instances."),
+        Some(_) => String::new(),
+    };
+    let starts = if it.stopped { " It is stopped, and would start." } else { "" };
+    format!("{} {is}.{starts}{runs}", it.service)
+}
+
+fn container(it: &PreviewContainer) -> Vec<String> {
+    let mounts = it.mounts.iter().map(|mount| {
+        let source = mount.source.as_deref().unwrap_or_default();
+        let what = match mount.kind {
+            "volume" => format!("volume {source}"),
+            "board" => format!("{source} of the board"),
+            "docker-api" => "Docker API that only reads".to_owned(),
+            other => other.to_owned(),
+        };
+        format!("  {}: {what}{}", mount.target, if mount.read_only { ", read-only" } else { "" })
+    });
+    [format!("{}: image {}", it.name, it.image)].into_iter().chain(mounts).collect()
+}
+
+fn port(it: &PreviewPort) -> String {
+    let place = match it.address {
+        Some(address) => SocketAddr::new(address, it.port).to_string(),
+        None => format!("{} on all addresses", it.port),
+    };
+    format!("{} {place} ({})", it.protocol, it.name)
+}

@@ -1,0 +1,351 @@
+//! Decides for each mounted path whether its content is state, or belongs to each board.
+//!
+//! The order needs no field for a decision: a path of the board is in it as it is, and a volume is named after its path.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
+use hedgerow_core::words::shell::quoted;
+
+use crate::Options;
+use crate::error::ComposeError;
+use crate::mounts::{Bind, Origin};
+use crate::survey::{self, Disks};
+use crate::volumes::name_of;
+use crate::warnings::Warnings;
+
+/// What the mesh has before a file is run.
+#[derive(Clone, Default, Debug)]
+#[non_exhaustive]
+pub struct Known {
+    /// The present containers of the service.
+    pub before: Containers,
+    /// The containers of the other services, by their names.
+    pub others: BTreeMap<String, Containers>,
+    /// The data folder of this board.
+    pub data_folder: Option<PathBuf>,
+}
+
+/// What happens to a mounted path. It prints as a sentence.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Decision {
+    /// The absolute path on this computer.
+    pub path: PathBuf,
+    /// Whether a container can write there.
+    pub is_writable: bool,
+    /// Where its content is.
+    pub kept: Kept,
+    /// Why.
+    pub reason: Reason,
+    /// Whether a board that lacks this path of its own makes a folder.
+    pub is_made: bool,
+    /// Whether this computer has the path.
+    pub exists: bool,
+}
+
+/// Where the content of a path is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Kept {
+    /// In a volume, which is copied to the standby.
+    State,
+    /// On each board for itself.
+    Local,
+    /// The user must say that. The containers have it as a path of the board meanwhile, and must not be ordered.
+    Undecided,
+}
+
+/// Why a path is kept in one way.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Reason {
+    /// One of the [`Options`] names it.
+    Given,
+    /// The present order has it so.
+    Earlier,
+    /// It is in the folder of the compose file.
+    Beside,
+    /// It is in this mounted folder.
+    Inside(PathBuf),
+    /// It is a part of the operating system, a socket or a device.
+    System,
+    /// It is only read, and has files that the board renews, such as logs.
+    Renewed,
+    /// This other service has it, too.
+    Shared(String),
+    /// It overlaps the data folder of this board.
+    DataFolder,
+    /// It is on a file system of this type, which other computers may use.
+    Remote(String),
+    /// It is on a disk that is not mounted at this point.
+    NotMounted(PathBuf),
+    /// Its name stands for a collection, such as `movies`.
+    Collection,
+    /// It is large.
+    Large,
+    /// Nothing speaks against a copy.
+    Default,
+}
+
+impl Decision {
+    /// Whether only the default rule has decided, so that [`Known::others`] could change the result.
+    pub fn is_guess(&self) -> bool {
+        self.reason == Reason::Default
+    }
+
+    /// Whether the user must decide. The answer also counts for all paths in this one.
+    pub fn is_question(&self) -> bool {
+        self.kept == Kept::Undecided && !matches!(self.reason, Reason::Inside(_))
+    }
+
+    /// The text of an error that names the options for all these questions.
+    pub fn unanswered(questions: &[Self]) -> String {
+        let line = |it: &Self| {
+            format!("\n  `--state {0}` or `--local {0}`: {1}", quoted(&it.path), it.reason)
+        };
+        format!(
+            "Hedgerow cannot tell whether the standby needs a copy of these paths. Add `--state` for each one that is copied, \
+             and `--local` for each one that every board has for itself:{}",
+            questions.iter().map(line).collect::<String>()
+        )
+    }
+}
+
+impl fmt::Display for Decision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is = match self.kept {
+            Kept::State => "is state, and is copied to the standby",
+            Kept::Local if self.is_writable => "belongs to each board, and is not copied",
+            Kept::Local => "belongs to each board",
+            Kept::Undecided => "needs `--state` or `--local`",
+        };
+        write!(f, "{} {is}: {}.", self.path.display(), self.reason)?;
+        if self.is_made {
+            f.write_str(" A board that lacks the folder makes it.")?;
+        }
+        let is_new = matches!(self.reason, Reason::Default | Reason::Given) && !self.exists;
+        if self.kept == Kept::State && is_new {
+            f.write_str(" This computer lacks it, so nothing is imported.")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Given => f.write_str("an option says so"),
+            Self::Earlier => f.write_str("the service has it so already"),
+            Self::Beside => f.write_str("it is in the folder of the file"),
+            Self::Inside(outer) => write!(f, "it is in {}", outer.display()),
+            Self::System => f.write_str("it is a part of the system"),
+            Self::Renewed => f.write_str("it is only read, and the board renews its files"),
+            Self::Shared(service) => write!(f, "the service {service} has it, too"),
+            Self::DataFolder => f.write_str("it overlaps the data folder of this board"),
+            Self::Remote(kind) => write!(f, "it is on a file system of the type {kind}"),
+            Self::NotMounted(point) => write!(f, "no disk is mounted at {}", point.display()),
+            Self::Collection => f.write_str("by its name, it may grow large or be shared"),
+            Self::Large => {
+                write!(f, "it has over {} GiB, or very many files", survey::BYTES_MAX >> 30)
+            }
+            Self::Default => f.write_str("that is the default, which `--local` changes"),
+        }
+    }
+}
+
+/// All that decides about the paths of one file.
+pub(crate) struct Rule<'a> {
+    /// The folder of the compose file.
+    pub(crate) folder: &'a Path,
+    pub(crate) options: &'a Options,
+    pub(crate) known: &'a Known,
+    /// The names of volumes that belong to no path outside of the folder.
+    pub(crate) taken: BTreeSet<String>,
+}
+
+/// The mounts of each path. A folder comes before all that is in it.
+type Uses<'a> = BTreeMap<&'a Path, Vec<&'a Bind>>;
+pub(crate) type Decisions = BTreeMap<PathBuf, Decision>;
+
+impl Rule<'_> {
+    pub(crate) fn decide<'a>(
+        mut self,
+        binds: impl Iterator<Item = &'a Bind>,
+        warnings: &mut Warnings,
+    ) -> Result<Decisions, ComposeError> {
+        let mut uses = Uses::new();
+        for bind in binds {
+            if let Origin::Path(path) = &bind.from {
+                uses.entry(path).or_default().push(bind);
+            }
+        }
+        let beside = uses.keys().filter(|path| path.starts_with(self.folder));
+        self.taken.extend(beside.map(|path| name_of(self.folder, path)));
+        let (mut all, disks) = (Decisions::new(), Disks::of_this_computer());
+        for (&path, binds) in &uses {
+            let is_writable = binds.iter().any(|bind| !bind.read_only);
+            let outer = path.ancestors().find_map(|up| all.get(up));
+            let (kept, reason) = self.settled(path, outer).unwrap_or_else(|| {
+                match (self.doubt(path, is_writable, (&uses, &disks)), is_writable) {
+                    (Some(reason), true) => (Kept::Undecided, reason),
+                    (Some(reason), false) => (Kept::Local, reason),
+                    (None, _) => (Kept::State, Reason::Default),
+                }
+            });
+            let (at, shown) = (&binds[0].at, path.display());
+            if kept == Kept::State && self.options.local.iter().any(|it| it == path) {
+                warnings.add(at, format_args!("`--local` has no effect on {shown}: {reason}"));
+            }
+            let is_file = binds.iter().any(|bind| bind.is_named_like_file(path));
+            let exists = path.exists();
+            // Docker makes a folder, and the program then looks for its file in vain.
+            if kept == Kept::State && is_file && !exists && !self.had_volume(path, binds) {
+                return Err(at.error(format!(
+                    "there is no {shown}: create this file, or a folder if the service needs one"
+                )));
+            }
+            let is_made = kept == Kept::Local && !is_file && self.is_made(path, binds);
+            let decision =
+                Decision { path: path.to_owned(), is_writable, kept, reason, is_made, exists };
+            all.insert(path.to_owned(), decision);
+        }
+        Ok(all)
+    }
+
+    /// The decision, unless it depends on the content. `outer` is that of the nearest mounted folder above the path.
+    fn settled(&self, path: &Path, outer: Option<&Decision>) -> Option<(Kept, Reason)> {
+        let inside = |kept: Kept| {
+            outer.filter(|it| it.kept == kept).map(|it| (kept, Reason::Inside(it.path.clone())))
+        };
+        let depth = |roots: &[PathBuf]| {
+            let above = roots.iter().filter(|root| path.starts_with(root));
+            above.map(|root| root.components().count()).max()
+        };
+        let (local, state) = (depth(&self.options.local), depth(&self.options.state));
+        let was_local = self.local_mounts(path).next().is_some();
+        let is_beside = path.starts_with(self.folder);
+        if survey::is_special(path) {
+            return Some((Kept::Local, Reason::System));
+        }
+        if local.is_some() && (local >= state || was_local) {
+            // Nothing would set its files aside, because their volume stays in use.
+            let stays = inside(Kept::State).filter(|_| self.was_part(path));
+            return stays.or(Some((Kept::Local, Reason::Given)));
+        }
+        if state.is_some() {
+            return Some((Kept::State, Reason::Given));
+        }
+        let is_system = !is_beside && survey::is_system(path);
+        if was_local {
+            return Some((Kept::Local, if is_system { Reason::System } else { Reason::Earlier }));
+        }
+        let shares_tree = outer.is_some_and(|it| it.is_writable && it.reason != Reason::System);
+        None.or_else(|| is_beside.then_some((Kept::State, Reason::Beside)))
+            .or_else(|| inside(Kept::State))
+            .or_else(|| self.was_state(path, is_system).then_some((Kept::State, Reason::Earlier)))
+            .or_else(|| is_system.then_some((Kept::Local, Reason::System)))
+            .or_else(|| inside(Kept::Undecided))
+            .or_else(|| inside(Kept::Local).filter(|_| shares_tree))
+    }
+
+    /// What speaks against a copy. The slow look at the size comes last.
+    fn doubt(
+        &self,
+        path: &Path,
+        is_writable: bool,
+        (uses, disks): (&Uses<'_>, &Disks),
+    ) -> Option<Reason> {
+        let overlaps = |other: &Path| other.starts_with(path) || path.starts_with(other);
+        let inner = uses.range(path..).take_while(|(inner, _)| inner.starts_with(path));
+        let mut names = inner.flat_map(|(inner, binds)| {
+            binds.iter().map(|bind| Path::new(&bind.target)).chain([*inner])
+        });
+        let is_collection = !path.is_file() && names.any(survey::is_collection);
+        let data_folder = self.known.data_folder.as_deref();
+        None.or_else(|| (!is_writable && survey::is_kept_fresh(path)).then_some(Reason::Renewed))
+            .or_else(|| data_folder.is_some_and(overlaps).then_some(Reason::DataFolder))
+            .or_else(|| self.other_writer(path).map(Reason::Shared))
+            .or_else(|| disks.remote(path).map(|kind| Reason::Remote(kind.to_owned())))
+            .or_else(|| disks.missing(path).map(|point| Reason::NotMounted(point.to_owned())))
+            .or_else(|| is_collection.then_some(Reason::Collection))
+            .or_else(|| survey::is_large(path).then_some(Reason::Large))
+    }
+
+    /// Another service that writes to the path: on the board, or in its own copy.
+    fn other_writer(&self, path: &Path) -> Option<String> {
+        let volumes: Vec<String> = self.volumes_above(path).collect();
+        let writes = |mount: &Mount| match &mount.source {
+            _ if mount.read_only => false,
+            Source::Board(other) => path.starts_with(other) && !survey::is_system(other.as_ref()),
+            source => volumes.iter().any(|name| source.volume() == Some(name)),
+        };
+        let mut others = self.known.others.iter();
+        others.find(|(_, all)| mounts(all).any(writes)).map(|(name, _)| name.clone())
+    }
+
+    /// The names that the path and the folders above it have as volumes. `/data` is left out: many volumes are called `data`.
+    fn volumes_above(&self, path: &Path) -> impl Iterator<Item = String> {
+        path.ancestors().filter(|up| !is_top(up)).map(|up| name_of(self.folder, up))
+    }
+
+    /// Whether a volume of the present order has this path, which is outside of the folder.
+    fn was_state(&self, path: &Path, is_system: bool) -> bool {
+        let (before, own) = (&self.known.before, name_of(self.folder, path));
+        let is_own = mounts(before).any(|mount| mount.source.volume() == Some(&own));
+        is_own && !self.taken.contains(&own) && !(is_system && is_top(path))
+            || self.volumes_above(path).any(|it| before.can_write(&it) && !self.taken.contains(&it))
+            || self.was_part(path)
+    }
+
+    /// Whether the present order mounts the path as a part of the volume of a folder above it.
+    fn was_part(&self, path: &Path) -> bool {
+        path.ancestors().skip(1).any(|up| {
+            let part =
+                Path::new(&name_of(self.folder, up)).join(path.strip_prefix(up).unwrap_or(path));
+            let is_it =
+                |it: &Mount| matches!(&it.source, Source::Volume(name) if part == Path::new(name));
+            mounts(&self.known.before).any(is_it)
+        })
+    }
+
+    /// Whether the service has the content of the path already, so that this computer need not have it.
+    fn had_volume(&self, path: &Path, binds: &[&Bind]) -> bool {
+        let own = name_of(self.folder, path);
+        let is_it = |mount: &Mount| {
+            mount.source.volume() == Some(&own) && binds.iter().any(|it| it.target == mount.target)
+        };
+        mounts(&self.known.before).any(is_it) || self.was_part(path)
+    }
+
+    /// The mounts of the present order that have this path of the board.
+    fn local_mounts(&self, path: &Path) -> impl Iterator<Item = (&Container, &Mount)> {
+        let all = self.known.before.containers.iter();
+        let all = all.flat_map(|it| it.mounts.iter().map(move |mount| (it, mount)));
+        all.filter(
+            move |(_, it)| matches!(&it.source, Source::Board(was) if Path::new(was) == path),
+        )
+    }
+
+    /// An empty folder cannot stand in for one with files. So such a path keeps the service on the boards that have it.
+    fn is_made(&self, path: &Path, binds: &[&Bind]) -> bool {
+        if !binds.iter().all(|bind| bind.may_create) || !survey::may_be_made(path) {
+            return false;
+        }
+        match self.local_mounts(path).next() {
+            Some((container, mount)) => container.options().create.contains(&mount.target),
+            None => !path.exists() || survey::is_empty(path),
+        }
+    }
+}
+
+fn mounts(all: &Containers) -> impl Iterator<Item = &Mount> {
+    all.containers.iter().flat_map(|container| &container.mounts)
+}
+
+/// Whether the path is the root, or a name in it.
+pub(crate) fn is_top(path: &Path) -> bool {
+    path.components().count() <= 2
+}

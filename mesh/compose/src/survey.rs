@@ -1,0 +1,222 @@
+//! What the name of a path and the disks of this computer say about it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A folder with more bytes is not copied without a question.
+pub(crate) const BYTES_MAX: u64 = 2 << 30;
+/// The same for its files and folders. No state has more.
+const ENTRIES_MAX: usize = 1 << 19;
+
+/// Paths that belong to the board, and all below them.
+const SYSTEM: &[&str] = &[
+    "/bin",
+    "/boot",
+    "/dev",
+    "/etc/group",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/passwd",
+    "/etc/resolv.conf",
+    "/etc/shadow",
+    "/etc/ssl/certs",
+    "/etc/timezone",
+    "/lib",
+    "/lib64",
+    "/opt/vc",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/sys",
+    "/tmp/.X11-unix",
+    "/usr/bin",
+    "/usr/lib",
+    "/usr/local/bin",
+    "/usr/sbin",
+    "/usr/share/zoneinfo",
+    "/usr/src",
+    "/var/lib/dbus",
+    "/var/lib/docker",
+    "/var/log",
+    "/var/run",
+];
+/// These belong to the board, too, but not all below them.
+const SYSTEM_TOPS: &[&str] = &["/", "/etc", "/tmp", "/usr", "/var", "/var/lib"];
+/// The places of the system at which an empty folder does no harm.
+const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
+/// Folders in `/run` that the system makes. One that root has made before would be in its way.
+const RUN_OF_SYSTEM: &[&str] =
+    &["containerd", "dbus", "docker", "podman", "systemd", "udev", "user"];
+
+/// The last words in the names of folders that grow large, or that several programs share.
+const COLLECTIONS: &str = "audiobooks backup backups books comics download downloads ebooks films home media mnt movies music \
+                           nas photos pictures podcasts recordings series shows torrents tv tvshows videos";
+const FILE_ENDINGS: &str = "cfg cnf conf crt csv db env html ini js json key log pem php properties py rb sh sock socket sql \
+                            sqlite sqlite3 toml txt xml yaml yml";
+/// Endings that a folder has on both sides of a mount: `conf.d`, `example.org`.
+const FOLDER_ENDINGS: &str = "app com d dev git info io lan net org";
+/// Files of the system without an ending.
+const SYSTEM_FILES: &str = "btmp lastlog messages secure syslog utmp wtmp";
+
+/// Whether the path is a part of the operating system, a socket, a pipe or a device.
+pub(crate) fn is_system(path: &Path) -> bool {
+    SYSTEM_TOPS.iter().any(|top| path == Path::new(top))
+        || is_below(path, SYSTEM)
+        || is_special(path)
+}
+
+/// Whether the path is a socket, a pipe or a device. They hold no data.
+pub(crate) fn is_special(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(found) => !found.is_dir() && !found.is_file(),
+        Err(_) => matches!(ending(path), Some("sock" | "socket")),
+    }
+}
+
+/// Whether a board may make a folder at this path.
+pub(crate) fn may_be_made(path: &Path) -> bool {
+    let in_run = ["/run", "/var/run"].iter().find_map(|run| path.strip_prefix(run).ok());
+    let is_free = match in_run.and_then(|rest| rest.iter().next()) {
+        Some(first) => !RUN_OF_SYSTEM.iter().any(|name| first == *name),
+        None => is_below(path, MAY_BE_EMPTY),
+    };
+    !is_special(path) && (!is_system(path) || is_free && !is_one_of(SYSTEM_FILES, &name(path)))
+}
+
+/// Whether programs of the board keep these files up to date, so that a copy would be of no use.
+pub(crate) fn is_kept_fresh(path: &Path) -> bool {
+    path.iter().any(|part| part == "log" || part == "logs")
+        || ending(path) == Some("log")
+        || path.starts_with("/etc/letsencrypt")
+}
+
+/// Whether the last word of the path stands for a collection, as in `/srv/my_movies`.
+pub(crate) fn is_collection(path: &Path) -> bool {
+    let name = name(path);
+    name.rsplit(['-', '_', ' ']).next().is_some_and(|word| is_one_of(COLLECTIONS, word))
+}
+
+/// Whether the names of a mount stand for a file.
+pub(crate) fn is_named_like_file(source: &Path, target: &Path) -> bool {
+    ending(source).is_some_and(|end| {
+        // Two letters are a country, and digits are a version.
+        let is_of_folder = is_one_of(FOLDER_ENDINGS, end)
+            || end.len() == 2
+            || end.contains(|c: char| c.is_ascii_digit() || c == '-');
+        is_one_of(FILE_ENDINGS, end) || ending(target) == Some(end) && !is_of_folder
+    })
+}
+
+/// Whether the path has more than [`BYTES_MAX`] bytes, or too many files. Links below it are not followed.
+pub(crate) fn is_large(path: &Path) -> bool {
+    let mut bytes = fs::metadata(path).map_or(0, |found| found.len());
+    let (mut waiting, mut count) = (vec![path.to_owned()], 0);
+    while let Some(folder) = waiting.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            count += 1;
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => waiting.push(entry.path()),
+                found => bytes = bytes.saturating_add(found.map_or(0, |found| found.len())),
+            }
+            if bytes > BYTES_MAX || count > ENTRIES_MAX {
+                return true;
+            }
+        }
+    }
+    bytes > BYTES_MAX
+}
+
+pub(crate) fn is_empty(folder: &Path) -> bool {
+    fs::read_dir(folder).is_ok_and(|mut names| names.next().is_none())
+}
+
+/// The file systems of this computer beside its root, each with its mount point and its type.
+pub(crate) struct Disks {
+    mounted: Vec<(PathBuf, String)>,
+    expected: Vec<(PathBuf, String)>,
+}
+
+impl Disks {
+    pub(crate) fn of_this_computer() -> Self {
+        let text = |file| fs::read_to_string(file).unwrap_or_default();
+        Self { mounted: table(&text("/proc/self/mounts")), expected: table(&text("/etc/fstab")) }
+    }
+
+    /// The type of a network or FUSE file system that has the path, or a part of it.
+    pub(crate) fn remote(&self, path: &Path) -> Option<&str> {
+        let real = real(path);
+        let above = self.mounted.iter().filter(|(point, _)| real.starts_with(point));
+        let own = above.max_by_key(|(point, _)| point.as_os_str().len());
+        let below = self.mounted.iter().filter(|(point, _)| point.starts_with(&real));
+        let remote = ["9p", "ceph", "cifs", "fuse", "nfs", "smb"];
+        let mut types = own.into_iter().chain(below).map(|(_, kind)| &**kind);
+        types.find(|kind| remote.iter().any(|start| kind.starts_with(start)))
+    }
+
+    /// The mount point above the path at which `/etc/fstab` expects a disk that is not there.
+    pub(crate) fn missing(&self, path: &Path) -> Option<&Path> {
+        let path = real(path);
+        let mut points = self.expected.iter().map(|(point, _)| &**point);
+        points.find(|point| {
+            let point = real(point);
+            path.starts_with(&point) && self.mounted.iter().all(|(other, _)| *other != point)
+        })
+    }
+}
+
+/// Reads the format of `fstab`.
+fn table(text: &str) -> Vec<(PathBuf, String)> {
+    let row = |line: &str| {
+        let mut fields = line.split('#').next()?.split_whitespace().skip(1);
+        let point = fields.next().filter(|point| point.starts_with('/') && *point != "/")?;
+        Some((point.replace("\\040", " ").into(), fields.next()?.to_owned()))
+    };
+    text.lines().filter_map(row).collect()
+}
+
+/// The path without links, also if its end is missing.
+fn real(path: &Path) -> PathBuf {
+    let found = path
+        .ancestors()
+        .find_map(|up| Some(fs::canonicalize(up).ok()?.join(path.strip_prefix(up).ok()?)));
+    found.unwrap_or_else(|| path.to_owned())
+}
+
+fn is_below(path: &Path, roots: &[&str]) -> bool {
+    roots.iter().any(|root| path.starts_with(root))
+}
+
+fn is_one_of(words: &str, word: &str) -> bool {
+    words.split(' ').any(|it| it.eq_ignore_ascii_case(word))
+}
+
+fn name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn ending(path: &Path) -> Option<&str> {
+    path.extension()?.to_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_and_missing_disks_are_found_in_the_tables_of_mounts() {
+        let mounted =
+            "x / fuse.root rw\nnas:/a /x/My\\040NAS nfs4 rw\n/dev/sda1 /x/My\\040NAS/usb ext4 rw";
+        let expected =
+            "# /dev/old /x/old ext4\nUUID=1 /x/usb ext4 nofail\nnas:/a /x/My\\040NAS nfs";
+        let disks = Disks { mounted: table(mounted), expected: table(expected) };
+        let remote = |path: &str| disks.remote(Path::new(path));
+        assert_eq!([remote("/x/My NAS/app"), remote("/x")], [Some("nfs4"); 2]);
+        assert_eq!([remote("/x/My NAS/usb/app"), remote("/x/app")], [None; 2]);
+        let missing = |path: &str| disks.missing(Path::new(path));
+        assert_eq!(missing("/x/usb/app"), Some(Path::new("/x/usb")));
+        assert_eq!([missing("/x/old/app"), missing("/x/My NAS/app")], [None; 2]);
+    }
+}

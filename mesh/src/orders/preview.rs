@@ -1,0 +1,272 @@
+//! `run --dry-run`: what an order would do.
+//!
+//! It takes the steps of a real `run`, so the two cannot disagree. A step that would change or store something asks
+//! [`Orders::previews`] first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use hedgerow_compose::{Decision, Kept};
+use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
+use hedgerow_core::service::networks::Protocol;
+use hedgerow_core::service::spec::ServiceSpec;
+use serde::Serialize;
+
+use super::run::Prepared;
+use super::{Error, Orders, Progress, Result, Run, everywhere, paths};
+
+/// Stands for the digest of an image that a preview does not read.
+pub(super) const UNREAD: &str = "unread";
+
+/// What [`Orders::run`] would do. It has no environment and no arguments, because they may hold passwords.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Preview {
+    /// The name of the service.
+    pub service: String,
+    /// `new`, `changed`, `unchanged`, or `unknown` if this board does not know the present order.
+    pub change: &'static str,
+    /// Whether the service is stopped, so that it would start.
+    pub stopped: bool,
+    /// The images whose content only a real `run` finds out. `change` assumes that they are as before.
+    pub unchecked: BTreeSet<String>,
+    /// The images that docker or podman builds if that is needed.
+    pub builds: BTreeSet<String>,
+    /// The number of instances. None: one on every board that fits.
+    pub instances: Option<u16>,
+    /// The program of a process.
+    pub program: Option<String>,
+    /// The state folder of a process.
+    pub state: Option<String>,
+    /// Its containers.
+    pub containers: Vec<PreviewContainer>,
+    /// The decision about each path that a compose file mounts.
+    pub paths: Vec<PreviewPath>,
+    /// The file or folder with which each new volume begins.
+    pub imports: BTreeMap<String, PathBuf>,
+    /// Its published ports.
+    pub ports: Vec<PreviewPort>,
+    /// Its networks, each with its members of this service.
+    pub networks: BTreeMap<String, Vec<String>>,
+    /// The data that would be set aside, one sentence each.
+    pub set_aside: Vec<String>,
+    /// The warnings that `run` would give.
+    pub warnings: Vec<String>,
+    /// Why `run` would give no order. It would end with the first of these.
+    #[serde(serialize_with = "with_codes")]
+    pub refused: Vec<Error>,
+}
+
+/// A container in a [`Preview`].
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct PreviewContainer {
+    /// Its name.
+    pub name: String,
+    /// The name of its image.
+    pub image: String,
+    /// The digest of that image, if a registry tells it.
+    pub digest: Option<String>,
+    /// What it mounts, without the volumes that only its image asks for.
+    pub mounts: Vec<PreviewMount>,
+}
+
+/// A mount in a [`Preview`].
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct PreviewMount {
+    /// The path in the container.
+    pub target: String,
+    /// `volume`, `board`, `tmpfs` or `docker-api`.
+    pub kind: &'static str,
+    /// The volume, or the path of the board.
+    pub source: Option<String>,
+    /// Whether the container may only read it.
+    pub read_only: bool,
+}
+
+/// A decision in a [`Preview`].
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct PreviewPath {
+    /// The path on this computer.
+    pub path: String,
+    /// `state`, `local` or `undecided`.
+    pub kept: &'static str,
+    /// Whether a container can write there.
+    pub writable: bool,
+    /// The decision and its reason, for people.
+    pub about: String,
+}
+
+/// A published port in a [`Preview`], for one protocol.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct PreviewPort {
+    /// The name of the port of the service.
+    pub name: String,
+    /// The number that clients use.
+    pub port: u16,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// None: all addresses.
+    pub address: Option<IpAddr>,
+}
+
+impl Orders {
+    /// Finds out what [`Orders::run`] would do. It asks boards and registries, but changes, stores, pulls and builds nothing. The
+    /// checks of the master, such as that for a free port, are not among its steps.
+    ///
+    /// # Errors
+    /// The description is wrong, or the board does not answer. Later obstacles are in [`Preview::refused`].
+    pub async fn preview(&self, run: &Run) -> Result<Preview> {
+        let found = Arc::new(Mutex::new(Preview::default()));
+        let (warned, shown) = (Arc::clone(&found), Arc::clone(&self.progress));
+        let progress = move |progress: Progress<'_>| match progress {
+            Progress::Warning(text) => {
+                warned
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .warnings
+                    .push(text.to_owned());
+            }
+            Progress::Note(_) => {}
+            step => shown(step),
+        };
+        let dry = Self::new(self.home.clone(), Arc::clone(&self.board), progress);
+        let dry =
+            Self { preview: Some(Arc::clone(&found)), ..dry.suggesting(self.program.clone()) };
+        let (spec, ordered, is_everywhere) = match dry.prepare(run).await? {
+            Prepared::Everywhere(spec) => {
+                let spec = everywhere::for_all_members(&dry, spec).await?;
+                (spec.clone(), spec, true)
+            }
+            Prepared::Placed { spec, encrypted } => {
+                dry.check_data(&spec, run).await.map(drop).or_else(|error| dry.refuse(error))?;
+                (spec, *encrypted, false)
+            }
+        };
+        let conflicts = everywhere::refuse_conflicts(&dry, &spec, is_everywhere).await;
+        conflicts.or_else(|error| dry.refuse(error))?;
+        let present = self.find(&spec.name).await?;
+        let count = spec.later.placement.instances();
+        let has_count =
+            is_everywhere || self.instances_of(&spec.name).await?.len() == usize::from(count);
+        let mut preview =
+            std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+        preview.stopped = present.as_ref().is_some_and(|view| view.state == "stopped");
+        preview.change = match present.map(|view| view.spec) {
+            None => "new",
+            Some(None) => "unknown",
+            Some(Some(digest)) if digest == ordered.digest() && has_count => "unchanged",
+            Some(Some(_)) => "changed",
+        };
+        preview.instances = (!is_everywhere).then_some(count);
+        preview.describe(&spec);
+        Ok(preview)
+    }
+
+    /// Whether these orders only make a preview. If so, `note` adds to it.
+    pub(super) fn previews(&self, note: impl FnOnce(&mut Preview)) -> bool {
+        let Some(preview) = &self.preview else { return false };
+        note(&mut preview.lock().unwrap_or_else(PoisonError::into_inner));
+        true
+    }
+
+    pub(super) fn is_preview(&self) -> bool {
+        self.preview.is_some()
+    }
+
+    /// Returns the error. A preview notes it and goes on.
+    pub(super) fn refuse(&self, error: Error) -> Result<()> {
+        if !self.is_preview() {
+            return Err(error);
+        }
+        self.previews(|preview| preview.refused.push(error));
+        Ok(())
+    }
+
+    /// Gives each image that a preview has not read the digest that its name has in the present order.
+    pub(super) async fn assume_images(&self, service: &str, all: &mut Containers) -> Result<()> {
+        let present = self.containers_of(service).await?.unwrap_or_default().containers;
+        let images = all.containers.iter_mut().map(|container| &mut container.image);
+        for image in images.filter(|image| image.digest == UNREAD) {
+            let same = present.iter().find(|it| it.image.name == image.name);
+            image.digest = same.map(|it| it.image.digest.clone()).unwrap_or_default();
+            self.previews(|preview| preview.unchecked.extend([image.name.clone()]));
+        }
+        Ok(())
+    }
+}
+
+impl Preview {
+    pub(super) fn add_paths(&mut self, decisions: &[Decision]) {
+        // The mounts tell what becomes of docker's socket.
+        let decisions = decisions.iter().filter(|it| !paths::is_socket(&it.path));
+        self.paths.extend(decisions.map(|it| PreviewPath {
+            path: it.path.display().to_string(),
+            kept: match it.kept {
+                Kept::State => "state",
+                Kept::Local => "local",
+                _ => "undecided",
+            },
+            writable: it.is_writable,
+            about: it.to_string(),
+        }));
+    }
+
+    fn describe(&mut self, spec: &ServiceSpec) {
+        self.service = spec.name.to_string();
+        let containers = spec.containers().unwrap_or_default().containers;
+        if containers.is_empty() {
+            self.program = spec.command.iter().next().map(ToString::to_string);
+            self.state = spec.state.as_ref().map(ToString::to_string);
+        }
+        let container = |it: &Container| PreviewContainer {
+            name: it.name.clone(),
+            image: it.image.name.clone(),
+            digest: (!self.unchecked.contains(&it.image.name)).then(|| it.image.digest.clone()),
+            mounts: it.mounts.iter().map(|mount| PreviewMount::of(it, mount)).collect(),
+        };
+        self.containers = containers.iter().map(container).collect();
+        for it in containers.iter().flat_map(|it| it.options().bindings) {
+            let (name, port, protocol) = (it.name.to_string(), it.port, it.protocol);
+            self.ports.push(PreviewPort { name, port, protocol, address: it.host });
+        }
+        // Without bindings, each port answers on all addresses, for both protocols.
+        if self.ports.is_empty() {
+            for it in spec.later.publish.iter() {
+                self.ports.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| PreviewPort {
+                    name: it.name.to_string(),
+                    port: it.port,
+                    protocol,
+                    address: None,
+                }));
+            }
+        }
+        for member in spec.members() {
+            for network in member.networks.into_keys() {
+                self.networks.entry(network).or_default().push(member.name.clone());
+            }
+        }
+    }
+}
+
+impl PreviewMount {
+    fn of(container: &Container, mount: &Mount) -> Self {
+        let (kind, source) = match &mount.source {
+            _ if container.options().docker_api.contains(&mount.target) => ("docker-api", None),
+            Source::Volume(name) => ("volume", Some(name.clone())),
+            Source::Board(path) => ("board", Some(path.clone())),
+            Source::Tmpfs(_) => ("tmpfs", None),
+        };
+        Self { target: mount.target.clone(), kind, source, read_only: mount.read_only }
+    }
+}
+
+fn with_codes<S: serde::Serializer>(errors: &[Error], to: S) -> Result<S::Ok, S::Error> {
+    let error = |it: &Error| serde_json::json!({"code": it.code(), "message": it.to_string()});
+    to.collect_seq(errors.iter().map(error))
+}
