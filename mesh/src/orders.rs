@@ -26,6 +26,7 @@ mod left_behind;
 mod leftovers;
 mod lifecycle;
 mod moves;
+mod networks;
 mod operator;
 mod paths;
 mod placing;

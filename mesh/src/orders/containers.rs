@@ -52,6 +52,7 @@ pub(super) async fn from_compose(
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }
+    super::networks::fit(orders, &mut compose).await?;
     // All mistakes come before the downloads and builds, which can take minutes.
     let (mut spec, is_everywhere) = with_settings(orders, &compose, run).await?;
     let path = files.first();

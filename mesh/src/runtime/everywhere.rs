@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
 use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope};
+use hedgerow_core::service::networks::Offer;
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -73,6 +74,8 @@ pub(crate) enum TrialError {
 struct Seen {
     /// The version that gets the clients, and its ports.
     serving: Option<(Digest16, Ports)>,
+    /// The ordinal of that version.
+    ordinal: Option<u16>,
     /// The wanted version, if it has ended, and how.
     ended: Option<(Digest16, String)>,
     wanted: Digest16,
@@ -150,26 +153,40 @@ impl Everywhere {
     pub(crate) fn published(&self) -> Vec<PublishedView> {
         let mut all = Vec::new();
         for (Wanted { spec, .. }, seen) in self.all() {
-            let ports = seen.serving.map(|(_, ports)| ports).unwrap_or_default();
-            all.extend(spec.later.publish.iter().map(|publish| PublishedView {
-                service: spec.name.to_string(),
-                ordinal: 0,
-                name: publish.name.to_string(),
-                port: publish.port,
-                target: ports.iter().find(|(name, _)| *name == publish.name).map(|(_, port)| {
+            let bindings = Offer::of(&spec).bindings;
+            let open = spec.later.publish.iter().filter(|_| bindings.is_empty());
+            let open = open.map(|it| (&it.name, it.port, None, None));
+            let bound = bindings.iter().map(|it| (&it.name, it.port, Some(it.protocol), it.host));
+            for (name, port, protocol, host) in open.chain(bound) {
+                let (mut scope, mut dial) = (Scope::default(), Dial::to(&spec, name));
+                (scope.protocol, scope.host, dial.ordinal) = (protocol, host, seen.ordinal);
+                // No other board has a reason to call here.
+                scope.boards = vec![self.node];
+                let target = seen.serving.as_ref().map(|(_, ports)| {
+                    let own = ports.iter().find(|it| it.0 == *name);
                     Target {
                         node: self.node,
                         epoch: NO_EPOCH,
-                        address: format!("127.0.0.1:{port}"),
+                        address: own
+                            .map(|(_, port)| format!("127.0.0.1:{port}"))
+                            .unwrap_or_default(),
                         is_here: true,
                         hosts: Vec::new(),
                         is_unsteady: false,
-                        dial: Dial::to(&spec, &publish.name),
+                        dial,
                     }
-                }),
-                addresses: Vec::new(),
-                scope: Scope::default(),
-            }));
+                });
+                let (service, name) = (spec.name.to_string(), name.to_string());
+                all.push(PublishedView {
+                    service,
+                    ordinal: 0,
+                    name,
+                    port,
+                    target,
+                    addresses: Vec::new(),
+                    scope,
+                });
+            }
         }
         all
     }
@@ -195,6 +212,7 @@ impl Everywhere {
                 failing: failing.is_some(),
                 why: failing.unwrap_or_default(),
                 about: spec.later.about.to_string(),
+                bound: Offer::of(&spec).bound(),
                 published: spec
                     .later
                     .publish

@@ -10,6 +10,7 @@ mod harness;
 
 mod client;
 mod floating;
+mod forwarding;
 mod large;
 mod memory;
 mod peers;
@@ -19,8 +20,9 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 11] = [
+const MEASUREMENTS: [(&str, fn()); 12] = [
     ("floating", floating::beside_keepalived),
+    ("forwarding", forwarding::beside_docker),
     ("rolling", rolling::agents),
     ("stacks-blog", large::blog),
     ("stacks-sensors", large::sensors),

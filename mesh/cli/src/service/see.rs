@@ -92,6 +92,11 @@ pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
     let boards = if instance.is_everywhere() { "each board that runs it" } else { "every board" };
     let mut all: Vec<String> =
         ports.iter().map(|(name, port)| format!("{boards}: {port} ({name})")).collect();
+    for (name, address) in instance.bound.iter().filter_map(|port| port.split_once('=')) {
+        let is_near = address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
+        let boards = if is_near { "its boards" } else { "the board with that address" };
+        all.push(format!("{boards}: {address} ({name})"));
+    }
     for address in &instance.addresses {
         let ip = address.split('/').next().unwrap_or_default();
         let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
@@ -157,6 +162,7 @@ mod tests {
             about: String::new(),
             failing: false,
             published: vec!["http=8080".to_owned()],
+            bound: Vec::new(),
             addresses: vec!["192.0.2.50/24".to_owned()],
             address_fault: String::new(),
             drill: None,

@@ -36,6 +36,7 @@ mod life;
 mod messages;
 mod moves;
 mod nat;
+mod networks;
 mod operators;
 mod output;
 mod owner;

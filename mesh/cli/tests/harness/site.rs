@@ -55,9 +55,14 @@ impl Site {
 
     /// Starts the boards. The variable `HEDGEROW_PROGRAM` can name another build of the program.
     pub(crate) fn start(&mut self, preset: &str) {
+        self.start_program(preset, std::env::var_os("HEDGEROW_PROGRAM"));
+    }
+
+    /// Starts the boards with this build of the program. None: the one that is tested.
+    pub(crate) fn start_program(&mut self, preset: &str, program: Option<std::ffi::OsString>) {
         for place in 0..3 {
             let mut board = Board::new();
-            if let Some(program) = std::env::var_os("HEDGEROW_PROGRAM") {
+            if let Some(program) = &program {
                 board.program = program.into();
             }
             match self.boards.first() {

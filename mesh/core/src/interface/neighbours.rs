@@ -29,3 +29,54 @@ pub struct Neighbour {
     /// For a process: the names and ports to which it connects.
     pub uses: Vec<(String, u16)>,
 }
+
+impl Neighbour {
+    /// The networks in which the board `peer` may call this instance in the name of `caller`, each with the two members. There
+    /// are none unless `peer` is the active of `caller`.
+    pub fn open_to<'a>(
+        &'a self,
+        peer: NodeId,
+        caller: &'a Self,
+    ) -> impl Iterator<Item = (&'a str, [&'a str; 2])> {
+        let callers = caller.members.iter().filter(move |_| caller.active == peer);
+        let pairs = callers.flat_map(|from| self.members.iter().map(move |to| (from, to)));
+        pairs.flat_map(|(from, to)| {
+            from.shared(to).map(|network| (&**network, [&*from.name, &*to.name]))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::PublicKey;
+
+    fn neighbour(board: u8, members: &[(&str, &str)]) -> Neighbour {
+        let member = |(name, network): &(&str, &str)| Member {
+            name: (*name).to_owned(),
+            networks: [((*network).to_owned(), Vec::new())].into(),
+        };
+        Neighbour {
+            instance: String::new(),
+            service: String::new(),
+            ordinal: 0,
+            active: PublicKey([board; 32]),
+            is_stopped: false,
+            target: None,
+            members: members.iter().map(member).collect(),
+            process_ports: None,
+            uses: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_the_active_of_a_neighbour_reaches_the_members_of_their_common_network() {
+        let shop = neighbour(1, &[("app", "front"), ("db", "back")]);
+        let proxy = neighbour(2, &[("proxy", "front"), ("helper", "other")]);
+        assert_eq!(
+            Vec::from_iter(shop.open_to(proxy.active, &proxy)),
+            [("front", ["proxy", "app"])]
+        );
+        assert_eq!(shop.open_to(PublicKey([3; 32]), &proxy).count(), 0);
+    }
+}

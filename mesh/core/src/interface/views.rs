@@ -188,6 +188,9 @@ pub struct InstanceView<W = String> {
     /// The ports on which every board answers, `name=port`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<String>,
+    /// The ports that answer on one address only, `name=127.0.0.1:8080`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bound: Vec<String>,
     /// The addresses that move with the service, such as `192.168.1.50/24`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
@@ -356,6 +359,8 @@ pub struct Dial {
     pub loopback: bool,
     /// For a process on this board: whether a connection begins with a header of the PROXY protocol.
     pub proxy_protocol: bool,
+    /// For a service that runs everywhere: the ordinal of the instance that gets the clients.
+    pub ordinal: Option<u16>,
 }
 
 impl Dial {
@@ -364,9 +369,9 @@ impl Dial {
         let has = |names: &[crate::trust::record::Name]| names.iter().any(|name| **name == *port);
         let access = &spec.later.access;
         Self {
-            takes_tunnel: false,
             loopback: has(&access.loopback),
             proxy_protocol: has(&access.proxy_protocol),
+            ..Self::default()
         }
     }
 }
@@ -521,6 +526,7 @@ impl<W> InstanceView<W> {
             about: self.about,
             failing: self.failing,
             published: self.published,
+            bound: self.bound,
             addresses: self.addresses,
             address_fault: self.address_fault,
             drill: self.drill,

@@ -12,6 +12,7 @@ use crate::interface::views::{ServiceState as Phase, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
 use crate::service::exit::ExitKind;
+use crate::service::networks::Offer;
 use crate::service::order::{Instance, Serving};
 use crate::service::spec::ServiceSpec;
 use crate::state::specs::SpecHash;
@@ -74,6 +75,7 @@ impl Node {
             about: String::new(),
             failing: false,
             published: Vec::new(),
+            bound: Vec::new(),
             addresses: Vec::new(),
             address_fault: String::new(),
             drill: None,
@@ -147,6 +149,7 @@ impl Node {
                 .iter()
                 .map(|it| format!("{}={}", it.name, it.port))
                 .collect(),
+            bound: self.directory.offer(&row.instance()).map(Offer::bound).unwrap_or_default(),
             addresses: reach.addresses.iter().map(ToString::to_string).collect(),
             address_fault: fault.unwrap_or_default(),
             ordinal: row.ordinal,
@@ -516,10 +519,13 @@ mod tests {
     use crate::node::Node;
     use crate::node::door::tests::{meet, node, says};
     use crate::parts::call_context::samples::board;
-    use crate::service::order::samples::run;
+    use crate::service::order::Action;
+    use crate::service::order::samples::{order, run, spec};
+    use crate::service::spec::ServiceSpec;
     use crate::state::directory::Announcement;
     use crate::state::table::samples::row;
     use crate::state::table::{Row, Table};
+    use crate::trust::record::Name;
     use crate::wire::Message;
     use crate::wire::failover::WantSpec;
 
@@ -548,5 +554,31 @@ mod tests {
             assert!(gives(&mut node, party));
         }
         assert!(!gives(&mut node, other));
+    }
+
+    #[test]
+    fn an_order_also_goes_to_the_boards_of_services_in_its_networks() {
+        let (mut node, voter) = node();
+        let others = [2, 3, 4].map(|number| board(number, |_| ()));
+        let mut rows = Vec::new();
+        for (other, (name, network)) in
+            others.iter().zip([("a", "front"), ("b", "front"), ("c", "back")])
+        {
+            meet(&mut node, other, 10);
+            says(&mut node, 11, other.id(), other.hello(false).into());
+            let mut spec = ServiceSpec { name: Name::capped(name), ..spec() };
+            spec.later.access.networks = List::capped([Name::capped(network)]);
+            let hash = node.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+            rows.push(Row { spec: hash, ..row(name, other.id(), None) });
+        }
+        let hash = rows[0].spec;
+        let mut table = Table { rows, voters: List::capped([voter.id()]), ..Table::default() };
+        table.version.number = 1;
+        assert!(node.directory.put(Announcement { master: voter.id(), table }));
+        let gives = others.map(|to| {
+            let effects = says(&mut node, 20, to.id(), WantSpec { hash }.into());
+            effects.iter().any(|e| matches!(e, Effect::Send { message: Message::Spec(_), .. }))
+        });
+        assert_eq!(gives, [true, true, false]);
     }
 }

@@ -3,7 +3,7 @@
 //! Each network has a name in the whole mesh, and nobody creates it: services that name the same network reach each other.
 
 use core::fmt;
-use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -115,7 +115,8 @@ pub struct Offer {
 }
 
 impl Offer {
-    pub(crate) fn of(spec: &ServiceSpec) -> Self {
+    /// The offer of a service with this specification.
+    pub fn of(spec: &ServiceSpec) -> Self {
         let containers = spec.containers().unwrap_or_default().containers;
         let members = spec.members();
         let mut networks: Vec<u32> = members.iter().flat_map(Member::hints).collect();
@@ -125,6 +126,15 @@ impl Offer {
             bindings: List::capped(containers.iter().flat_map(|it| it.options().bindings)),
             networks: List::capped(networks),
         }
+    }
+
+    /// The ports that answer on one address only, as `name=address:port`.
+    pub fn bound(&self) -> Vec<String> {
+        let text =
+            |it: &Binding| Some(format!("{}={}", it.name, SocketAddr::new(it.host?, it.port)));
+        let mut all: Vec<String> = self.bindings.iter().filter_map(text).collect();
+        all.dedup();
+        all
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -220,5 +230,57 @@ impl ServiceSpec {
         let networks = networks.iter().map(|network| (network.to_string(), vec![name.clone()]));
         let member = Member { networks: networks.collect(), name };
         Some(member).filter(|member| !member.networks.is_empty()).into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::Text;
+    use crate::service::containers::{Containers, Options};
+    use crate::service::order::samples::spec;
+
+    fn with(change: impl FnOnce(&mut Options)) -> ServiceSpec {
+        let named = |name: &str| Container { name: name.to_owned(), ..Container::default() };
+        let mut containers = vec![named("web"), named("vpn")];
+        containers[0].change_options(change);
+        let mut spec = spec();
+        spec.later.containers =
+            Text::capped(&Containers { containers, ..Containers::default() }.to_json().unwrap());
+        spec
+    }
+
+    #[test]
+    fn boards_of_0_3_get_no_container_that_they_would_run_outside_of_its_vpn() {
+        let shared = with(|it| it.networks = [("front".to_owned(), Attachment::default())].into());
+        assert_eq!(shared.wire_version(), 3);
+        assert_eq!(with(|it| it.network_of = Some("vpn".to_owned())).wire_version(), 4);
+        assert_eq!(with(|it| it.no_network = true).wire_version(), 4);
+        assert_eq!(
+            with(|it| it.labels = [("a".to_owned(), "b".repeat(30_000))].into()).wire_version(),
+            4
+        );
+    }
+
+    #[test]
+    fn the_network_of_a_file_has_the_name_that_docker_gives_it() {
+        let own = with(|_| ()).members();
+        let mut other = spec();
+        other.later.access.networks = List::capped([Name::capped("kv_default")]);
+        assert!(are_neighbours(&own, &other.members()));
+        other.later.access.networks = List::capped([Name::capped("default")]);
+        assert!(!are_neighbours(&own, &other.members()));
+        for name in ["web", "WEB", "web.kv", "kv-web-1", "web.kv_default"] {
+            assert!(own[0].is_called("kv_default", name), "{name}");
+        }
+        assert!(!own[0].is_called("kv_default", "vpn"));
+    }
+
+    #[test]
+    fn neighbours_do_not_get_the_labels_in_an_order() {
+        let all = with(|it| it.labels = [("auth".to_owned(), "secret".to_owned())].into())
+            .containers()
+            .unwrap();
+        assert!(!all.outline().to_json().unwrap().contains("secret"));
     }
 }

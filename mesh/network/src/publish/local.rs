@@ -96,9 +96,11 @@ impl Local {
         arrival: &Arrival,
         protocol: Protocol,
     ) -> io::Result<Option<OwnedFd>> {
-        let Some(folder) = (self.folders)(&arrival.instance) else { return Ok(None) };
+        let ordinal = arrival.target.dial.ordinal.map(|it| format!(".{it}")).unwrap_or_default();
+        let instance = format!("{}{ordinal}", arrival.instance);
+        let Some(folder) = (self.folders)(&instance) else { return Ok(None) };
         let wish = Wish::Open(arrival.call.clone(), protocol);
-        let answer = Door::ask::<()>(&folder, &arrival.instance, wish).await?;
+        let answer = Door::ask::<()>(&folder, &instance, wish).await?;
         answer
             .map(|it| it.socket.ok_or_else(|| io::Error::other("no file descriptor is free")))
             .transpose()

@@ -10,7 +10,7 @@
 mod containers;
 mod processes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
@@ -18,7 +18,6 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::PublishedView;
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::interface::views::Scope;
-use hedgerow_core::service::networks::Member;
 use tokio::sync::watch;
 
 use super::door::Visit;
@@ -55,11 +54,10 @@ impl Neighbours {
         instance: &str,
         visit: &Visit,
     ) -> io::Result<Neighbour> {
-        let (from, to) = self.pair(peer, &visit.from_instance, instance)?;
-        let has = |it: &Neighbour, name: &str| {
-            it.members.iter().any(|it| it.name == name && it.networks.contains_key(&visit.network))
-        };
-        match has(&from, &visit.from_member) && has(&to, &visit.member) {
+        let (from, to) = self.pair(&visit.from_instance, instance)?;
+        let wanted = (&*visit.network, [&*visit.from_member, &*visit.member]);
+        let is_open = to.open_to(peer, &from).any(|open| open == wanted);
+        match is_open {
             true => Ok(to),
             false => Err(io::ErrorKind::PermissionDenied.into()),
         }
@@ -72,23 +70,17 @@ impl Neighbours {
         from: &str,
         instance: &str,
     ) -> io::Result<Vec<String>> {
-        let (from, to) = self.pair(peer, from, instance)?;
-        let mut shared = networks(&from.members);
-        shared.retain(|network| to.members.iter().any(|it| it.networks.contains_key(network)));
-        Ok(shared)
+        let (from, to) = self.pair(from, instance)?;
+        let shared: BTreeSet<&str> = to.open_to(peer, &from).map(|(network, _)| network).collect();
+        Ok(shared.into_iter().map(str::to_owned).collect())
     }
 
-    fn pair(&self, peer: NodeId, from: &str, to: &str) -> io::Result<(Neighbour, Neighbour)> {
+    fn pair(&self, from: &str, to: &str) -> io::Result<(Neighbour, Neighbour)> {
         let all = self.all.borrow();
         let find = |instance: &str| all.iter().find(|it| it.instance == instance).cloned();
-        let from = find(from).filter(|it| it.active == peer);
         let to = find(to).filter(|it| it.target.as_ref().is_some_and(|it| it.is_here));
-        from.zip(to).ok_or_else(|| io::ErrorKind::PermissionDenied.into())
+        find(from).zip(to).ok_or_else(|| io::ErrorKind::PermissionDenied.into())
     }
-}
-
-fn networks(members: &[Member]) -> Vec<String> {
-    members.iter().flat_map(|member| member.networks.keys().cloned()).collect()
 }
 
 fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {

@@ -202,14 +202,20 @@ impl Keeper {
     }
 
     fn seen(&self, wanted: &Wanted) -> Seen {
-        let serving = self
-            .of(&wanted.spec.name)
-            .filter(|it| !it.is_stopping)
-            .filter_map(|it| it.digest.zip(it.ports.clone()));
+        let own = self
+            .running
+            .iter()
+            .filter(|(instance, it)| instance.service == wanted.spec.name && !it.is_stopping);
+        let serving = own.filter_map(|(instance, it)| {
+            Some((it.digest.zip(it.ports.clone())?, instance.ordinal))
+        });
+        let (serving, ordinal) =
+            serving.max_by_key(|((digest, _), _)| *digest == wanted.digest).unzip();
         let running = self.of(&wanted.spec.name).find(|it| it.digest == Some(wanted.digest));
         Seen {
             containers: running.map(|it| it.containers.clone()).unwrap_or_default(),
-            serving: serving.max_by_key(|(digest, _)| *digest == wanted.digest),
+            serving,
+            ordinal,
             ended: self.ended.get(&wanted.spec.name).map(|it| (it.digest, it.why.clone())),
             wanted: wanted.digest,
         }

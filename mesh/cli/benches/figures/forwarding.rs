@@ -1,0 +1,142 @@
+//! The speed of the ways to a container, beside Docker's and those of another build.
+//!
+//! iperf3 sends to the container. One client of Redis measures the round trip. The variable `HEDGEROW_BEFORE` can name an earlier
+//! build of the program. All ways exist at once and take turns, and each figure is the median of all rounds.
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::client::median;
+use crate::harness::board::until;
+use crate::harness::docker::Docker;
+use crate::harness::site::{PHONE, Site, address};
+
+const ROUNDS: usize = 5;
+const TOOLS: &str = "iperf3 redis-server redis-benchmark";
+/// `client` runs each line that it gets on port 23. `HOST` is the board of the file.
+const FILE: &str = r#"
+x-all: &all {image: 127.0.0.1:5000/tools, stop_grace_period: 1s, networks: [front], deploy: {placement: {constraints: [node.hostname == HOST]}}}
+networks: {front: {name: front}}
+"#;
+const SERVERS: &str = r#"
+name: servers
+services:
+  server: {<<: *all, ports: ["5201:5201", "6379:6379"], command: [sh, -c, "iperf3 -s & exec redis-server --protected-mode no --save ''"]}
+  client: {<<: *all, ports: ["2300:23"], command: nc -ll -p 23 -e sh}
+"#;
+const CALLER: &str = r#"
+name: callerNUMBER
+services:
+  caller: {<<: *all, ports: ["230NUMBER:23"], command: nc -ll -p 23 -e sh}
+"#;
+
+/// A way to the server: its name, the port of the shell that is its client (none: the phone), and the host that is called.
+type Way<'a> = (String, &'a Site, Option<u16>, String);
+
+fn file(site: &Site, name: &str, text: &str, board: usize) {
+    fs::write(site.path(name), format!("{FILE}{text}").replace("HOST", &format!("pi-{board}")))
+        .unwrap();
+}
+
+fn site() -> Option<Site> {
+    let site = Site::new(TOOLS)?;
+    site.push_tools(TOOLS);
+    file(&site, "servers.yaml", SERVERS, 0);
+    Some(site)
+}
+
+/// The seconds that the agents of a site have used the processors.
+fn processor_time(site: &Site) -> Vec<f64> {
+    let of = |place: usize| {
+        let line = format!(
+            "for id in $(pgrep -f -- '[-]-home {} up'); do cat /proc/$id/stat; done",
+            site.boards[place].home.display()
+        );
+        let ticks = |line: &str| {
+            line.split(' ').skip(13).take(2).map(|it| it.parse::<f64>().unwrap()).sum::<f64>()
+        };
+        site.lan.shell(place, &line).lines().map(ticks).sum::<f64>()
+            / rustix::param::clock_ticks_per_second() as f64
+    };
+    (0..site.boards.len()).map(of).collect()
+}
+
+/// Gbit/s, the round trip in µs, and the Gbit for each second of processor time in the busiest agent.
+fn measure((_, site, shell, host): &Way<'_>) -> Option<[f64; 3]> {
+    let run = |command: String| {
+        let line = shell.map_or(command.clone(), |port| {
+            format!("printf '{command}; exit\\n' | busybox nc {} {port}", address(0))
+        });
+        String::from_utf8(site.lan.output(PHONE, &line).stdout).unwrap()
+    };
+    let before = processor_time(site);
+    let report: Value = serde_json::from_str(&run(format!("iperf3 -J -t 2 -c {host}"))).ok()?;
+    let busiest = processor_time(site)
+        .iter()
+        .zip(before)
+        .map(|(now, before)| now - before)
+        .fold(0.0, f64::max);
+    let received = &report["end"]["sum_received"];
+    let pings = run(format!("redis-benchmark -h {host} -c 1 -n 5000 -t ping_inline --csv"));
+    let per_second: f64 = pings.lines().last()?.split('"').nth(3)?.parse().ok()?;
+    Some([
+        received["bits_per_second"].as_f64()? / 1e9,
+        1e6 / per_second,
+        received["bytes"].as_f64()? * 8e-9 / busiest,
+    ])
+}
+
+fn ways_of<'a>(name: &str, site: &'a Site) -> Vec<Way<'a>> {
+    let mut ways = vec![
+        ("inside a file", Some(2300), "server".to_owned()),
+        ("published port", None, address(0)),
+    ];
+    if !site.boards.is_empty() {
+        ways.push(("published port of another board", None, address(1)));
+    }
+    ways.into_iter()
+        .map(|(way, shell, host)| (format!("{name}: {way}"), site, shell, host))
+        .collect()
+}
+
+pub(crate) fn beside_docker() {
+    let Some((mut today, plain)) = site().zip(site()) else { return };
+    let Some(docker) = Docker::start(&plain.lan, 0) else { return };
+    docker.compose(&plain.path("servers.yaml"), &["up", "--detach"]);
+    today.start("sd");
+    today.run("servers.yaml").json();
+    let before = std::env::var_os("HEDGEROW_BEFORE").and_then(|program| {
+        let mut site = site()?;
+        site.start_program("sd", Some(program));
+        site.run("servers.yaml").json();
+        Some(site)
+    });
+    let mut ways = ways_of("Docker", &plain);
+    ways.extend(before.iter().flat_map(|site| ways_of("earlier build", site)));
+    ways.extend(ways_of("Hedgerow", &today));
+    for (number, board, way) in [(1, 0, "between files on one board"), (2, 1, "between two boards")]
+    {
+        let name = format!("caller{number}.yaml");
+        file(&today, &name, &CALLER.replace("NUMBER", &number.to_string()), board);
+        today.run(&name).json();
+        ways.push((format!("Hedgerow: {way}"), &today, Some(2300 + number), "server".to_owned()));
+    }
+    let mut rounds = vec![Vec::new(); ways.len()];
+    for _ in 0..ROUNDS {
+        for (way, figures) in ways.iter().zip(&mut rounds) {
+            until(&way.0, || measure(way).map(|it| figures.push(it)).is_some());
+        }
+    }
+    for ((name, _, _, host), figures) in ways.iter().zip(rounds) {
+        let [speed, trip, per_core] =
+            [0, 1, 2].map(|at| median(figures.iter().map(|it| it[at]).collect()));
+        let is_far = *host == address(1) || name.ends_with("two boards");
+        let core = if is_far && name.starts_with("Hedgerow") {
+            format!(", {per_core:.1} Gbit/s for one core")
+        } else {
+            String::new()
+        };
+        println!("forwarding: {name}: {speed:.1} Gbit/s, {trip:.0} µs{core}");
+    }
+}
