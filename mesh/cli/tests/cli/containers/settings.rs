@@ -48,7 +48,7 @@ fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
         until("it answers", || !home.page(0, "seen").is_empty());
         let seen = home.page(0, "seen");
         let has = |start: &str| seen.lines().any(|line| line.starts_with(start));
-        assert!(seen.starts_with("1234\n567\n89\nnameserver 192.0.2.53\n"), "{seen}");
+        assert!(seen.starts_with("1234\n567\n89\nnameserver 127.0.0.11\n"), "{seen}");
         assert!(seen.contains("open sesame\nNoNewPrivs:\t1\n3\n"), "{seen}");
         assert!(has("touch: /tmp/file: Read-only file system"), "{seen}");
         // A board that cannot enforce a limit must say so.
