@@ -11,7 +11,7 @@ use hedgerow_network::publish::door::{ANSWER_MAX, Call, Door, Outgoing, Request,
 use serde::Serialize;
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::container::Group;
 use super::description;
@@ -19,6 +19,8 @@ use super::network::{Catcher, Peer, Router};
 
 /// How long a call waits for an agent, which may be restarting.
 const AGENT_MAX: Duration = Duration::from_secs(10);
+/// The time in which a new agent learns the table, and gets the orders and the descriptions of the neighbours.
+const LEARNS_FOR: Duration = Duration::from_secs(10);
 /// The most calls that wait for an agent. Further ones wait in the kernel.
 const WAITING_MAX: usize = 256;
 /// The pause when no file descriptor is free.
@@ -95,12 +97,19 @@ impl Keeper {
             Wish::HasClients => reply(&door, self.router.has_clients()).await,
             Wish::Join => {
                 reply(&door, Ok(description::is_wanted(&self.group.plan))).await?;
-                tokio::try_join!(self.listen_to(&door), self.send_calls(&door)).map(drop)
+                let told = watch::Sender::new(None);
+                let follow = self.follow(told.subscribe());
+                tokio::try_join!(self.listen_to(&door, &told), follow, self.send_calls(&door))
+                    .map(drop)
             }
         }
     }
 
-    async fn listen_to(&self, door: &Door) -> io::Result<()> {
+    async fn listen_to(
+        &self,
+        door: &Door,
+        told: &watch::Sender<Option<Vec<Seen>>>,
+    ) -> io::Result<()> {
         loop {
             let (all, _) = door.receive::<Vec<Seen>>().await?;
             // A container that has continued with its memory knows stand-ins without asking.
@@ -124,7 +133,32 @@ impl Keeper {
                     }
                 }
             }
-            self.neighbours.send_replace(Some(all));
+            told.send_replace(Some(all));
+        }
+    }
+
+    /// Passes on what an agent tells. An agent that has just started knows little, so at first nothing is forgotten.
+    async fn follow(&self, mut told: Neighbours) -> io::Result<()> {
+        let (before, until) =
+            (self.neighbours.borrow().clone().unwrap_or_default(), Instant::now() + LEARNS_FOR);
+        loop {
+            let is_learning = Instant::now() < until;
+            if let Some(mut all) = told.borrow_and_update().clone() {
+                for old in before.iter().filter(|_| is_learning) {
+                    match all.iter_mut().find(|it| it.instance == old.instance) {
+                        Some(new) if new.descriptions.is_empty() => {
+                            new.descriptions.clone_from(&old.descriptions)
+                        }
+                        Some(_) => {}
+                        None => all.push(old.clone()),
+                    }
+                }
+                self.neighbours.send_replace(Some(all));
+            }
+            tokio::select! {
+                changed = told.changed() => changed.map_err(io::Error::other)?,
+                () = sleep_until(until), if is_learning => {}
+            }
         }
     }
 

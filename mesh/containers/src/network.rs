@@ -17,10 +17,11 @@ mod rules;
 mod space;
 mod stand_ins;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hedgerow_core::service::containers::is_inside;
@@ -44,6 +45,8 @@ pub(super) const BOARD: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 const FIRST_BRIDGE: u32 = 1000;
 const FIRST_CABLE: u32 = 2000;
 const FIRST_INSIDE: u32 = 100;
+/// The most called ports that are remembered. A scan of all ports must not fill the memory.
+const VISITED_MAX: usize = 1024;
 /// The states in `/proc/net/tcp` of a connection that may wait for an answer: `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2`, `CLOSE_WAIT`.
 const OPEN: [&str; 4] = ["01", "04", "05", "08"];
 
@@ -57,6 +60,8 @@ pub(super) struct Router {
     /// The namespace of each host of the layout.
     spaces: Vec<Space>,
     stand_ins: Mutex<StandIns>,
+    /// The ports of containers that neighbours have called.
+    visited: Mutex<BTreeSet<(Ipv4Addr, u16)>>,
 }
 
 /// The sockets inside a container on which its name server answers.
@@ -87,15 +92,15 @@ impl Router {
         let space = Space::new()?;
         space.enter(|| {
             set(&["ipv4/ip_forward"], "1");
-            // A new namespace inherits these from the board, and Docker's filter of bridges would see each packet.
-            set(
-                &[
-                    "ipv4/conf/all/arp_ignore",
-                    "ipv4/conf/default/arp_ignore",
-                    "bridge/bridge-nf-call-iptables",
-                ],
-                "0",
-            );
+            // A new namespace inherits these from the board. With `src_valid_mark`, which wg-quick sets, each reply to a client
+            // would look forged.
+            for setting in ["arp_ignore", "arp_filter", "rp_filter", "src_valid_mark"] {
+                set(
+                    &[&format!("ipv4/conf/all/{setting}"), &format!("ipv4/conf/default/{setting}")],
+                    "0",
+                );
+            }
+            set(&["bridge/bridge-nf-call-iptables"], "0");
             set(&["ipv6/conf/default/disable_ipv6"], "1");
             links::up(links::LOOPBACK)?;
             links::deliver_marked(rules::MARK)?;
@@ -112,7 +117,14 @@ impl Router {
             spaces.push(attach(&space, (&layout, host), &mut cables, routes.mtu)?);
         }
         space.enter(|| (FIRST_BRIDGE..).take(layout.nets.len()).try_for_each(links::up))?;
-        Ok(Self { layout, address, space, spaces, stand_ins: Mutex::default() })
+        Ok(Self {
+            layout,
+            address,
+            space,
+            spaces,
+            stand_ins: Mutex::default(),
+            visited: Mutex::default(),
+        })
     }
 
     /// The namespace of a container, which it may share with others. None: it has that of the board.
@@ -152,10 +164,17 @@ impl Router {
                 let host = self.layout.hosts.iter().find(|it| it.member.name == *member);
                 let ip = host.and_then(|host| self.layout.address_in(host, network));
                 let ip = ip.ok_or(io::ErrorKind::PermissionDenied)?;
+                let mut visited = self.visited.lock().unwrap_or_else(PoisonError::into_inner);
+                if visited.len() < VISITED_MAX {
+                    visited.insert((ip, *port));
+                }
                 (self.stand_in(&Peer::new(network, from_instance, from_member))?, (ip, *port))
             }
         };
         let socket = self.socket(protocol, (from, 0).into())?;
+        if matches!(call, Call::Visit(_)) {
+            reset_at_close(&socket)?;
+        }
         match socket.connect(&SocketAddr::from(to).into()) {
             Err(error)
                 if error.raw_os_error() != Some(rustix::io::Errno::INPROGRESS.raw_os_error()) =>
@@ -198,15 +217,18 @@ impl Router {
         Ok(socket)
     }
 
-    /// Whether a client is connected to a port of the service.
+    /// Whether a client or a neighbour is connected to a container.
     pub(super) fn has_clients(&self) -> io::Result<bool> {
         let table = self.space.enter(|| fs::read_to_string("/proc/thread-self/net/tcp"))?;
-        let ends = self.layout.hosts.iter().flat_map(|host| {
-            let ip =
-                self.layout.front_of(host).map_or(0, |(_, ip)| u32::from_ne_bytes(ip.octets()));
-            host.ports.iter().map(move |port| format!("{ip:08X}:{:04X}", port.number))
-        });
-        let ends: Vec<String> = ends.collect();
+        let mut ends = self.visited.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for host in &self.layout.hosts {
+            let front = self.layout.front_of(host);
+            ends.extend(host.ports.iter().filter_map(|port| Some((front?.1, port.number))));
+        }
+        let text = |(ip, port): (Ipv4Addr, u16)| {
+            format!("{:08X}:{port:04X}", u32::from_ne_bytes(ip.octets()))
+        };
+        let ends: Vec<String> = ends.into_iter().map(text).collect();
         Ok(table.lines().any(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
             // No program has a socket without an inode.
             [_, _, remote, state, _, _, _, _, _, inode, ..] => {
@@ -223,6 +245,11 @@ fn transparent(protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, kind.nonblocking(), None)?;
     socket.set_ip_transparent_v4(true)?;
     Ok(socket)
+}
+
+/// The agent takes this back when a call has ended in order. So if the agent dies, no container takes half an answer for a whole one.
+fn reset_at_close(socket: impl AsFd) -> io::Result<()> {
+    Ok(rustix::net::sockopt::set_socket_linger(socket, Some(std::time::Duration::ZERO))?)
 }
 
 /// Changes settings of the network of this thread. A kernel may lack some of them.

@@ -34,6 +34,10 @@ x-names: &names
 fn site() -> Option<Site> {
     let mut site = Site::new("dnsmasq python3")?;
     site.push_tools("dnsmasq");
+    // wg-quick does this, and new namespaces inherit it.
+    (0..3).for_each(|place| {
+        drop(site.lan.shell(place, "echo 1 >/proc/sys/net/ipv4/conf/all/src_valid_mark"))
+    });
     site.start("sd");
     Some(site)
 }

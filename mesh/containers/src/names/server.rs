@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_core::service::networks::{Member, Protocol};
+use hedgerow_core::service::networks::{Member, OWN, Protocol};
 use hedgerow_network::publish::door::Seen;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR};
@@ -29,7 +29,7 @@ const ADDRESSES_MAX: usize = 12;
 const WAITING_MAX: usize = 256;
 const QUESTION_BYTES_MAX: usize = 4096;
 /// Programs such as nginx end if a name is unknown at their start. So after its start, the server waits so long for the agent's
-/// first news about neighbours.
+/// news about neighbours.
 const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
 /// A TCP connection without a question is closed after this time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -43,6 +43,8 @@ struct Server {
     upstream: Upstream,
     room: Arc<Semaphore>,
     began: Instant,
+    /// Whether the file has given the host a network that is meant for other files, too.
+    has_named_network: bool,
 }
 
 /// Starts the server of each host of the layout.
@@ -54,7 +56,16 @@ pub(crate) fn start(keeper: &Arc<Keeper>, sockets: Vec<NameSockets>) -> io::Resu
         let own = keeper.group.plan.containers.iter().find(|it| it.container.name == *name);
         let upstream = Upstream::new(own.map_or(&[], |it| &it.container.dns));
         let (room, began) = (Arc::new(Semaphore::new(WAITING_MAX)), Instant::now());
-        let server = Arc::new(Server { keeper: keeper.clone(), number, upstream, room, began });
+        let networks = own.map(|it| it.container.options().networks).unwrap_or_default();
+        let has_named_network = networks.keys().any(|name| !name.starts_with(OWN));
+        let server = Arc::new(Server {
+            keeper: keeper.clone(),
+            number,
+            upstream,
+            room,
+            began,
+            has_named_network,
+        });
         tokio::spawn(server.clone().datagrams(Arc::new(UdpSocket::from_std(udp)?)));
         tokio::spawn(server.connections(TcpListener::from_std(tcp)?));
     }
@@ -113,11 +124,16 @@ impl Server {
             return response(&question, ResponseCode::ServFail, Vec::new());
         };
         let mut neighbours = self.keeper.neighbours();
-        if neighbours.borrow().is_none() {
-            let _told_or_not =
-                timeout_at(self.began + NEIGHBOURS_MAX, neighbours.wait_for(Option::is_some))
-                    .await
-                    .is_ok();
+        // The orders of neighbours may come a moment after the first news. Outside names have a dot, and need not wait for those.
+        let may_be_neighbour =
+            query.is_some_and(|it| it.name.num_labels() == 1) && self.has_named_network;
+        while may_be_neighbour || neighbours.borrow().is_none() {
+            if !matches!(
+                timeout_at(self.began + NEIGHBOURS_MAX, neighbours.changed()).await,
+                Ok(Ok(()))
+            ) {
+                break;
+            }
             if let Some(records) = query.and_then(|query| self.known(query)) {
                 return response(&question, ResponseCode::NoError, records);
             }

@@ -15,7 +15,7 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 use super::RESOLV_CONF;
-use crate::network::Space;
+use crate::network::{NAME_SERVER, Space};
 
 const PORT: u16 = 53;
 /// The board's file is read again after this time: DHCP may write it after a container has started.
@@ -37,9 +37,14 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
+    /// A file may name the own server, too. That would lead each question in a circle.
     pub(super) fn new(own: &[IpAddr]) -> Self {
         Self {
-            own: own.iter().map(|ip| SocketAddr::new(*ip, PORT)).collect(),
+            own: own
+                .iter()
+                .filter(|ip| **ip != NAME_SERVER)
+                .map(|ip| SocketAddr::new(*ip, PORT))
+                .collect(),
             of_board: Mutex::default(),
         }
     }

@@ -13,7 +13,7 @@ use tokio::io::Interest;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::sleep;
 
-use super::{Router, transparent};
+use super::{Router, reset_at_close, transparent};
 
 /// The most connections that wait in the kernel.
 const BACKLOG: i32 = 1024;
@@ -60,6 +60,8 @@ impl Catcher {
                     sleep(ACCEPT_AGAIN).await;
                     return Vec::new();
                 };
+                // An error means that the connection is over.
+                let _ = reset_at_close(&client);
                 let call = client.local_addr().ok().and_then(|to| outgoing(router, instance, from, to));
                 Vec::from_iter(call.zip(client.into_std().ok().map(OwnedFd::from)))
             }

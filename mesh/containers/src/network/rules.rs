@@ -46,6 +46,10 @@ pub(super) fn load(
 
 fn of_router(router: &Router, plan: &Plan) -> String {
     let (mut way_out, mut translate) = (String::new(), String::new());
+    // If Docker starts later, its module br_netfilter shows these rules the packets inside a network, too.
+    for bridge in router.layout.nets.iter().map(|net| &net.bridge) {
+        let _ = writeln!(way_out, "iifname {bridge} oifname {bridge} accept");
+    }
     for net in router.layout.nets.iter().filter(|net| !net.is_internal) {
         let (bridge, subnet, gateway) = (&net.bridge, net.subnet, net.gateway);
         let _ = writeln!(way_out, "iifname {bridge} ip saddr {subnet} oifname {UPLINK} accept");
@@ -87,8 +91,12 @@ fn of_router(router: &Router, plan: &Plan) -> String {
 fn catch(router: &Router, catcher: &Catcher) -> io::Result<String> {
     let mut rules = String::new();
     for net in &router.layout.nets {
-        let (bridge, subnet, others) =
-            (&net.bridge, net.subnet, format!("{}, {}", net.gateway, net.subnet.broadcast()));
+        let (bridge, subnet) = (&net.bridge, net.subnet);
+        let own =
+            router.layout.hosts.iter().filter_map(|host| router.layout.address_in(host, &net.name));
+        let others: Vec<String> =
+            own.chain([net.gateway, subnet.broadcast()]).map(|ip| ip.to_string()).collect();
+        let others = others.join(", ");
         for (protocol, socket) in catcher.addresses()? {
             let _ = writeln!(
                 rules,

@@ -18,6 +18,8 @@ pub struct Neighbour {
     pub ordinal: u16,
     /// The only board that may call others in its name.
     pub active: NodeId,
+    /// Whether the rest is from the order that the table names. If not, it tells names, but allows no call.
+    pub is_current: bool,
     /// Whether an operator has stopped it.
     pub is_stopped: bool,
     /// Where it runs. None while another board takes over.
@@ -38,7 +40,8 @@ impl Neighbour {
         peer: NodeId,
         caller: &'a Self,
     ) -> impl Iterator<Item = (&'a str, [&'a str; 2])> {
-        let callers = caller.members.iter().filter(move |_| caller.active == peer);
+        let callers =
+            caller.members.iter().filter(move |_| caller.active == peer && caller.is_current);
         let pairs = callers.flat_map(|from| self.members.iter().map(move |to| (from, to)));
         pairs.flat_map(|(from, to)| {
             from.shared(to).map(|network| (&**network, [&*from.name, &*to.name]))
@@ -61,6 +64,7 @@ mod tests {
             service: String::new(),
             ordinal: 0,
             active: PublicKey([board; 32]),
+            is_current: true,
             is_stopped: false,
             target: None,
             members: members.iter().map(member).collect(),
@@ -78,5 +82,9 @@ mod tests {
             [("front", ["proxy", "app"])]
         );
         assert_eq!(shop.open_to(PublicKey([3; 32]), &proxy).count(), 0);
+        assert_eq!(
+            shop.open_to(proxy.active, &Neighbour { is_current: false, ..proxy }).count(),
+            0
+        );
     }
 }

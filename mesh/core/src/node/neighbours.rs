@@ -21,10 +21,13 @@ impl Node {
 
     fn neighbour(&self, row: &Row) -> Option<Neighbour> {
         let instance = row.instance();
-        // Until a new order has come, the one before it tells the names.
+        // Until a new order has come, the one before it tells the names. Only the active says which one that is.
         let last = self.directory.serving(&instance).map(|serving| serving.spec);
         let hash = Some(row.spec).filter(|hash| self.specs.get(hash).is_some()).or(last)?;
         let (members, spec) = (self.specs.members(&hash)?.clone(), self.specs.get(&hash)?);
+        if spec.name != row.service {
+            return None;
+        }
         let own = spec.ports.iter().map(|port| (port.port, port.name.to_string()));
         let published = spec.later.publish.iter().map(|it| (it.port, it.name.to_string()));
         let is_process = spec.later.containers.is_empty();
@@ -32,6 +35,7 @@ impl Node {
             service: row.service.to_string(),
             ordinal: row.ordinal,
             active: row.active,
+            is_current: hash == row.spec,
             is_stopped: row.retiring,
             target: self.running(&instance).map(|serving| self.target_at(serving, String::new())),
             instance: instance.to_string(),

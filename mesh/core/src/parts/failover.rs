@@ -113,8 +113,7 @@ pub struct Failover {
     silent_until: Time,
     /// As master: when to look for rows without a standby.
     appoint_at: Time,
-    /// When to look for missing orders of neighbours.
-    neighbours_at: Time,
+    neighbours: neighbours::Search,
     /// As master: boards that were of no use as a standby.
     passed_over: BTreeMap<Instance, BTreeMap<NodeId, PassedOver>>,
     /// As master: what the boards that are being filled have said.
@@ -263,7 +262,7 @@ impl Failover {
             started_at: now,
             silent_until: if grants_ms > 0 { now + forgotten } else { now },
             appoint_at: now,
-            neighbours_at: now,
+            neighbours: neighbours::Search::default(),
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),

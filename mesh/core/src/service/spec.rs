@@ -37,6 +37,8 @@ pub const USER_BYTES_MAX: usize = 32;
 const WIRE_3_PORTS_MAX: usize = 8;
 const WIRE_3_CONTAINERS_MAX: usize = 16;
 const WIRE_3_CONTAINERS_BYTES_MAX: usize = 24 * 1024;
+/// More would make the report of the active too long.
+const WIRE_3_BINDINGS_MAX: usize = 32;
 const WIRE_3_ORDER_BYTES_MAX: usize = 40 * 1024;
 
 /// The command of a service that is a part of the program of its board.
@@ -331,6 +333,7 @@ impl ServiceSpec {
         let is_long = |bytes: Vec<u8>| bytes.len() + 128 > WIRE_3_ORDER_BYTES_MAX;
         !access.is_empty()
             || self.ports.len().max(publish.len()) > WIRE_3_PORTS_MAX
+            || options.clone().map(|it| it.bindings.len()).sum::<usize>() > WIRE_3_BINDINGS_MAX
             || containers.len() > WIRE_3_CONTAINERS_MAX
             || (!json.is_empty() && json.len().max(secret_bytes) > WIRE_3_CONTAINERS_BYTES_MAX)
             || codec::encode(self).is_ok_and(is_long)

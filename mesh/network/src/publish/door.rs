@@ -51,7 +51,7 @@ pub enum Wish {
     Open(Call, Protocol),
     /// The [`Descriptions`] of the containers in these networks.
     Describe(Vec<String>),
-    /// Whether a published port has a client.
+    /// Whether a client or a neighbour is connected to a container.
     HasClients,
     /// To carry the calls of the containers. The answer tells whether the supervisor wants descriptions of its neighbours.
     Join,
@@ -136,7 +136,7 @@ fn short_path(folder: &File) -> PathBuf {
     format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into()
 }
 
-/// Whether a client is connected to a published port of the containers in this folder. Blocks.
+/// Whether a client or a neighbour is connected to the containers in this folder. Blocks.
 pub fn has_clients(folder: &Path, instance: &str) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let answer = runtime.and_then(|it| it.block_on(Door::ask(folder, instance, Wish::HasClients)));

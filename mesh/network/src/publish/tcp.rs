@@ -60,12 +60,17 @@ pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>)
 
 pub(super) async fn forward(client: TcpStream, mut way: Way, picker: &Picker) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    match timeout(HOLD, reach(&mut way, picker, Client { from, at })).await {
-        Ok(Some((server, route))) => carry(client, server, &way, &route).await,
-        // A neighbour must learn that nobody has taken its connection.
-        _ if way.visit.is_some() => drop(client.set_zero_linger()),
-        _ => {}
+    if let Ok(Some((server, route))) =
+        timeout(HOLD, reach(&mut way, picker, Client { from, at })).await
+    {
+        carry(client, server, &way, &route).await;
     }
+}
+
+/// Lets the kernel deliver the last bytes. A supervisor gives out sockets that would close with a reset.
+pub(super) fn close_in_order(stream: &TcpStream) {
+    // An error means that the connection is over.
+    let _ = sockopt::set_socket_linger(stream, None);
 }
 
 /// Passes bytes on until both sides have ended, or the instance is lost.
@@ -74,7 +79,9 @@ pub(super) async fn carry(mut client: TcpStream, mut server: Server, way: &Way, 
     let copy = async {
         match &mut server {
             Server::Direct(server) => {
-                copy_bidirectional_with_sizes(&mut client, server, BUFFER, BUFFER).await.is_ok()
+                let copied =
+                    copy_bidirectional_with_sizes(&mut client, server, BUFFER, BUFFER).await;
+                copied.inspect(|_| [&client, &*server].into_iter().for_each(close_in_order)).is_ok()
             }
             Server::Tunnel(tunnel) => pieces::carry(&mut client, &mut tunnel.bytes).await.is_ok(),
         }

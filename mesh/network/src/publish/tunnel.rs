@@ -12,7 +12,7 @@ mod paced;
 pub(super) mod pieces;
 pub(super) mod session;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::trust::record::Reachability;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use self::session::Session;
@@ -32,7 +32,7 @@ use super::door::{Call, Client, Descriptions, Visit};
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
 use super::way::Route;
-use super::{Front, Places, Room, clients_max};
+use super::{Front, Places, Room, clients_max, udp};
 use crate::swarm::{Path, Swarm};
 
 /// The time limit for the first piece and for its answer.
@@ -47,6 +47,8 @@ const CONNECTIONS_MIN: usize = 512;
 const CONNECTIONS_MAX: usize = 2048;
 /// The part of the memory that those windows may take.
 const MEMORY_SHARE: u64 = 4;
+/// The part of those clients that must be neighbours.
+const RESERVE_SHARE: usize = 4;
 /// The longest descriptions of the containers of one instance: their labels, and those of their images.
 const DESCRIPTIONS_BYTES_MAX: usize = 256 * 1024;
 
@@ -67,8 +69,10 @@ pub struct Tunnels {
     pub(super) calls: Semaphore,
     /// For the TCP clients in tunnels.
     memory: Arc<Semaphore>,
-    /// The UDP clients, the oldest one first; and those that go to boards of wire version 3.
-    datagram_clients: [Mutex<VecDeque<oneshot::Sender<()>>>; 2],
+    /// The part of that room that only neighbours get. Idle clients must not cut an application off from its database.
+    reserve: Arc<Semaphore>,
+    /// The UDP clients; and those that go to boards of wire version 3.
+    datagram_clients: [Mutex<Vec<(udp::LastUse, oneshot::Sender<()>)>>; 2],
 }
 
 /// The first piece. The answer is an empty piece, or the end of the stream.
@@ -103,7 +107,8 @@ impl Tunnels {
             entrances: Mutex::default(),
             room: Room::new(clients_max() / 4),
             calls: Semaphore::new(clients_max()),
-            memory: Arc::new(Semaphore::new(connections_max())),
+            memory: Arc::new(Semaphore::new(connections_max() - connections_max() / RESERVE_SHARE)),
+            reserve: Arc::new(Semaphore::new(connections_max() / RESERVE_SHARE)),
             datagram_clients: Default::default(),
         })
     }
@@ -131,17 +136,23 @@ impl Tunnels {
         is_far && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
     }
 
-    /// Counts a new UDP client. The result resolves when a newer client takes its place.
-    pub(super) fn place_for_datagrams(&self, to_old: bool) -> oneshot::Receiver<()> {
+    /// Counts a new UDP client. The result resolves when it is the one that was silent longest, and a new one needs room.
+    pub(super) fn place_for_datagrams(
+        &self,
+        server: &udp::Server,
+        to_old: bool,
+    ) -> oneshot::Receiver<()> {
         let most = if to_old { OLD_DATAGRAM_CLIENTS_MAX } else { DATAGRAM_CLIENTS_MAX };
         let all = &self.datagram_clients[usize::from(to_old)];
         let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|place| !place.is_closed());
-        if all.len() >= most.min(clients_max()) {
-            all.pop_front();
+        all.retain(|(_, place)| !place.is_closed());
+        if all.len() >= most.min(clients_max())
+            && let Some(idle) = (0..all.len()).min_by_key(|at| all[*at].0.get())
+        {
+            all.swap_remove(idle);
         }
         let (place, lost) = oneshot::channel();
-        all.push_back(place);
+        all.push((server.last_use.clone(), place));
         lost
     }
 
@@ -161,11 +172,21 @@ impl Tunnels {
         };
         let memory = match datagrams {
             true => None,
-            false => Some(self.memory.clone().acquire_owned().await.map_err(io::Error::other)?),
+            false => Some(self.memory_for(request.visit.is_some()).await?),
         };
         let mut stream = self.request(route, request).await?;
         stream.memory = memory;
         Ok(stream)
+    }
+
+    /// Waits until there is memory for a further TCP client.
+    async fn memory_for(&self, is_neighbour: bool) -> io::Result<OwnedSemaphorePermit> {
+        tokio::select! {
+            biased;
+            place = self.memory.clone().acquire_owned() => place,
+            place = self.reserve.clone().acquire_owned(), if is_neighbour => place,
+        }
+        .map_err(io::Error::other)
     }
 
     /// Asks a neighbour of the instance `own` for the descriptions of its containers.

@@ -10,8 +10,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use futures::future::OptionFuture;
 use hedgerow_core::service::networks::Protocol;
 use socket_pktinfo::PktInfoUdpSocket;
 use socket2::{Domain, Socket, Type};
@@ -46,7 +48,6 @@ pub(super) struct Front {
 /// The way of one client to the service.
 struct Session {
     server: Arc<Server>,
-    begun: Instant,
     task: Task,
     room: Option<OwnedSemaphorePermit>,
 }
@@ -93,7 +94,7 @@ impl Front {
     }
 }
 
-/// Forwards datagrams. If there is no `room`, a new client ends the oldest session.
+/// Forwards datagrams. If there is no `room`, a new client ends the session that was silent longest.
 pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
     let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], Picker::default());
@@ -116,8 +117,7 @@ pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
             };
             let (Ok(near), far) = (front.connected(pair), server.clone()) else { continue };
             let task = Task::spawn(async move { exchange((&near, client), &far, lasts).await });
-            sessions
-                .insert(pair, Session { server, begun: Instant::now(), task, room: Some(place) });
+            sessions.insert(pair, Session { server, task, room: Some(place) });
         }
         if let Some(session) = sessions.get(&pair) {
             session.server.send(&datagram[..length]).await;
@@ -134,8 +134,8 @@ fn make_room(
     if let Ok(place) = room.clone().try_acquire_owned() {
         return Some(place);
     }
-    let oldest = *sessions.iter().min_by_key(|(_, session)| session.begun)?.0;
-    sessions.remove(&oldest)?.room.take()
+    let idle = *sessions.iter().min_by_key(|(_, session)| session.server.last_use.get())?.0;
+    sessions.remove(&idle)?.room.take()
 }
 
 /// Forwards the datagrams of one client, whose socket is connected to it. `first` came before that socket was there.
@@ -175,25 +175,24 @@ async fn open(
         // Nobody can know whether a service listens for datagrams, so only the best address is used.
         Server::at(&addresses(target)[0], &target.hosts).await?
     };
+    // The sessions of a front are limited by its room. Those of tunnels and of neighbours need a limit of their own.
+    let counted = way.tunnels.as_ref().filter(|_| tunnel.is_some() || way.visit.is_some());
+    let to_old = tunnel.is_some() && !target.dial.takes_tunnel;
+    let displaced = counted.map(|tunnels| tunnels.place_for_datagrams(&server, to_old));
     let lasts = async move {
         let carry = async {
             let Some((tunnels, entrance)) = tunnel else { return std::future::pending().await };
-            let carried = async {
-                let opened = tunnels.open(&route, call, Protocol::Udp).await;
-                let mut stream = opened.inspect_err(|_| picker.skip(&route))?;
-                pieces::carry_datagrams(&entrance, &mut stream.bytes).await
-            };
-            tokio::select! {
-                _ = carried => {}
-                _ = tunnels.place_for_datagrams(!route.target.dial.takes_tunnel) => {}
-            }
+            let opened = tunnels.open(&route, call, Protocol::Udp).await;
+            let mut stream = opened.inspect_err(|_| picker.skip(&route))?;
+            pieces::carry_datagrams(&entrance, &mut stream.bytes).await
         };
         let has_finished = async {
             way.withdrawn(&route).await;
             sleep(LAST_ANSWERS).await;
         };
         tokio::select! {
-            () = carry => {}
+            _ = carry => {}
+            Some(_) = OptionFuture::from(displaced) => {}
             () = way.lost(&route) => {}
             () = has_finished => {}
         }
@@ -216,6 +215,7 @@ async fn exchange(
             () = sleep(IDLE_MAX) => return,
             () = &mut lasts => return,
         }
+        server.last_use.touch();
         yield_now().await;
     }
 }
@@ -248,11 +248,28 @@ pub(super) struct Server {
     address: SocketAddr,
     /// Its board may answer from any of its addresses.
     hosts: Vec<IpAddr>,
+    pub(super) last_use: LastUse,
+}
+
+/// When a session has last passed on a datagram. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct LastUse(Arc<AtomicU64>);
+
+impl LastUse {
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn touch(&self) {
+        self.0.store(hedgerow_sys::clock::now_ns(), Ordering::Relaxed);
+    }
 }
 
 impl Server {
     pub(super) fn new(socket: UdpSocket, address: SocketAddr, hosts: Vec<IpAddr>) -> Self {
-        Self { socket, address, hosts }
+        let last_use = LastUse::default();
+        last_use.touch();
+        Self { socket, address, hosts, last_use }
     }
 
     /// Takes a socket that is connected.
@@ -275,6 +292,7 @@ impl Server {
     }
 
     pub(super) async fn send(&self, datagram: &[u8]) {
+        self.last_use.touch();
         // An error means that the service cannot be reached at the moment.
         let _ = self.socket.send_to(datagram, self.address).await;
     }
@@ -287,6 +305,7 @@ impl Server {
             // An error is about an earlier datagram.
             if self.socket.try_recv_buf_from(&mut datagram).is_ok_and(|(_, from)| self.may_be(from))
             {
+                self.last_use.touch();
                 return Ok(datagram);
             }
         }

@@ -4,42 +4,81 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::{Failover, want_spec};
+use super::Failover;
+use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
-use crate::service::networks::Member;
+use crate::service::networks::{Member, Offer};
+use crate::state::specs::SpecHash;
 use crate::state::table::Row;
+use crate::wire::failover::WantSpec;
 
 /// The time between two looks. The timers of leases come at least as often, so this needs no timer of its own.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// The most orders that one look asks for.
-const ASKED_MAX: usize = 16;
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// The pause between two questions doubles so often while no order comes.
+const DOUBLINGS_MAX: u32 = 5;
+/// The most orders that are asked for at once. The answers share a queue with the leases.
+const ASKED_MAX: usize = 4;
+
+/// The search for missing orders.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    look_at: Time,
+    ask_at: Time,
+    missing: BTreeSet<SpecHash>,
+    /// The questions since `missing` has changed.
+    rounds: u32,
+    /// Voters and orders take turns: a voter may be dead, and a member may tell a false hint.
+    turn: usize,
+}
 
 impl Failover {
     pub(super) fn want_neighbours(&mut self, ctx: &mut CallContext<'_>) {
-        let Some(newest) = ctx.directory.newest().filter(|_| ctx.now >= self.neighbours_at) else {
+        if ctx.now < self.neighbours.look_at {
             return;
-        };
-        self.neighbours_at = ctx.now + LOOK_AGAIN;
+        }
+        let missing = self.missing_neighbours(ctx);
+        let search = &mut self.neighbours;
+        search.look_at = ctx.now + LOOK_AGAIN;
+        if missing != search.missing {
+            (search.missing, search.rounds, search.ask_at) = (missing, 0, ctx.now);
+        }
+        if search.missing.is_empty() || ctx.now < search.ask_at {
+            return;
+        }
+        search.ask_at = ctx.now + LOOK_AGAIN * (1 << search.rounds.min(DOUBLINGS_MAX));
+        (search.rounds, search.turn) =
+            (search.rounds.saturating_add(1), search.turn.wrapping_add(1));
+        // Only a voter is sure to have both orders, which show that this board may ask.
+        let mut voters =
+            Vec::from_iter(ctx.directory.newest().iter().flat_map(|it| it.table.electorate()));
+        voters.retain(|voter| *voter != ctx.me.id());
+        for voter in &voters {
+            ctx.links.want_until(*voter, search.ask_at + LOOK_AGAIN, ctx.now);
+        }
+        voters.retain(|voter| ctx.links.usable().any(|it| it == voter));
+        let Some(voter) = voters.get(search.turn % voters.len().max(1)) else { return };
+        let (count, all) = (search.missing.len(), search.missing.iter().cycle());
+        for hash in all.skip(search.turn.wrapping_mul(ASKED_MAX) % count).take(ASKED_MAX.min(count))
+        {
+            ctx.send(*voter, WantSpec { hash: *hash });
+        }
+    }
+
+    /// The orders that this board lacks, and whose actives hint at a network of an instance here.
+    fn missing_neighbours(&self, ctx: &CallContext<'_>) -> BTreeSet<SpecHash> {
+        let Some(newest) = ctx.directory.newest() else { return BTreeSet::new() };
         let own = self.assignments.keys().chain(self.standby_watches.keys());
         let own = own.filter_map(|it| ctx.specs.members(&newest.table.row(it)?.spec));
         let hints: BTreeSet<u32> = own.flat_map(|all| all.iter().flat_map(Member::hints)).collect();
-        if hints.is_empty() {
-            return;
-        }
-        let is_wanted = |row: &&Row| {
-            let offer = || ctx.directory.offer(&row.instance());
+        let is_near = |offer: &Offer| offer.networks.iter().any(|hint| hints.contains(hint));
+        let is_missing = |row: &&Row| {
+            let instance = row.instance();
+            // A stopped service has no offer, but keeps its names.
+            let last = || ctx.directory.serving(&instance).map(|it| &it.later.offer);
             ctx.specs.get(&row.spec).is_none()
-                && offer().is_some_and(|it| it.networks.iter().any(|hint| hints.contains(hint)))
+                && ctx.directory.offer(&instance).or_else(last).is_some_and(is_near)
         };
-        let wanted: Vec<Row> =
-            newest.table.rows.iter().filter(is_wanted).take(ASKED_MAX).cloned().collect();
-        // Only a voter is sure to have both orders, which show that this board may ask.
-        let voters = newest.table.electorate();
-        if !wanted.is_empty() && !voters.contains(&ctx.me.id()) {
-            for voter in voters {
-                ctx.links.want_until(voter, ctx.now + LOOK_AGAIN * 4, ctx.now);
-            }
-        }
-        wanted.iter().for_each(|row| want_spec(ctx, row));
+        let rows = newest.table.rows.iter().take_while(|_| !hints.is_empty());
+        rows.filter(is_missing).map(|row| row.spec).collect()
     }
 }

@@ -130,11 +130,7 @@ async fn carry(tunnels: &Arc<Tunnels>, door: &Door) -> io::Result<()> {
         let (way, tunnels) = (way(tunnels, instance, Some(visit)), tunnels.clone());
         calls.spawn(async move {
             if let Some(first) = datagrams {
-                let client = UdpSocket::from_std(socket.into())?;
-                tokio::select! {
-                    ended = udp::forward(client, &first, way) => ended?,
-                    _ = tunnels.place_for_datagrams(false) => {}
-                }
+                udp::forward(UdpSocket::from_std(socket.into())?, &first, way).await?;
             } else {
                 let client = TcpStream::from_std(socket.into())?;
                 let _place = tunnels.calls.try_acquire().map_err(io::Error::other)?;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
@@ -25,7 +26,6 @@ impl Tunnels {
     }
 
     async fn serve(self: Arc<Self>, peer: NodeId, mut guest: yamux::Stream) -> io::Result<()> {
-        let memory = self.memory.try_acquire().map_err(io::Error::other)?;
         let mut first = Vec::new();
         timeout(OPEN_MAX, pieces::read(&mut guest, &mut first)).await??;
         let request: Request = codec::decode(&first).map_err(io::Error::other)?;
@@ -45,14 +45,16 @@ impl Tunnels {
         };
         if request.datagrams {
             // Datagrams are passed on or lost at once, so their stream never stalls.
-            drop(memory);
             let server = self.local.datagrams(&arrival).await?;
             pieces::write(&mut guest, &[]).await?;
             return tokio::select! {
                 ended = pieces::carry_datagrams(&server, &mut guest) => ended,
-                _ = self.place_for_datagrams(false) => Ok(()),
+                _ = self.place_for_datagrams(&server, false) => Ok(()),
             };
         }
+        // A guest that waited would hold its window all the same.
+        let is_neighbour = matches!(arrival.call, Call::Visit(_));
+        let _memory = timeout(Duration::ZERO, self.memory_for(is_neighbour)).await??;
         let mut server = self.local.connect(&arrival).await?;
         pieces::write(&mut guest, &[]).await?;
         pieces::carry(&mut server, &mut guest).await

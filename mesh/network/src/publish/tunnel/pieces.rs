@@ -9,7 +9,7 @@ use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::publish::udp;
+use crate::publish::{tcp, udp};
 
 /// The bytes that are read from a TCP connection at once. With its length, such a piece fills one Yamux frame.
 const PIECE_BYTES: usize = 16 * 1024 - 2;
@@ -85,6 +85,7 @@ pub(in crate::publish) async fn carry(
         socket.set_zero_linger()?;
         return Err(error);
     }
+    tcp::close_in_order(socket);
     to_tunnel.close().await
 }
 
