@@ -89,7 +89,7 @@ impl<'a> ServiceBuilder<'a> {
     }
 
     /// A port of the service, for [`Mesh::resolve`] and [`Active::port`](super::Active::port). 0 means any
-    /// free port. A service has at most 8 ports.
+    /// free port. A service has at most 64 ports.
     pub fn port(mut self, name: &str, number: u16) -> Self {
         self.ports.push(Port { name: Name::capped(name), port: number });
         self

@@ -48,7 +48,7 @@ pub(super) async fn from_compose(
     let read = |options: &Options, known: &Known| {
         hedgerow_compose::read_files(files, &variable, options, known)
     };
-    let compose = orders.decide_paths(&run.compose, read).await?;
+    let mut compose = orders.decide_paths(&run.compose, read).await?;
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }

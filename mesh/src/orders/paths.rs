@@ -14,6 +14,8 @@ use super::{Error, Orders, Progress, Result};
 
 /// The places of docker's socket.
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+/// The folder in which docker keeps its containers.
+const DOCKER_DATA: &str = "/var/lib/docker";
 
 impl Orders {
     /// Calls `read` with all that the mesh knows about the paths of a compose file, and tells the decisions.
@@ -40,6 +42,11 @@ impl Orders {
         let questions: Vec<Decision> = questions.cloned().collect();
         if !questions.is_empty() {
             self.refuse(Error::Undecided(questions))?;
+        }
+        if compose.paths.iter().any(|it| it.path.starts_with(DOCKER_DATA)) {
+            self.report(Progress::Warning(&format!(
+                "{DOCKER_DATA} has no container of Hedgerow, so a program such as cAdvisor does not find them there"
+            )));
         }
         if !self.previews(|preview| preview.add_paths(&compose.paths)) {
             let is_plain = |it: &&Decision| it.reason == Reason::Beside || is_socket(&it.path);
