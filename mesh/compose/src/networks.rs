@@ -12,6 +12,8 @@ use crate::yaml::{Key, Node, Value};
 
 /// A network has room for a router and a container only up to this length of its prefix.
 const PREFIX_MAX: u8 = 30;
+/// The label that tells the Docker API the `container_name`. Among the aliases, nothing marks that name.
+const NAME_LABEL: &str = "hedgerow.container_name";
 
 /// A network that the file defines.
 struct Network<'a> {
@@ -42,6 +44,10 @@ pub(crate) fn connect(
     for ((_, service), container) in services.iter().zip(&mut *containers) {
         let given = service.get("container_name").map(Node::text).transpose()?;
         container.aliases.extend(given.filter(|it| *it != container.name).map(str::to_owned));
+        if let Some(name) = given {
+            let label = (NAME_LABEL.to_owned(), name.to_owned());
+            container.change_options(|options| options.labels.extend([label]));
+        }
         if !has_mode(service, container, warnings)? {
             attach(service, &defined, container, warnings)?;
         }
