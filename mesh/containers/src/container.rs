@@ -64,6 +64,8 @@ pub(super) struct Group {
     broken: watch::Sender<BTreeSet<String>>,
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
     pub(super) starts: RwLock<()>,
+    /// Whether CRIU is saving the memory of the containers.
+    pub(super) is_dumped: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
 }
 
@@ -74,8 +76,17 @@ impl Group {
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        let (failing, broken, starts) = Default::default();
-        Self { service: service.to_owned(), plan, states, failing, broken, starts, stopping }
+        let (failing, broken, starts, is_dumped) = Default::default();
+        Self {
+            service: service.to_owned(),
+            plan,
+            states,
+            failing,
+            broken,
+            starts,
+            is_dumped,
+            stopping,
+        }
     }
 
     /// The containers that run.

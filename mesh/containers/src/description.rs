@@ -1,20 +1,124 @@
-//! What the neighbours of a container may know about it. That never includes its environment.
+//! What the neighbours of a container may know about it. That never includes its environment or its command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use hedgerow_core::service::networks::Protocol;
 use hedgerow_network::publish::door::Descriptions;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::container::Group;
-use super::plan::Plan;
+use super::container::{Group, State};
+use super::names::owner;
+use super::plan::{Plan, Planned};
+
+/// The label in which the reader of compose files puts `container_name`.
+const NAME_LABEL: &str = "hedgerow.container_name";
+/// The most bytes of the labels of all images of a service. With the labels of the file, they fit into one answer to a neighbour.
+const IMAGE_LABELS_BYTES_MAX: usize = 64 * 1024;
+/// The most labels of a container, and the most of its ports.
+const ENTRIES_MAX: usize = 1024;
+/// The longest name of a container or of an image.
+const NAME_BYTES_MAX: usize = 512;
 
 /// One container. Supervisors of different releases read it, so each field has a default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Description {
+    /// Its `container_name`.
+    pub(super) name: Option<String>,
     pub(super) image: String,
     pub(super) labels: BTreeMap<String, String>,
+    /// The number and the protocol of each exposed port.
+    pub(super) ports: BTreeSet<(u16, String)>,
+    /// The container whose network it shares.
+    pub(super) network_of: Option<String>,
+    pub(super) condition: Condition,
+}
+
+/// How a container does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Condition {
+    pub(super) runs: bool,
+    /// Whether it has passed its health check. None: it has no check.
+    pub(super) is_healthy: Option<bool>,
+    /// Whether it ends again and again.
+    pub(super) is_failing: bool,
+    /// Its exit code, if it is not started again.
+    pub(super) exit_code: Option<u8>,
+}
+
+impl Condition {
+    /// Whether a proxy gives it clients.
+    pub(super) fn is_up(self) -> bool {
+        self.runs && self.is_healthy != Some(false)
+    }
+}
+
+impl Description {
+    /// A container of this supervisor, as it is at this moment.
+    pub(super) fn of(group: &Group, planned: &Planned) -> Self {
+        let (container, state) =
+            (&planned.container, group.states.borrow()[&planned.container.name]);
+        let options = container.options();
+        let mut room = IMAGE_LABELS_BYTES_MAX / group.plan.containers.len();
+        let mut fits = |(key, value): &(String, String)| {
+            room.checked_sub(key.len() + value.len()).map(|rest| room = rest).is_some()
+        };
+        let of_image = planned.image.labels.clone().into_iter().filter(|it| fits(it));
+        let mut labels: BTreeMap<_, _> = of_image.take(ENTRIES_MAX / 2).collect();
+        labels.remove(NAME_LABEL);
+        labels.extend(options.labels);
+        Self {
+            name: labels.remove(NAME_LABEL),
+            image: container.image.name.clone(),
+            labels,
+            ports: ports(planned),
+            network_of: options.network_of,
+            condition: Condition {
+                runs: state.runs(),
+                is_healthy: planned.health().map(|_| state == State::Healthy),
+                is_failing: group.failing.borrow().contains_key(&container.name),
+                exit_code: if let State::Ended(code) = state { Some(code) } else { None },
+            },
+        }
+    }
+
+    /// What another board has sent. None: it is no description, or it is too large.
+    pub(super) fn read(value: &Value) -> Option<Self> {
+        let it = Self::deserialize(value).ok()?;
+        let is_short = it.name.iter().chain([&it.image]).all(|name| name.len() <= NAME_BYTES_MAX);
+        (is_short && it.labels.len().max(it.ports.len()) <= ENTRIES_MAX).then_some(it)
+    }
+
+    /// About the memory that it needs.
+    pub(super) fn bytes(&self) -> usize {
+        let labels = self.labels.iter().map(|(key, value)| key.len() + value.len());
+        let ports = self.ports.iter().map(|(_, protocol)| protocol.len());
+        let names = self.name.iter().chain(&self.network_of).chain([&self.image]).map(String::len);
+        labels.chain(ports).chain(names).map(|text| text + 2 * size_of::<String>()).sum()
+    }
+}
+
+/// The ports of the image, of `expose` and of `ports`.
+fn ports(planned: &Planned) -> BTreeSet<(u16, String)> {
+    let options = planned.container.options();
+    let read = |text: &String| {
+        let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        Some((number.parse().ok()?, protocol.to_lowercase()))
+    };
+    let exposed = options.expose.iter().chain(&planned.image.ports).filter_map(read);
+    let mut all: BTreeSet<_> = exposed.collect();
+    for port in planned.container.ports.iter().chain(&options.bound_ports) {
+        let bindings = options.bindings.iter().filter(|it| *it.name == *port.name);
+        let mut protocols: Vec<_> = bindings.map(|it| it.protocol).collect();
+        if protocols.is_empty() {
+            protocols.push(Protocol::Tcp);
+        }
+        all.extend(protocols.iter().map(|it| (port.number, it.to_string().to_lowercase())));
+    }
+    all.into_iter().take(ENTRIES_MAX).collect()
 }
 
 /// Whether the supervisor needs the descriptions of its neighbours.
@@ -24,15 +128,29 @@ pub(super) fn is_wanted(plan: &Plan) -> bool {
 
 /// The descriptions of the containers in these networks.
 pub(super) fn of(group: &Group, networks: &[String]) -> io::Result<Descriptions> {
-    let mut all = Descriptions::new();
-    for container in group.plan.containers.iter().map(|planned| &planned.container) {
-        if container.networks(group.plan.service_name()).keys().any(|it| networks.contains(it)) {
-            let description = Description {
-                image: container.image.name.clone(),
-                labels: container.options().labels,
-            };
-            all.insert(container.name.clone(), serde_json::to_value(description)?);
+    let (plan, mut all) = (&group.plan, Descriptions::new());
+    for planned in &plan.containers {
+        let own = owner(plan, &planned.container).networks(plan.service_name());
+        if own.keys().any(|it| networks.contains(it)) {
+            let description = serde_json::to_value(Description::of(group, planned))?;
+            all.insert(planned.container.name.clone(), description);
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_description_may_have_later_fields_but_no_flood_of_entries() {
+        let later = Description::read(&json!({ "image": "redis:7", "later": 1 }));
+        assert_eq!(later.unwrap().image, "redis:7");
+        let labels: BTreeMap<_, _> = (0..=ENTRIES_MAX).map(|it| (it.to_string(), "")).collect();
+        assert_eq!(Description::read(&json!({ "labels": labels })), None);
+        assert_eq!(Description::read(&json!({ "name": "n".repeat(NAME_BYTES_MAX + 1) })), None);
+    }
 }

@@ -16,6 +16,7 @@ mod cgroup;
 pub mod check;
 mod container;
 mod description;
+mod docker_api;
 mod door;
 mod error;
 mod failures;

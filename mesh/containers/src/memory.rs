@@ -140,6 +140,7 @@ impl Memory {
         loop {
             let (mut agent, _) = listener.accept().await?;
             let _no_starts = group.starts.write().await;
+            group.is_dumped.send_replace(true);
             let states = group.states.borrow().clone();
             let mut dumps: Vec<_> =
                 group.running(&states).into_iter().map(|it| (it, None)).collect();
@@ -154,6 +155,7 @@ impl Memory {
             }
             // An agent that still reads learns from this that its files are not of one moment.
             drop(agent);
+            group.is_dumped.send_replace(false);
             self.go_on(dumps).await;
         }
     }

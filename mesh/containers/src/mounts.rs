@@ -28,6 +28,7 @@ use rustix::mount::{
 };
 use rustix::thread::UnshareFlags;
 
+use super::docker_api;
 use super::error::SetupError;
 use super::plan::{FOLDER, Plan, Planned};
 use super::volumes::Volumes;
@@ -99,11 +100,14 @@ pub(super) fn prepare(
     let name = &planned.container.name;
     let folder = Folder::open(places(service))?.make_folders(name, 0o700)?;
     let (path, volumes) = (places(service).join(name), Volumes::of(service)?);
-    let mut all = Vec::new();
+    let (mut all, api) = (Vec::new(), planned.container.options().docker_api);
     for (number, mount) in planned.mounts().into_iter().enumerate() {
         let propagation = plan.propagation(planned, &mount);
         let source = match &mount.source {
             Source::Volume(name) => Some(volumes.pin(name)?),
+            Source::Board(_) if api.contains(&mount.target) => {
+                Some(docker_api::pin(service, plan, name)?)
+            }
             Source::Board(path) => match board::pin(service, plan, path, propagation.is_some()) {
                 Err(_) if mount.source.is_optional() => continue,
                 found => Some(found?),

@@ -31,7 +31,7 @@ use ipnet::Ipv4Net;
 use socket2::{Domain, Socket, Type};
 
 pub(super) use self::calls::Catcher;
-pub(super) use self::layout::{Host, Layout};
+pub(super) use self::layout::{Host, Layout, Net};
 pub(super) use self::rules::NAME_SERVER;
 pub(super) use self::space::Space;
 pub(super) use self::stand_ins::Peer;

@@ -71,6 +71,12 @@ pub struct Defaults {
     /// Its health check, if that counts.
     #[serde(default)]
     pub health: Option<ContainerHealth>,
+    /// `LABEL` of the image.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    /// `EXPOSE` of the image: `80/tcp`.
+    #[serde(default)]
+    pub ports: Vec<String>,
 }
 
 /// Why the plan at this path cannot be loaded.
@@ -108,8 +114,9 @@ impl Plan {
 
     /// Which later mounts pass through this mount. None do if the memory is kept: CRIU could not restore them.
     pub(super) fn propagation(&self, planned: &Planned, mount: &Mount) -> Option<Propagation> {
-        let wanted = planned.container.options().propagation.get(&mount.target).copied();
-        wanted.filter(|_| !self.memory)
+        let options = planned.container.options();
+        let wanted = options.propagation.get(&mount.target).copied();
+        wanted.filter(|_| !self.memory && !options.docker_api.contains(&mount.target))
     }
 
     /// Removes the files with the environments of containers that have ended.

@@ -21,7 +21,7 @@ use super::news::{Failure, News};
 use super::plan::{FOLDER, Plan};
 use super::ports::Ports;
 use super::setup::Setup;
-use super::{mounts, names, texts};
+use super::{docker_api, mounts, names, texts};
 
 /// A start is over when no container has started or ended for this time.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -64,6 +64,8 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     texts::write(service, &plan.files)
         .map_err(|error| Failure::NotStarted(format!("cannot write {error}")))?;
     let (router, catcher, name_sockets) = Router::build(&plan).map_err(not_started)?;
+    let api = docker_api::Sockets::bind(service, &plan)
+        .map_err(|error| cannot("listen for the Docker API", error))?;
     let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
     setup.all().map_err(not_started)?;
     let news = News::of(service);
@@ -72,6 +74,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let group = Arc::new(Group::new(service, plan, saved));
     let keeper = Keeper::start(group.clone(), Arc::new(router), listener, catcher);
     names::start(&keeper, name_sockets).map_err(|error| cannot("serve names", error))?;
+    api.serve(&keeper);
     let ports = Ports::open(&keeper);
     // No client is served until all memory is back: after a failure, the agent tries another state.
     let mut restored = match &memory {

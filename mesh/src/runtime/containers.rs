@@ -17,7 +17,7 @@ use hedgerow_containers::news::{Failure, News};
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
-use hedgerow_core::service::containers::{Container, Containers, Source, stop_grace};
+use hedgerow_core::service::containers::{Container, Containers, Options, Source, stop_grace};
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -152,9 +152,9 @@ impl Oci {
         disks::check(&job.folder, &all.containers)?;
         for container in &all.containers {
             let devices = container.devices.iter().map(|device| &device.board);
-            let create = container.options().create;
+            let Options { create, docker_api, .. } = container.options();
             let paths = container.mounts.iter().filter_map(|mount| match &mount.source {
-                _ if create.contains(&mount.target) => None,
+                _ if create.contains(&mount.target) || docker_api.contains(&mount.target) => None,
                 Source::Board(path) => (!mount.source.is_optional()).then_some(path),
                 Source::Volume(_) | Source::Tmpfs(_) => None,
             });

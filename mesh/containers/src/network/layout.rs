@@ -33,7 +33,7 @@ pub(crate) struct Net {
     pub(crate) subnet: Ipv4Net,
     pub(crate) gateway: Ipv4Addr,
     pub(crate) is_internal: bool,
-    pub(super) bridge: String,
+    pub(crate) bridge: String,
 }
 
 /// A container with a network namespace of its own.

@@ -160,7 +160,9 @@ pub(super) fn forget_others(service: &Path, all: &[Container]) {
 /// Each path of the board, with the name of its container.
 fn paths(all: &[Container]) -> impl Iterator<Item = (&String, &String)> {
     all.iter().flat_map(|container| {
-        container.mounts.iter().filter_map(|mount| match &mount.source {
+        let api = container.options().docker_api;
+        let mounts = container.mounts.iter().filter(move |mount| !api.contains(&mount.target));
+        mounts.filter_map(|mount| match &mount.source {
             Source::Board(path) if !mount.source.is_optional() => Some((&container.name, path)),
             Source::Board(_) | Source::Volume(_) | Source::Tmpfs(_) => None,
         })

@@ -342,6 +342,8 @@ fn defaults(config: &ImageConfiguration) -> Defaults {
         volumes: config.volumes().clone().unwrap_or_default(),
         stop_signal: config.stop_signal().clone(),
         health: None,
+        labels: config.labels().clone().unwrap_or_default().into_iter().collect(),
+        ports: config.exposed_ports().clone().unwrap_or_default(),
     }
 }
 

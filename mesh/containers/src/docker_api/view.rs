@@ -1,0 +1,357 @@
+//! The containers that one container sees, and how they change.
+//!
+//! A takeover of a neighbour changes nothing here: its stand-in stays, and the agent holds its connections meanwhile. A proxy
+//! that withdrew the route would answer with errors instead, and would need seconds to add it again.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use hedgerow_core::service::networks::Member;
+use hedgerow_network::publish::door::Seen;
+use ipnet::Ipv4Net;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::description::{Condition, Description};
+use crate::door::Keeper;
+use crate::network::{Net, Peer};
+
+/// The first view waits so long for neighbours that are not up. They may be starting too, after the death of the same board.
+/// Traefik takes a second list only two seconds after the first.
+const NEIGHBOURS_MAX: Duration = Duration::from_secs(2);
+/// The most containers of neighbours in one view.
+const CONTAINERS_MAX: usize = 1024;
+/// The most memory for their descriptions.
+const BYTES_MAX: usize = 4 << 20;
+
+/// The own containers come first.
+pub(super) type View = Arc<[Shown]>;
+/// None: the first view is not complete yet.
+pub(super) type Views = watch::Receiver<Option<View>>;
+
+/// A container as the API shows it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Shown {
+    /// The same on all boards, and for all versions of the service.
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) description: Description,
+    /// Its place in each network that it shares with the container that looks.
+    pub(super) networks: BTreeMap<String, Place>,
+    /// When this view first had it, in seconds of Unix time.
+    pub(super) since_s: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Place {
+    pub(super) address: Ipv4Addr,
+    pub(super) subnet: Ipv4Net,
+    pub(super) gateway: Ipv4Addr,
+    pub(super) is_internal: bool,
+}
+
+/// Keeps the view of a container current.
+pub(super) fn follow(keeper: Arc<Keeper>, container: String) -> Views {
+    let (sender, views) = watch::channel(None::<View>);
+    let (mut states, mut neighbours) = (keeper.group.states.subscribe(), keeper.neighbours());
+    let mut failing = keeper.group.failing.subscribe();
+    let late = Instant::now() + NEIGHBOURS_MAX;
+    tokio::spawn(async move {
+        loop {
+            let before = sender.borrow().clone();
+            let (view, is_complete) = {
+                let seen = neighbours.borrow_and_update();
+                let is_complete = seen.as_ref().is_some_and(|all| all.iter().all(is_settled));
+                let seen = seen.as_deref().unwrap_or_default();
+                (
+                    look(&keeper, &container, seen, before.as_deref().unwrap_or_default()),
+                    is_complete,
+                )
+            };
+            let waits = before.is_none() && !is_complete && Instant::now() < late;
+            if !waits && before.as_ref() != Some(&view) {
+                sender.send_replace(Some(view));
+            }
+            tokio::select! {
+                _ = states.changed() => {}
+                _ = failing.changed() => {}
+                _ = neighbours.changed() => {}
+                () = sleep_until(late), if waits => {}
+            }
+        }
+    });
+    views
+}
+
+/// Whether nothing more is to be expected of a neighbour.
+fn is_settled(seen: &Seen) -> bool {
+    // A process has no descriptions, and none of Docker's names.
+    let is_container = |it: &Member| {
+        let usual = format!("{}-{}-1", seen.service, it.name);
+        it.networks.keys().any(|network| it.is_called(network, &usual))
+    };
+    let mut conditions = described(seen).map(|(_, it)| it.condition);
+    seen.is_stopped
+        || !seen.members.iter().any(is_container)
+        || (!seen.descriptions.is_empty() && conditions.all(|it| it.is_up() || !may_come(it)))
+}
+
+fn may_come(condition: Condition) -> bool {
+    !condition.is_failing && condition.exit_code.is_none()
+}
+
+fn described(seen: &Seen) -> impl Iterator<Item = (&String, Description)> {
+    seen.descriptions.iter().filter_map(|(name, value)| Some((name, Description::read(value)?)))
+}
+
+fn look(keeper: &Keeper, viewer: &str, neighbours: &[Seen], before: &[Shown]) -> View {
+    let (plan, layout) = (&keeper.group.plan, &keeper.router.layout);
+    let host_of = |container: &str| layout.number_of(container).map(|it| &layout.hosts[it]);
+    let nets: Vec<&Net> =
+        host_of(viewer).into_iter().flat_map(|it| layout.places(it)).map(|it| it.0).collect();
+    let mut all = Vec::new();
+    for planned in &plan.containers {
+        let name = &planned.container.name;
+        let networks = places(&nets, |network| layout.address_in(host_of(name)?, network));
+        if name == viewer || !networks.is_empty() {
+            let description = Description::of(&keeper.group, planned);
+            all.push(Shown::new((&plan.service, plan.service_name()), name, description, networks));
+        }
+    }
+    let stand_in = |peer: &Peer| keeper.router.stand_in(peer).ok();
+    all.extend(of_neighbours(neighbours, &nets, stand_in, before));
+    for shown in &mut all {
+        shown.since_s = find(before, &shown.id).unwrap_or(shown).since_s;
+    }
+    all.into()
+}
+
+/// The containers of other instances in `nets`. The signed orders tell who is in a network, and no description can change that.
+fn of_neighbours(
+    neighbours: &[Seen],
+    nets: &[&Net],
+    stand_in: impl Fn(&Peer) -> Option<Ipv4Addr>,
+    before: &[Shown],
+) -> Vec<Shown> {
+    let (mut all, mut bytes) = (Vec::new(), 0);
+    for seen in neighbours.iter().filter(|it| !it.is_stopped) {
+        for (name, mut description) in described(seen) {
+            let owner = description.network_of.as_ref().unwrap_or(name);
+            let Some(member) = seen.members.iter().find(|it| it.name == *owner) else { continue };
+            let networks = places(nets, |network| {
+                member.networks.get(network)?;
+                stand_in(&Peer::new(network, &seen.instance, &member.name))
+            });
+            let more = bytes + description.bytes() + 3 * name.len();
+            if !networks.is_empty() && more <= BYTES_MAX && all.len() < CONTAINERS_MAX {
+                bytes = more;
+                description.condition.runs &= seen.runs;
+                let shown =
+                    Shown::new((&seen.instance, &seen.service), name, description, networks);
+                all.push(((&seen.service, name), shown));
+            }
+        }
+    }
+    let up = all.iter().filter(|(_, it)| it.description.condition.is_up());
+    let up: Vec<_> = up.map(|(kind, _)| *kind).collect();
+    // A container that is on its way back stays as it was, unless a replica can take its clients.
+    for (_, shown) in all.iter_mut().filter(|(kind, _)| !up.contains(kind)) {
+        let last = find(before, &shown.id).map(|it| it.description.condition);
+        if let Some(last) = last.filter(|it| it.is_up() && may_come(shown.description.condition)) {
+            shown.description.condition = last;
+        }
+    }
+    all.into_iter().map(|(_, shown)| shown).collect()
+}
+
+fn places(nets: &[&Net], address: impl Fn(&str) -> Option<Ipv4Addr>) -> BTreeMap<String, Place> {
+    let place = |net: &&Net| {
+        let Net { subnet, gateway, is_internal, .. } = **net;
+        Some((
+            net.name.clone(),
+            Place { address: address(&net.name)?, subnet, gateway, is_internal },
+        ))
+    };
+    nets.iter().filter_map(place).collect()
+}
+
+impl Shown {
+    fn new(
+        (instance, service): (&str, &str),
+        container: &str,
+        mut description: Description,
+        networks: BTreeMap<String, Place>,
+    ) -> Self {
+        let ordinal = instance.strip_prefix(service).and_then(|it| it.strip_prefix('.'));
+        let number =
+            ordinal.and_then(|it| it.parse::<u16>().ok()).map_or(1, |it| u32::from(it) + 1);
+        let name = match &description.name {
+            Some(name) if number == 1 => name.clone(),
+            Some(name) => format!("{name}-{number}"),
+            None => format!("{service}-{container}-{number}"),
+        };
+        // Traefik joins the containers that have the same project and service into one load balancer.
+        for (key, value) in [
+            ("project", service),
+            ("service", container),
+            ("container-number", &number.to_string()),
+            ("oneoff", "False"),
+        ] {
+            description.labels.insert(format!("com.docker.compose.{key}"), value.to_owned());
+        }
+        Self {
+            id: id(&[instance, container]),
+            name,
+            description,
+            networks,
+            since_s: now().as_secs(),
+        }
+    }
+
+    /// Its state, in Docker's word.
+    pub(super) fn state(&self) -> &'static str {
+        match self.description.condition {
+            Condition { runs: true, .. } => "running",
+            Condition { is_failing: true, exit_code: None, .. } => "restarting",
+            Condition { .. } => "exited",
+        }
+    }
+
+    /// Its health, in Docker's word. None: it has no check, or it does not run.
+    pub(super) fn health(&self) -> Option<&'static str> {
+        let Condition { runs, is_healthy, .. } = self.description.condition;
+        is_healthy.filter(|_| runs).map(|it| if it { "healthy" } else { "starting" })
+    }
+
+    /// Whether both run with the same settings. Docker makes a new container for other settings.
+    fn runs_like(&self, other: &Self) -> bool {
+        let (one, two) = (&self.description, &other.description);
+        one.condition.runs
+            && two.condition.runs
+            && (&self.name, &self.networks) == (&other.name, &other.networks)
+            && (&one.image, &one.labels, &one.ports) == (&two.image, &two.labels, &two.ports)
+    }
+}
+
+/// The events between two views, each with Docker's word for it.
+pub(super) fn changes<'a>(old: &'a [Shown], new: &'a [Shown]) -> Vec<(&'static str, &'a Shown)> {
+    let mut all = Vec::new();
+    for shown in old.iter().filter(|it| it.description.condition.runs) {
+        if !find(new, &shown.id).is_some_and(|it| it.runs_like(shown)) {
+            all.push(("die", shown));
+        }
+    }
+    for shown in new.iter().filter(|it| it.description.condition.runs) {
+        let last = find(old, &shown.id).filter(|it| it.runs_like(shown));
+        if last.is_none() {
+            all.push(("start", shown));
+        }
+        match shown.health() {
+            health if health == last.and_then(Shown::health) => {}
+            Some("healthy") => all.push(("health_status: healthy", shown)),
+            _ if last.is_some() => all.push(("health_status: starting", shown)),
+            _ => {}
+        }
+    }
+    all
+}
+
+fn find<'a>(view: &'a [Shown], id: &str) -> Option<&'a Shown> {
+    view.iter().find(|it| it.id == id)
+}
+
+/// An id in Docker's form, which follows from these names.
+pub(super) fn id(names: &[&str]) -> String {
+    blake3::hash(names.join("\0").as_bytes()).to_string()
+}
+
+/// The Unix time.
+pub(super) fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn seen(instance: &str, runs: bool, description: &Value) -> Seen {
+        let mut member = Member::default();
+        (member.name, member.networks) = ("web".into(), [("proxy".into(), Vec::new())].into());
+        Seen {
+            instance: instance.into(),
+            service: "shop".into(),
+            members: vec![member],
+            runs,
+            is_stopped: false,
+            descriptions: [("web".into(), description.clone())].into(),
+        }
+    }
+
+    /// Changes the view, and returns the events.
+    fn step(view: &mut Vec<Shown>, neighbours: &[Seen]) -> Vec<String> {
+        let (subnet, gateway) = (Ipv4Net::default(), Ipv4Addr::UNSPECIFIED);
+        let net =
+            Net { name: "proxy".into(), subnet, gateway, is_internal: false, bridge: "".into() };
+        let new = of_neighbours(neighbours, &[&net], |_| Some(Ipv4Addr::LOCALHOST), view);
+        let old = std::mem::replace(view, new);
+        changes(&old, view).iter().map(|(action, it)| format!("{action} {}", it.name)).collect()
+    }
+
+    fn condition(runs: bool, is_healthy: bool) -> Value {
+        json!({ "condition": { "runs": runs, "is_healthy": is_healthy } })
+    }
+
+    #[test]
+    fn a_takeover_is_no_event_but_a_failure_and_new_labels_are() {
+        let (view, healthy) = (&mut Vec::new(), condition(true, true));
+        assert_eq!(
+            step(view, &[seen("shop", true, &condition(true, false))]),
+            ["start shop-web-1"]
+        );
+        assert_eq!(
+            step(view, &[seen("shop", true, &healthy)]),
+            ["health_status: healthy shop-web-1"]
+        );
+        for (runs, description) in [
+            (false, &healthy),
+            (true, &condition(false, false)),
+            (true, &condition(true, false)),
+            (true, &healthy),
+        ] {
+            assert_eq!(step(view, &[seen("shop", runs, description)]), [""; 0], "{description}");
+        }
+        let labelled = json!({ "labels": { "a": "b" }, "condition": { "runs": true } });
+        assert_eq!(
+            step(view, &[seen("shop", true, &labelled)]),
+            ["die shop-web-1", "start shop-web-1"]
+        );
+        let failing = json!({ "condition": { "is_failing": true } });
+        assert_eq!(step(view, &[seen("shop", true, &failing)]), ["die shop-web-1"]);
+    }
+
+    #[test]
+    fn a_replica_that_does_not_run_leaves_its_clients_to_one_that_does() {
+        let (view, up) = (&mut Vec::new(), json!({ "condition": { "runs": true } }));
+        let both = |first, second| [seen("shop", first, &up), seen("shop.1", second, &up)];
+        assert_eq!(step(view, &both(true, true)), ["start shop-web-1", "start shop-web-2"]);
+        assert_eq!(step(view, &both(true, false)), ["die shop-web-2"]);
+        assert_eq!(step(view, &both(false, false)), [""; 0]);
+        assert_eq!(step(view, &both(false, true)), ["die shop-web-1", "start shop-web-2"]);
+    }
+
+    #[test]
+    fn a_board_cannot_describe_strangers_or_fill_the_memory() {
+        let (view, mut liar) = (&mut Vec::new(), seen("shop", true, &json!({})));
+        liar.descriptions = [("stranger".into(), condition(true, true))].into();
+        step(view, &[liar.clone()]);
+        assert_eq!(*view, []);
+        let guest = json!({ "network_of": "web", "labels": { "a": "b".repeat(BYTES_MAX / 4) } });
+        liar.descriptions = (0..8).map(|it| (it.to_string(), guest.clone())).collect();
+        step(view, &[liar]);
+        assert_eq!(view.len(), 3);
+    }
+}
