@@ -1,6 +1,7 @@
 //! Services made of containers: they run as their compose file says, and survive the death of their board.
 
 mod confined;
+mod docker_api;
 mod failing;
 mod hostile;
 mod paths;

@@ -42,6 +42,7 @@ mod output;
 mod owner;
 mod paths;
 mod placement;
+mod proxy;
 mod publish;
 mod reach;
 mod releases;

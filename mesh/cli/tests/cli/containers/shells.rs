@@ -34,6 +34,11 @@ impl Shells {
     /// Each board has a mount namespace of its own, in which it first runs the line `boot`. None, with a message, if that is
     /// not possible.
     pub(super) fn new(count: usize, boot: &str) -> Option<Self> {
+        Self::with_programs(count, boot, "")
+    }
+
+    /// The same, with these programs of this computer in the image.
+    pub(super) fn with_programs(count: usize, boot: &str, programs: &str) -> Option<Self> {
         let lan = Lan::new(count)?;
         let missing = "for it in runc nft umoci busybox; do command -v $it || exit 1; done";
         if !lan.output(0, &format!("PATH=$PATH:/usr/sbin; {missing}")).status.success() {
@@ -42,7 +47,7 @@ impl Shells {
         }
         let mut all = Self { boards: Vec::new(), lan, place: Place::new() };
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh");
-        all.lan.shell(0, &format!("{script} {} ''", all.path("image").display()));
+        all.lan.shell(0, &format!("{script} {} '' {programs}", all.path("image").display()));
         fs::set_permissions(all.folder("talk"), fs::Permissions::from_mode(0o777)).unwrap();
         fs::write(all.path("talk/shell"), SHELL).unwrap();
         let boot = format!("set -e; {boot}\nexec \"$@\"");

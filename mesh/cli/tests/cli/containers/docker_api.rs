@@ -1,0 +1,117 @@
+//! The read-only Docker API that a container gets in place of Docker's socket.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::shells::Shells;
+use crate::harness::board::{finish, until};
+use crate::harness::machine::skip;
+
+const CURL: &str = "curl -s --unix-socket /var/run/docker.sock";
+/// The boards have no socket of Docker, whatever this computer has.
+const BOOT: &str = "mount -t tmpfs run /run";
+const EACH: &str = "image: HERE/image/image, command: sh /talk/shell, stop_grace_period: 1s";
+
+const FRONT: &str = "
+networks: { proxy: { name: proxy } }
+services:
+  viewer:
+    { EACH, user: '1000', networks: [proxy], volumes: ['HERE/talk:/talk', '/var/run/docker.sock:/var/run/docker.sock:ro'] }
+";
+
+const SHOP: &str = "
+networks: { proxy: { external: true }, back: }
+services:
+  web:
+    { EACH, networks: [proxy, back], volumes: ['HERE/talk:/talk'], container_name: shopfront, labels: { a: b },
+      expose: [81], environment: { PASSWORD: sesame }, healthcheck: { test: ls, interval: 1s } }
+  db: { EACH, networks: [back], volumes: ['HERE/talk:/talk'] }
+";
+
+fn run(shells: &Shells, service: &str, text: &str, options: &[&str]) {
+    let here = shells.path("").display().to_string();
+    let text = text.replace("EACH", EACH).replace("HERE/", &here);
+    fs::write(shells.folder(service).join("compose.yaml"), text).unwrap();
+    finish(shells.command_run(service, options), "").json();
+}
+
+fn get(shells: &Shells, path: &str) -> Value {
+    let text = shells.inside("viewer", &format!("{CURL} -g 'http://docker{path}'"));
+    serde_json::from_str(&text).expect(&text)
+}
+
+fn names(shells: &Shells, path: &str) -> Vec<Value> {
+    get(shells, path).as_array().unwrap().iter().map(|it| it["Names"][0].clone()).collect()
+}
+
+#[test]
+fn a_container_sees_only_its_networks_and_no_secret_and_changes_nothing() {
+    let Some(shells) = Shells::with_programs(1, BOOT, "curl") else { return };
+    let mut config = Command::new("umoci");
+    config.args(["config", "--config.label=of=image", "--config.exposedports=53/udp", "--image"]);
+    assert!(config.arg(shells.path("image/image:new")).status().unwrap().success());
+    let stranger = "  stranger: { EACH, volumes: ['HERE/talk:/talk'] }\n";
+    run(&shells, "front", &format!("{FRONT}{stranger}"), &[]);
+    shells.inside("viewer", &format!("{CURL} -N http://docker/v1.24/events > /talk/events &"));
+    let actions = || -> Vec<Value> {
+        let text = fs::read_to_string(shells.path("talk/events")).unwrap_or_default();
+        let events = text.lines().flat_map(serde_json::from_str::<Value>);
+        events.map(|it| it["Action"].clone()).collect()
+    };
+    run(&shells, "shop", SHOP, &[]);
+    until("web is healthy", || actions() == ["start", "health_status: healthy"]);
+
+    assert_eq!(names(&shells, "/containers/json?all=1"), ["/front-viewer-1", "/shopfront"]);
+    assert_eq!(
+        names(&shells, "/v1.44/containers/json?filters={%22label%22:[%22a=b%22]}"),
+        ["/shopfront"]
+    );
+    let web = get(&shells, "/containers/shopfront/json");
+    let (labels, settings) = (&web["Config"]["Labels"], &web["NetworkSettings"]);
+    assert_eq!(
+        [&labels["a"], &labels["of"], &labels["com.docker.compose.service"]],
+        ["b", "image", "web"]
+    );
+    assert_eq!(settings["Ports"], json!({ "53/udp": null, "81/tcp": null }));
+    assert_eq!(settings["Networks"].as_object().unwrap().keys().collect::<Vec<_>>(), ["proxy"]);
+    let address = settings["Networks"]["proxy"]["IPAddress"].as_str().unwrap();
+    shells.inside("web", "httpd -p 81 -h /www");
+    assert_eq!(shells.inside("viewer", &format!("curl -s {address}:81")), "from the image\n");
+    let all = format!("{web} {}", get(&shells, "/containers/json"));
+    assert!(!all.contains("sesame") && !all.contains("/talk"), "{all}");
+
+    let status = |request: &str| {
+        shells.inside("viewer", &format!("{CURL} -o /dev/null -w '%{{http_code}}' {request}"))
+    };
+    assert_eq!(status("-I http://docker/_ping"), "200");
+    assert_eq!(status("http://docker/containers/shop-db-1/json"), "404");
+    assert_eq!(status("http://docker/containers/json?filters=x"), "400");
+    assert_eq!(status("http://docker/containers/shopfront/logs"), "403");
+    for _ in 0..2 {
+        assert_eq!(status("-X POST http://docker/v1.44/containers/shopfront/stop"), "403");
+    }
+    let logs = || finish(shells.boards[0].command(&["logs", "front"]), "").out;
+    until("the log names the request", || logs().contains("shopfront/stop` is refused"));
+    assert_eq!(logs().matches("shopfront/stop").count(), 1);
+
+    shells.stop("shop");
+    until("web is gone", || actions() == ["start", "health_status: healthy", "die"]);
+    assert_eq!(names(&shells, "/containers/json?all=1"), ["/front-viewer-1"]);
+}
+
+#[test]
+fn a_container_that_waits_for_events_moves_with_its_memory() {
+    if Command::new("criu").arg("--version").output().is_err() {
+        return skip("criu is not installed");
+    }
+    let Some(shells) = Shells::with_programs(2, BOOT, "curl") else { return };
+    // CRIU needs `CAP_SYS_RESOURCE` for the processes of another user, and a test may lack it.
+    run(&shells, "front", &FRONT.replace("'1000'", "root"), &["--keep", "memory"]);
+    let listens = format!("while true; do {CURL} -N http://docker/events; sleep 0.5; done");
+    shells.inside("viewer", &format!("word=kept; ({listens}) > /dev/null 2>&1 &"));
+    shells.moves("front");
+    assert_eq!(shells.inside("viewer", "echo $word"), "kept\n");
+    assert_eq!(names(&shells, "/containers/json"), ["/front-viewer-1"]);
+}
