@@ -1,10 +1,15 @@
 //! The containers of a service share one log. Each line begins with the name of its container.
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::Child;
+use std::time::Duration;
 
-/// The longest piece of output that is read at once, bytes.
-const OUTPUT_BYTES: usize = 8 * 1024;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::process::Child;
+use tokio::time::timeout;
+
+/// A longer line is broken.
+const LINE_BYTES_MAX: u64 = 64 * 1024;
+/// A line that has not ended after this time is broken, so that a prompt or a row of dots is seen.
+const LINE_WAIT: Duration = Duration::from_secs(5);
 
 /// Copies the piped output of a container to the output of this process.
 pub(super) fn pass_on(runc: &mut Child, name: &str) {
@@ -17,24 +22,40 @@ pub(super) fn pass_on(runc: &mut Child, name: &str) {
     }
 }
 
-/// Copies output, with the label before each line.
-async fn label_lines(
-    mut from: impl AsyncReadExt + Unpin,
-    mut to: impl AsyncWriteExt + Unpin,
-    label: String,
-) {
-    let (mut bytes, mut at_start) = (vec![0; OUTPUT_BYTES], true);
-    while let Ok(count @ 1..) = from.read(&mut bytes).await {
-        let mut out = Vec::with_capacity(count + label.len());
-        for line in bytes[..count].split_inclusive(|byte| *byte == b'\n') {
-            if at_start {
-                out.extend_from_slice(label.as_bytes());
-            }
-            out.extend_from_slice(line);
-            at_start = line.ends_with(b"\n");
+/// Copies output, with the label before each line. Only whole lines are written, so no other container gets in between.
+async fn label_lines(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, label: String) {
+    let mut from = BufReader::new(from);
+    let mut out = Vec::new();
+    while from.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
+        out.extend_from_slice(label.as_bytes());
+        let mut line = (&mut from).take(LINE_BYTES_MAX);
+        // What was read before the time is over stays in `out`.
+        let _ = timeout(LINE_WAIT, line.read_until(b'\n', &mut out)).await;
+        if !out.ends_with(b"\n") {
+            out.push(b'\n');
+        }
+        if from.buffer().contains(&b'\n') {
+            continue;
         }
         if to.write_all(&out).await.is_err() || to.flush().await.is_err() {
             return;
         }
+        out.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_line_that_comes_in_pieces_stays_whole_and_the_last_one_is_ended() {
+        let long = "x".repeat(usize::try_from(LINE_BYTES_MAX).unwrap());
+        let end = format!("{long}rest");
+        let pieces = (&b"one\nt"[..]).chain(&b"wo\n\n"[..]).chain(end.as_bytes());
+        let mut out = Vec::new();
+        label_lines(pieces, &mut out, "a | ".to_owned()).await;
+        let expected = format!("a | one\na | two\na | \na | {long}\na | rest\n");
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
     }
 }
