@@ -1,6 +1,6 @@
 //! `config.json`: one container as runc wants it described (OCI runtime specification).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use super::cgroup::Parent;
 use super::error::SetupError;
 use super::mounts::Placed;
 use super::plan::Planned;
-use super::seccomp;
 use super::user::User;
+use super::{init, seccomp};
 
 /// The variable with the number of the instance.
 const ORDINAL: &str = "HEDGEROW_ORDINAL";
@@ -114,18 +114,11 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
     let container = &planned.container;
     let user = container.user.as_ref().or(planned.image.user.as_ref());
     let user = User::find(&planned.root, user.map_or("", String::as_str), &container.groups)?;
+    // A setgid program must not be a way to leave the user's own group.
+    let groups: BTreeSet<_> = user.groups.iter().chain([&user.gid]).collect();
     let argv = planned.argv();
     if argv.is_empty() {
         return Err(SetupError::NoProgram);
-    }
-    let mut namespaces = vec![
-        json!({"type": "pid"}),
-        json!({"type": "ipc"}),
-        json!({"type": "uts"}),
-        json!({"type": "mount"}),
-    ];
-    if let Some(path) = &given.network {
-        namespaces.push(json!({"type": "network", "path": path}));
     }
     let mut wanted = container.devices.clone();
     if container.privileged {
@@ -148,9 +141,9 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
         "ociVersion": "1.0.2",
         "annotations": annotations.unwrap_or(json!({})),
         "process": {
-            "terminal": false,
-            "user": {"uid": user.uid, "gid": user.gid, "additionalGids": user.groups},
-            "args": argv,
+            "terminal": has_terminal(container, given),
+            "user": {"uid": user.uid, "gid": user.gid, "additionalGids": groups},
+            "args": init::before(planned, argv),
             "env": environment(planned, &user),
             "cwd": working_dir.map_or("/", String::as_str),
             "capabilities": capability_sets(planned, &user),
@@ -158,14 +151,14 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "noNewPrivileges": container.no_new_privileges,
         },
         "root": {"path": given.root, "readonly": container.read_only},
-        "hostname": container.hostname.as_ref().unwrap_or(&container.name),
+        "hostname": planned.hostname(),
         "mounts": mounts(planned, given),
         "linux": {
-            "namespaces": namespaces,
+            "namespaces": namespaces(container, given),
             "devices": devices,
             "resources": resources(container, allowed, given.cgroup),
             "cgroupsPath": given.cgroup.group(&container.name),
-            "sysctl": container.sysctls,
+            "sysctl": sysctls(container),
             "maskedPaths": is_masked.then(|| masked(given.criu.is_some())),
             "readonlyPaths": is_masked.then_some(READ_ONLY),
             "seccomp": is_filtered(container).then(|| seccomp::profile(&capabilities(planned))),
@@ -173,6 +166,38 @@ pub(super) fn describe(planned: &Planned, given: &Surroundings<'_>) -> Result<Va
             "rootfsPropagation": is_shared.then_some("shared"),
         },
     }))
+}
+
+fn namespaces(container: &Container, given: &Surroundings<'_>) -> Vec<Value> {
+    let mut all = ["pid", "ipc", "uts", "mount"].map(|kind| json!({"type": kind})).to_vec();
+    all.extend(given.network.iter().map(|path| json!({"type": "network", "path": path})));
+    // With cgroup v1, the container has only its own groups mounted anyway.
+    match (super::cgroup::is_version_2(), &given.criu) {
+        (true, None) => all.push(json!({"type": "cgroup"})),
+        // The namespace would begin at a group that the next board does not have.
+        (true, Some(_)) if limits(container).next().is_some() => eprintln!(
+            "hedgerow: container {} does not find its limits at the top of /sys/fs/cgroup, because its memory is kept",
+            container.name
+        ),
+        _ => {}
+    }
+    all
+}
+
+/// The other end of a terminal is runc, which is no part of a checkpoint.
+fn has_terminal(container: &Container, given: &Surroundings<'_>) -> bool {
+    let is_wanted = container.options().tty;
+    if is_wanted && given.criu.is_some() {
+        let name = &container.name;
+        eprintln!("hedgerow: container {name} gets no terminal, because its memory is kept");
+        return false;
+    }
+    is_wanted
+}
+
+fn sysctls(container: &Container) -> BTreeMap<String, String> {
+    let domain = container.options().domainname.map(|name| ("kernel.domainname".to_owned(), name));
+    domain.into_iter().chain(container.sysctls.clone()).collect()
 }
 
 /// [`MASKED`], and the counters of energy and of the heat of each core. These differ between boards, and a checkpoint with a
@@ -229,6 +254,10 @@ fn limits(container: &Container) -> impl Iterator<Item = (&'static str, Value)> 
 pub(super) fn environment(planned: &Planned, user: &User) -> Vec<String> {
     let mut all = BTreeMap::from([("PATH".to_owned(), PATH.to_owned())]);
     all.insert("HOME".to_owned(), user.home.clone().unwrap_or_else(|| "/".to_owned()));
+    all.insert("HOSTNAME".to_owned(), planned.hostname().to_owned());
+    if planned.container.options().tty {
+        all.insert("TERM".to_owned(), "xterm".to_owned());
+    }
     let image = planned.image.env.iter().filter_map(|pair| pair.split_once('='));
     all.extend(image.map(|(name, value)| (name.to_owned(), value.to_owned())));
     all.extend(planned.container.env.clone());
@@ -295,17 +324,18 @@ fn mounts(planned: &Planned, given: &Surroundings<'_>) -> Vec<Value> {
             &["nosuid", "noexec", "nodev", "relatime", sys],
         ),
     ];
+    let of_root = if container.read_only { "ro" } else { "rw" };
     for (target, path) in ["/etc/hosts", "/etc/resolv.conf"].iter().zip(&given.names) {
-        all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate"]));
+        all.push(mount(target, "bind", &path.to_string_lossy(), &["bind", "rprivate", of_root]));
     }
-    for Placed { mount: wanted, place, propagation } in given.mounts {
+    for Placed { mount: wanted, place, propagation, tmpfs } in given.mounts {
         let mode = if wanted.read_only { "ro" } else { "rw" };
         all.push(match &wanted.source {
             Source::Tmpfs(bytes) => {
-                let size = format!("size={bytes}");
-                let options = ["nosuid", "nodev", "mode=1777", mode, &size];
-                let count = if *bytes == 0 { options.len() - 1 } else { options.len() };
-                mount(&wanted.target, "tmpfs", "tmpfs", &options[..count])
+                let size = (*bytes > 0).then(|| format!("size={bytes}"));
+                let mut options = vec!["nosuid", "nodev", "mode=1777", mode];
+                options.extend(size.iter().chain(tmpfs).map(String::as_str));
+                mount(&wanted.target, "tmpfs", "tmpfs", &options)
             }
             Source::Volume(_) | Source::Board(_) => {
                 let propagation = propagation.map_or("rprivate", Propagation::name);

@@ -33,7 +33,7 @@ impl Parent {
         let in_freezer = text.lines().find_map(|line| line.split_once(":freezer:"));
         let in_freezer = in_freezer.map(|(_, path)| PathBuf::from(path)).filter(|it| is_ours(it));
         let path = own.or(in_freezer).unwrap_or_else(|| format!("/{PREFIX}{service}").into());
-        if !Path::new(ROOT).join("cgroup.controllers").exists() {
+        if !is_version_2() {
             // Without version 2, the shim removes the groups.
             folder.iter().for_each(|unified| sweep_version_1(&path, unified));
             let controllers = wanted.filter(|it| Path::new(ROOT).join(it).exists()).collect();
@@ -54,6 +54,11 @@ impl Parent {
     pub(super) fn group(&self, container: &str) -> PathBuf {
         self.path.join(format!("{container}-{:x}", clock::now_ns()))
     }
+}
+
+/// Whether this board has only cgroup v2.
+pub(super) fn is_version_2() -> bool {
+    Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
 /// Gives a controller to the groups below `own`. It must come from the group above.

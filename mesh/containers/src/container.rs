@@ -21,7 +21,7 @@ use super::error::{HealthError, RuncError};
 use super::failures::Failures;
 use super::news::{Failure, News};
 use super::plan::{Plan, Planned};
-use super::runc::Runc;
+use super::runc::{Runc, Streams};
 
 /// A single container that fails within this time at its first start cannot run.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -95,7 +95,14 @@ impl Group {
         running.map(|(name, _)| Runc::new(&self.service, name)).collect()
     }
 
-    pub(super) fn has_several(&self) -> bool {
+    /// The input and the output that this container gets.
+    pub(super) fn streams(&self, runc: &Runc) -> Streams {
+        let planned = self.plan.containers.iter().find(|it| it.container.name == runc.name);
+        let options = planned.map(|it| it.container.options()).unwrap_or_default();
+        Streams { labelled: self.has_several(), waits: options.tty || options.stdin_open }
+    }
+
+    fn has_several(&self) -> bool {
         self.plan.containers.len() > 1
     }
 

@@ -24,6 +24,8 @@ pub(crate) enum SetupError {
     Folder { path: PathBuf, source: io::Error },
     #[error("its layer: {0}")]
     Layer(#[source] io::Error),
+    #[error("cannot write {path} ({0}): free some space, or remove `init`", path = crate::init::PATH)]
+    Init(#[source] io::Error),
     #[error("volume {name}: {source}")]
     Volume { name: String, source: io::Error },
     #[error("{}: {why}. Put a plain file or a folder there, or restore an older state", path.display())]

@@ -20,6 +20,7 @@ mod docker_api;
 mod door;
 mod error;
 mod failures;
+mod init;
 pub mod memory;
 mod mounts;
 mod names;

@@ -38,7 +38,7 @@ use super::container::{Group, State, States};
 use super::error::{DumpError, InContainer, RuncError};
 use super::pages;
 use super::plan::{FOLDER, Plan};
-use super::runc::{self, Runc};
+use super::runc::{self, Runc, Streams};
 
 const SOCKET: &str = "memory.sock";
 const STILL: &[u8] = b"still\n";
@@ -118,7 +118,7 @@ impl Memory {
     ) -> Result<BTreeMap<String, Child>, InContainer<RuncError>> {
         let running = group.running(&group.states.borrow());
         let restore = async |runc: &Runc| {
-            let restored = self.restore_one(runc, group.has_several()).await;
+            let restored = self.restore_one(runc, group.streams(runc)).await;
             let images = self.images(runc);
             let restored = restored.map_err(|why| explain(runc, &images.join("restore.log"), why));
             let _ = fs::remove_dir_all(images);
@@ -127,11 +127,11 @@ impl Memory {
         join_all(running.iter().map(restore)).await.into_iter().collect()
     }
 
-    async fn restore_one(&self, runc: &Runc, labelled: bool) -> Result<Child, RuncError> {
+    async fn restore_one(&self, runc: &Runc, streams: Streams) -> Result<Child, RuncError> {
         let (packed, images) = self.folders(runc).map_err(RuncError::Images)?;
         let unpacked = off_thread(move || pages::unpack(&packed, &images)).await;
         unpacked.map_err(RuncError::Images)?;
-        runc.start(Some(&self.images(runc)), labelled).await
+        runc.start(Some(&self.images(runc)), streams).await
     }
 
     /// Makes a checkpoint for each agent that connects.

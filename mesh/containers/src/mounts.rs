@@ -45,6 +45,8 @@ pub(super) struct Placed {
     /// Where its source is bound. Memory has no source.
     pub(super) place: PathBuf,
     pub(super) propagation: Option<Propagation>,
+    /// The options of a tmpfs beyond the usual ones. Of two that contradict each other, the later one counts.
+    pub(super) tmpfs: Vec<String>,
 }
 
 /// The mounts of a container that is about to start.
@@ -119,7 +121,10 @@ pub(super) fn prepare(
             let bound = bind(&source, (&folder, &name, &place), propagation);
             bound.map_err(|source| SetupError::Target { target: mount.target.clone(), source })?;
         }
-        all.push(Placed { mount, place, propagation });
+        // An order of 0.3.0 has no entry, even if its file says `exec`.
+        let given = planned.container.options().tmpfs.remove(&mount.target);
+        let tmpfs = given.map(|it| [vec!["noexec".to_owned()], it].concat()).unwrap_or_default();
+        all.push(Placed { mount, place, propagation, tmpfs });
     }
     folder.make_folders("view", 0o700)?;
     let has_loose_target = targets::prepare(root, &path.join("view"), &all)?;

@@ -153,6 +153,11 @@ impl Planned {
         mounts.iter().filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
     }
 
+    /// The name that the container has for itself.
+    pub(super) fn hostname(&self) -> &str {
+        self.container.hostname.as_ref().unwrap_or(&self.container.name)
+    }
+
     /// The program and its arguments.
     pub(super) fn argv(&self) -> Vec<String> {
         let entrypoint = self.container.entrypoint.as_ref();

@@ -2,7 +2,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::VOLUMES;
@@ -10,6 +10,7 @@ use hedgerow_shim::overlay;
 use hedgerow_sys::beneath::{Folder, Refused};
 
 use super::error::SetupError;
+use super::init;
 use super::plan::{FOLDER, Planned};
 use super::volumes::state_folder;
 
@@ -18,6 +19,9 @@ pub const LAYERS: &str = ".hedgerow-layers";
 /// The file in a layer with the digest of its image.
 const IMAGE: &str = "image";
 const DIGEST_BYTES_MAX: u64 = 1024;
+/// `df` and `mount` read this link, which leads to [`MOUNTS`].
+const MTAB: &str = "/etc/mtab";
+const MOUNTS: &str = "/proc/mounts";
 
 /// The place of the root in a bundle.
 pub(super) fn path(bundle: &Path) -> PathBuf {
@@ -50,6 +54,34 @@ pub(super) fn mount(
     // The folder above decides who may enter the root: as the image says.
     upper.set_mode("", Folder::open(&planned.root)?.status("")?.mode)?;
     Ok(overlay::mount(&planned.root, &upper.proc_path(), &work.proc_path(), &path(bundle))?)
+}
+
+/// Puts the files into a mounted root that docker adds to each image. The container must not run.
+///
+/// They are no mounts, so a board of any release can restore the memory of the container.
+pub(super) fn furnish(root: &Path, planned: &Planned) -> Result<(), SetupError> {
+    let root = Folder::open_root(root)?;
+    let hostname = format!("{}\n", planned.hostname());
+    // Most programs run without these, also on a full disk.
+    let _ = put(&root, "/.dockerenv".as_ref(), b"", 0o755);
+    let _ = put(&root, "/etc/hostname".as_ref(), hostname.as_bytes(), 0o644);
+    if !root.read_link(MTAB).is_ok_and(|it| it == Path::new(MOUNTS)) {
+        let _ = root.remove_file(MTAB);
+        let _ = root.symlink(MOUNTS, MTAB);
+    }
+    let Some(program) = init::program(planned) else { return Ok(()) };
+    put(&root, init::PATH.as_ref(), program, 0o755).map_err(SetupError::Init)
+}
+
+/// Writes a file unless it has this content. It need not reach the disk: each start looks at it.
+fn put(root: &Folder, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let folder = root.make_folders(path.parent().unwrap_or(path), 0o755)?;
+    let name = path.file_name().unwrap_or_default();
+    if folder.read(name, bytes.len() as u64).is_ok_and(|there| there == bytes) {
+        return Ok(());
+    }
+    let _ = folder.remove_file(name);
+    folder.create(name, mode)?.write_all(bytes)
 }
 
 /// The folder of a writable layer in the state. A layer fits only the image on which it was written. So another image begins

@@ -1,6 +1,6 @@
 //! The commands of runc for one container.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -28,6 +28,15 @@ pub(super) struct Runc {
     notes: PathBuf,
 }
 
+/// The input and the output of a container.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Streams {
+    /// Whether each line of its output begins with its name.
+    pub(super) labelled: bool,
+    /// Whether a read of its input waits for ever. If not, the input is empty.
+    pub(super) waits: bool,
+}
+
 impl Runc {
     pub(super) fn new(service: &Path, name: &str) -> Self {
         let folder = service.join(FOLDER);
@@ -35,12 +44,11 @@ impl Runc {
         Self { name: name.to_owned(), bundle, notes: folder.join("runc") }
     }
 
-    /// Starts the container, or continues it from `images`. Returns when it runs. `labelled`: each line of its output begins
-    /// with its name.
+    /// Starts the container, or continues it from `images`. Returns when it runs.
     pub(super) async fn start(
         &self,
         images: Option<&Path>,
-        labelled: bool,
+        streams: Streams,
     ) -> Result<Child, RuncError> {
         if self.notes.join(&self.name).exists() {
             // A runc that was killed has left its notes.
@@ -53,7 +61,11 @@ impl Runc {
             Some(images) => self.with_images("restore", images),
         };
         command.arg("--bundle").arg(&self.bundle).arg("--pid-file").arg(&started).arg(&self.name);
-        if labelled {
+        if streams.waits {
+            // A terminal at which nobody types. runc gives a container a terminal only if it has one itself.
+            command.stdin(File::options().read(true).write(true).open("/dev/ptmx")?);
+        }
+        if streams.labelled {
             command.stdout(Stdio::piped()).stderr(Stdio::piped());
         }
         let mut runc = command.spawn().map_err(RuncError::Missing)?;

@@ -20,6 +20,7 @@ pub(super) async fn start(
     runc: &Runc,
 ) -> Result<Child, RuncError> {
     let root = root::path(&runc.bundle);
+    let streams = group.streams(runc);
     let prepare = || mounts::prepare(&group.service, &group.plan, planned, &root);
     let writes_beside = |other: &&Planned| {
         other.container.name != runc.name && can_change(&other.container, planned)
@@ -27,8 +28,9 @@ pub(super) async fn start(
     let others: Vec<_> = group.plan.containers.iter().filter(writes_beside).collect();
     {
         let _no_checkpoint = group.starts.read().await;
+        root::furnish(&root, planned)?;
         if !prepare()?.has_loose_target || others.is_empty() {
-            return runc.start(None, group.has_several()).await;
+            return runc.start(None, streams).await;
         }
     }
     // runc looks for the targets again. Until it has found them, the containers that could swap one stand still.
@@ -37,7 +39,7 @@ pub(super) async fn start(
     running.retain(|it| others.iter().any(|other| other.container.name == it.name));
     join_all(running.iter().map(Runc::pause)).await;
     let started = match prepare() {
-        Ok(_) => runc.start(None, group.has_several()).await,
+        Ok(_) => runc.start(None, streams).await,
         Err(error) => Err(error.into()),
     };
     join_all(running.iter().map(Runc::resume)).await;

@@ -51,7 +51,9 @@ impl User {
         let user_name = known.as_ref().and_then(|fields| fields.first().copied());
         let is_in = |fields: &Vec<&str>| {
             let members = fields.get(3).into_iter().flat_map(|members| members.split(','));
-            user_name.is_some() && members.into_iter().any(|member| Some(member) == user_name)
+            // As with docker, a group after the user replaces those of the image.
+            let counts = user_name.is_some() && group.is_none();
+            counts && members.into_iter().any(|member| Some(member) == user_name)
         };
         let all = groups.lines().map(|line| line.split(':').collect::<Vec<_>>());
         let mut further: Vec<u32> =
@@ -94,7 +96,7 @@ mod tests {
         let node = User { uid: 1000, gid: 1001, groups: vec![20], home };
         assert_eq!(find("node").unwrap(), node.clone());
         assert_eq!(find("1000").unwrap(), node.clone());
-        assert_eq!(find("node:audio").unwrap(), User { gid: 29, ..node });
+        assert_eq!(find("node:audio").unwrap(), User { gid: 29, groups: vec![], ..node });
         assert_eq!(find("7:8").unwrap(), User { uid: 7, gid: 8, ..User::default() });
         assert_eq!(find("").unwrap().home.unwrap(), "/root");
         assert!(find("nobody").is_err() && find("node:nobody").is_err());

@@ -72,7 +72,13 @@ fn make_point(view: &Folder, placed: &Placed) -> io::Result<Pinned> {
     if matches!(placed.mount.source, Source::Tmpfs(_)) {
         // runc gives a tmpfs the mode of its mount point.
         view.make_folders(path.parent().unwrap_or(&path), 0o755)?;
-        return view.make_folders(path, 0o1777)?.pin("");
+        let point = view.make_folders(path, 0o1777)?;
+        let mode = placed.tmpfs.iter().rev().find_map(|option| option.strip_prefix("mode="));
+        if let Some(mode) = mode.and_then(|mode| u32::from_str_radix(mode, 8).ok()) {
+            // The point may be in a mount that cannot be changed.
+            let _ = point.set_mode("", mode);
+        }
+        return point.pin("");
     }
     if Folder::open(&placed.place).is_ok() {
         return view.make_folders(path, 0o755)?.pin("");
