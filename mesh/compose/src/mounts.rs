@@ -47,7 +47,8 @@ impl Bind {
         if let Some(propagation) = self.propagation {
             options.propagation.insert(self.target.clone(), propagation);
         }
-        if !self.tmpfs.is_empty() {
+        // An entry without options asks for docker's defaults.
+        if matches!(self.from, Origin::Memory(_)) {
             options.tmpfs.insert(self.target.clone(), self.tmpfs.clone());
         }
     }
@@ -212,7 +213,8 @@ fn with_driver(
     if kind == "tmpfs" {
         let text = "is in memory: each container has one of its own, and it is not copied";
         warnings.add(&driver.at, format_args!("the volume `{name}` {text}"));
-        return bind.in_memory(options, warnings);
+        // Unlike a `tmpfs`, such a volume may hold programs.
+        return bind.in_memory(&format!("exec,{options}"), warnings);
     }
     if !has("bind") && !has("rbind") {
         let what = if kind.is_empty() { "another driver" } else { kind };

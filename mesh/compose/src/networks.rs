@@ -240,7 +240,10 @@ fn share(
     wait_for(container, first);
     match owner.host_network {
         true => container.host_network = true,
-        false => container.change_options(|options| options.network_of = Some(owner.name)),
+        false => {
+            container.hostname.get_or_insert(owner.hostname.unwrap_or_else(|| owner.name.clone()));
+            container.change_options(|options| options.network_of = Some(owner.name));
+        }
     }
     Ok(())
 }

@@ -160,7 +160,7 @@ fn a_tmpfs_keeps_its_options() {
     let rest = "volumes: {fast: {driver_opts: {type: tmpfs, device: tmpfs, o: 'size=2m,gid=5'}}}";
     let compose = Computer::new("tmpfs").read(keys, rest).unwrap();
     let options = web(&compose).options().tmpfs.into_values().map(|it| it.join(","));
-    assert_eq!(options.collect::<Vec<_>>(), ["uid=1000,exec", "mode=750", "gid=5"]);
+    assert_eq!(options.collect::<Vec<_>>(), ["uid=1000,exec", "mode=750", "exec,gid=5"]);
     let mounts = web(&compose).mounts.iter().map(|it| (it.source.clone(), it.read_only));
     let sizes = [(0, false), (2 << 20, false), (1 << 20, true)];
     assert!(mounts.eq(sizes.map(|(bytes, read_only)| (Source::Tmpfs(bytes), read_only))));
