@@ -91,6 +91,8 @@ services:
     image: 127.0.0.1:5000/mosquitto:2
     command: sh -c "word=$$(cat /proc/sys/kernel/random/uuid); exec nc -ll -p 7000 -e sh -c \"echo $$word\""
     healthcheck: { test: "nc localhost 7000", interval: 1s }
+    init: true
+    stdin_open: true
   web:
     image: 127.0.0.1:5000/mosquitto:2
     command: >

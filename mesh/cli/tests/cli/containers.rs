@@ -1,9 +1,11 @@
 //! Services made of containers: they run as their compose file says, and survive the death of their board.
 
+mod as_docker;
 mod confined;
 mod docker_api;
 mod failing;
 mod hostile;
+mod older;
 mod paths;
 mod settings;
 mod shells;

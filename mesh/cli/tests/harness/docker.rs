@@ -16,10 +16,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
-use super::board::{Ended, Place, finish, until};
+use super::board::{Ended, Place, finish, finish_within, until};
 use super::machine::skip;
 use super::network::Lan;
+
+/// The engine makes networks one after the other, and each takes dozens of calls of iptables.
+const PATIENCE: Duration = Duration::from_secs(240);
 
 /// A running engine.
 pub(crate) struct Docker {
@@ -96,7 +100,7 @@ impl Docker {
 
     fn must(&self, command: Command) -> Ended {
         let line = format!("{command:?}");
-        let ended = finish(command, "");
+        let ended = finish_within(command, "", PATIENCE);
         assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
         ended
     }

@@ -1,0 +1,77 @@
+//! Containers move between boards of release 0.3.0 and of today.
+
+use std::fs;
+use std::process::Command;
+
+use crate::harness::board::{Board, Place, finish, until};
+use crate::harness::machine::skip;
+use crate::harness::network::Lan;
+use crate::update::{RELEASE_0_3, released};
+
+/// It makes up a word at its start, and has it only in its memory.
+const COMPOSE: &str = r#"
+name: word
+services:
+  word:
+    image: ./image
+    command: sh -c "word=$$(cat /proc/sys/kernel/random/uuid); while sleep 0.2; do echo word $$word; done"
+    init: true
+    tty: true
+    read_only: true
+    domainname: example.org
+    tmpfs: ["/run:mode=700"]
+"#;
+
+#[test]
+fn memory_moves_between_the_releases_whichever_has_started_the_container() {
+    let (Some(old), Some(lan)) = (released(RELEASE_0_3), Lan::new(2)) else { return };
+    let find = "for it in criu runc nft umoci busybox; do command -v $it || exit 1; done";
+    if !lan.output(0, find).status.success() {
+        return skip("one of these is not installed: criu runc nft umoci busybox");
+    }
+    let place = Place::new();
+    let mut image =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh"));
+    image.arg(&place.0).arg("");
+    assert_eq!(finish(image, "").code, Some(0));
+    let file = place.0.join("compose.yaml");
+    fs::write(&file, COMPOSE).unwrap();
+
+    let mount = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$@""#;
+    let through = ["unshare", "--mount", "sh", "-c", mount, "sh"];
+    let options = ["--preset", "sd", "--listen", "/ip4/0.0.0.0/tcp/0"];
+    let mut boards = [Board::new(), Board::new()];
+    boards[1].program = old;
+    boards[0].json(&["init", "home"]);
+    lan.up_through(&mut boards[0], 0, "pi-0", &through, &options);
+    boards[1].joins(&boards[0].ticket());
+    lan.up_through(&mut boards[1], 1, "pi-1", &through, &options);
+
+    // The word that the active says next.
+    let word = || {
+        until("it is protected", || {
+            let it = &boards[0].ps()[0];
+            it["ready"] == true && it["state"] == "running" && it["fill"].is_null()
+        });
+        let name = boards[0].ps()[0]["active"].as_str().unwrap().to_owned();
+        let active = &boards[usize::from(name == "pi-1")];
+        let last = || {
+            let logs = active.text(&["logs", "word"]).out;
+            let words: Vec<_> = logs.lines().filter_map(|it| it.split_once(" out word ")).collect();
+            (words.len(), words.last().map(|it| it.1.to_owned()))
+        };
+        let before = last();
+        until("it says its word", || last().0 > before.0);
+        last().1.unwrap()
+    };
+    let mut starters = Vec::new();
+    for _ in 0..2 {
+        boards[0].json(&["run", file.to_str().unwrap(), "--keep", "memory"]);
+        let first = word();
+        starters.push(boards[0].ps()[0]["active"].clone());
+        boards[0].json(&["failover", "word"]);
+        assert_eq!(word(), first, "{}", boards[0].ps());
+        boards[0].json(&["stop", "word"]);
+    }
+    assert_ne!(starters[0], starters[1]);
+}
