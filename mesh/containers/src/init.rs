@@ -42,7 +42,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("bytes"), PROGRAM).unwrap();
         // A file that this process has written may still be open in the child of another test.
-        let make = "install bytes init && echo 'exit $1' >script && install script bare";
+        let make = "install bytes init && echo 'exit $1' >only-text && install only-text bare";
         let made = Command::new("sh").args(["-c", make]).current_dir(&folder).status();
         assert!(made.unwrap().success());
         let path = format!("/nowhere:/{}:{}:/bin", "x".repeat(5000), folder.path().display());
@@ -53,7 +53,7 @@ mod tests {
         assert_eq!(code(&["sh", "-c", "exit 3"]), Some(3));
         assert_eq!(code(&["/bin/sh", "-c", "kill -USR1 $PPID; exec /bin/sleep 60"]), Some(138));
         assert_eq!(code(&["bare", "4"]), Some(4));
-        assert_eq!(code(&["script"]), Some(126));
+        assert_eq!(code(&["only-text"]), Some(126));
         assert_eq!(code(&["missing"]), Some(127));
     }
 }
