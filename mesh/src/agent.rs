@@ -123,7 +123,7 @@ pub struct Node {
     task: JoinHandle<Result<(), RunError>>,
     #[cfg(feature = "net")]
     hosts: Hosts,
-    _fronts: [Task; 2],
+    _publisher: Task,
     _lock: Arc<HomeLock>,
 }
 
@@ -185,31 +185,22 @@ impl Node {
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let recorder = recorder(&settings, &head)?;
-        let fronts = publish::hosts_of(&settings.listen);
+        let (fronts, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
         let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
-        let journal = journal
-            .spawn(lock.clone())
-            .map_err(|source| StartError::System { what: "a thread", source })?;
+        let no_thread = |source| StartError::System { what: "a thread", source };
+        let journal = journal.spawn(lock.clone()).map_err(no_thread)?;
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
         let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
         let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
         let services = Services::start(&settings, options, data, identity, stores, places, board)?;
-        let published = publish::Faults::default();
-        let planner = Planner::new(
-            &swarm,
-            settings.announce,
-            nat,
-            observer.places(),
-            services::supervisors(home.path()),
-        );
+        let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
+        let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
         let tunnels = planner.tunnels.clone();
-        let publisher =
-            publish::start(fronts, observer.places(), published.clone(), tunnels.clone());
-        let neighbours = publish::neighbours::start(tunnels.clone());
+        let publisher = publish::start(fronts, places, published.clone(), tunnels.clone());
         let (remote, calls) = mpsc::channel(REQUESTS_MAX);
         let client = Client {
             services: services.handle(),
@@ -240,14 +231,13 @@ impl Node {
             services,
             state: driver::State::beginning_with(dates),
         };
-        let task = tokio::spawn(driver.run());
         Ok(Self {
             id,
             client,
-            task,
+            task: tokio::spawn(driver.run()),
             #[cfg(feature = "net")]
             hosts,
-            _fronts: [publisher, neighbours],
+            _publisher: publisher,
             _lock: lock,
         })
     }

@@ -142,7 +142,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         choices: crate::service::Choices,
         #[command(flatten)]
-        image: ImageArgs,
+        image: Box<ImageArgs>,
     },
     /// Stop a service. Its state is kept, and `run` starts it again.
     Stop {

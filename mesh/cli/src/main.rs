@@ -104,7 +104,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Events { follow } => client(see::events(context, follow)),
         Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
-            client(service::run(context, files, (options, choices, set_aside), dry_run, image))
+            client(service::run(context, files, (options, choices, set_aside), dry_run, *image))
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),

@@ -12,7 +12,7 @@
 pub mod door;
 mod front;
 mod local;
-pub mod neighbours;
+mod neighbours;
 mod pick;
 mod tcp;
 mod tunnel;
@@ -105,16 +105,19 @@ impl Faults {
     }
 }
 
-/// Answers on the published ports until the result is dropped. `hosts` are the addresses on which this board listens for other
-/// boards.
+/// Answers on the published ports, and carries the calls between neighbours, until the result is dropped. `hosts` are the
+/// addresses on which this board listens for other boards.
 pub fn start(
     hosts: Vec<IpAddr>,
     places: watch::Receiver<Places>,
     faults: Faults,
     tunnels: Arc<Tunnels>,
 ) -> Task {
-    let way = move |to, places| Way::new(to, places, Some(tunnels.clone()));
-    Task::spawn(async move { answer(&hosts, places, faults, way).await })
+    Task::spawn(async move {
+        let _neighbours = neighbours::start(tunnels.clone());
+        answer(&hosts, places, faults, |to, places| Way::new(to, places, Some(tunnels.clone())))
+            .await;
+    })
 }
 
 /// In a supervisor: answers on the own ports of its service until the result is dropped.

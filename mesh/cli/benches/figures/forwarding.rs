@@ -129,8 +129,7 @@ pub(crate) fn beside_docker() {
         }
     }
     for ((name, _, _, host), figures) in ways.iter().zip(rounds) {
-        let [speed, trip, per_core] =
-            [0, 1, 2].map(|at| median(figures.iter().map(|it| it[at]).collect()));
+        let [speed, trip, per_core] = [0, 1, 2].map(|at| median(figures.iter().map(|it| it[at])));
         let is_far = *host == address(1) || name.ends_with("two boards");
         let core = if is_far && name.starts_with("Hedgerow") {
             format!(", {per_core:.1} Gbit/s for one core")

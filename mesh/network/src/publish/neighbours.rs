@@ -98,7 +98,7 @@ fn way(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Way {
 }
 
 /// Carries the calls of the instances whose active is this board, until the result is dropped.
-pub fn start(tunnels: Arc<Tunnels>) -> Task {
+pub(super) fn start(tunnels: Arc<Tunnels>) -> Task {
     Task::spawn(async move {
         let (mut all, me) = (tunnels.neighbours.all.subscribe(), tunnels.swarm().id());
         // An instance and, for a process, one port that it uses.

@@ -72,8 +72,11 @@ pub struct Tunnels {
     /// The part of that room that only neighbours get. Idle clients must not cut an application off from its database.
     reserve: Arc<Semaphore>,
     /// The UDP clients; and those that go to boards of wire version 3.
-    datagram_clients: [Mutex<Vec<(udp::LastUse, oneshot::Sender<()>)>>; 2],
+    datagram_clients: [Mutex<Vec<DatagramClient>>; 2],
 }
+
+/// A UDP client. It ends when its sender is dropped.
+type DatagramClient = (udp::LastUse, oneshot::Sender<()>);
 
 /// The first piece. The answer is an empty piece, or the end of the stream.
 #[derive(Default, Serialize, Deserialize)]
