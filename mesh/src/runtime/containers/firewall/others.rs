@@ -18,17 +18,19 @@ const OLD_RULES: [&str; 2] = ["-s 198.19.0.0/16 -j ACCEPT", "-d 198.19.0.0/16 -j
 /// A zone of our own would need a reload, which discards what others have set at run time.
 const ZONE: &str = "--zone=trusted";
 
-/// Makes the openings that are missing. Returns whether it has changed something.
-pub(super) fn open(rules: &Ruleset) -> Result<bool, FirewallError> {
+/// Makes the openings that are missing. Returns whether it has changed something. Without `rules`, which `nft` may fail to
+/// list, each program is asked itself.
+pub(super) fn open(rules: Option<&Ruleset>) -> Result<bool, FirewallError> {
     let changed = set_iptables(rules, &RULES);
-    let needs_zone = rules.has(FIREWALLD) && !has_zone(rules);
+    let runs = || run("firewall-cmd", &["--state"]).is_ok();
+    let needs_zone = rules.map_or_else(runs, |rules| rules.has(FIREWALLD)) && !has_zone(rules);
     if needs_zone {
         run("firewall-cmd", &[ZONE, &format!("--add-interface={CABLES}+")])?;
     }
     Ok(changed? || needs_zone)
 }
 
-pub(super) fn close(rules: &Ruleset) -> Result<(), FirewallError> {
+pub(super) fn close(rules: Option<&Ruleset>) -> Result<(), FirewallError> {
     let changed = set_iptables(rules, &[]);
     if has_zone(rules) {
         run("firewall-cmd", &[ZONE, &format!("--remove-interface={CABLES}+")])?;
@@ -43,14 +45,20 @@ pub(super) fn has_legacy_table(name: &str) -> bool {
 }
 
 /// An administrator may have chosen another zone for the cables.
-fn has_zone(rules: &Ruleset) -> bool {
+fn has_zone(rules: Option<&Ruleset>) -> bool {
+    let Some(rules) = rules else {
+        return run("firewall-cmd", &[&format!("--get-zone-of-interface={CABLES}+")]).is_ok();
+    };
     rules.rules_of(FIREWALLD).any(|rule| rule.mentions(&format!("\"{CABLES}*\"")))
 }
 
 /// Leaves exactly these of Hedgerow's rules in each iptables that is in use.
-fn set_iptables(rules: &Ruleset, wanted: &[&str]) -> Result<bool, FirewallError> {
+fn set_iptables(rules: Option<&Ruleset>, wanted: &[&str]) -> Result<bool, FirewallError> {
     let in_use = [
-        ("iptables-nft", rules.chains_of(IPTABLES).any(|chain| chain.name == FORWARD)),
+        (
+            "iptables-nft",
+            rules.is_none_or(|it| it.chains_of(IPTABLES).any(|chain| chain.name == FORWARD)),
+        ),
         ("iptables-legacy", has_legacy_table("filter")),
     ];
     let mut changed = false;

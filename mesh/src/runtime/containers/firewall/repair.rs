@@ -92,10 +92,11 @@ impl Repairer {
         // The guard is in place before the first packet is forwarded.
         Forwarding::read().turn_on()?;
         if must_write {
-            rules = Ruleset::read()?;
+            // The error of the listing is the one to report, and the other firewalls need their openings anyway.
+            rules = Ruleset::read().inspect_err(|_| drop(others::open(None)))?;
             self.written = Some((text, ours(&rules)));
         }
-        if others::open(&rules)? { Ruleset::read() } else { Ok(rules) }
+        if others::open(Some(&rules))? { Ruleset::read() } else { Ok(rules) }
     }
 }
 
@@ -111,12 +112,12 @@ pub(super) fn remove() -> Result<(), FirewallError> {
         return Ok(());
     }
     let _turn = take_turn();
-    let rules = Ruleset::read().unwrap_or_default();
-    Forwarding::inherit(&rules)?;
+    let rules = Ruleset::read().ok();
+    Forwarding::inherit(rules.as_ref().unwrap_or(&Ruleset::default()))?;
     // The guard stays for as long as packets are forwarded.
     Forwarding::read().turn_off()?;
     table::replace("")?;
-    others::close(&rules)
+    others::close(rules.as_ref())
 }
 
 fn ours(rules: &Ruleset) -> Listed {
