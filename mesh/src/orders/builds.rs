@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use hedgerow_compose::{Build, BuildWhen};
+use hedgerow_compose::{Build, BuildWhen, Compose};
 use hedgerow_core::service::containers::Containers;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -28,7 +28,7 @@ const TAIL_BYTES_MAX: u64 = 2048;
 pub(super) async fn find(
     orders: &Orders,
     containers: &mut Containers,
-    builds: &[Build],
+    Compose { name, builds, .. }: &Compose,
     is_forced: bool,
 ) -> Result<()> {
     if builds.is_empty() {
@@ -41,21 +41,37 @@ pub(super) async fn find(
         return Ok(());
     }
     let engine = engine().await;
+    let present = orders.containers_of(name).await?.unwrap_or_default();
     for build in builds {
         let mut users: Vec<_> =
             containers.containers.iter_mut().filter(|it| it.image.name == build.image).collect();
         let Some(first) = users.first().filter(|it| it.image.digest.is_empty()) else { continue };
         let when = if is_forced { BuildWhen::Always } else { build.when };
-        let mut digest = match (&engine, when) {
+        // docker may have a much older image of this name, which must not meet the newer data.
+        let when = match when {
+            BuildWhen::Nowhere if images::is_from_registry(orders, &build.image) => {
+                BuildWhen::NotInRegistry
+            }
+            when => when,
+        };
+        let local = match (&engine, when) {
             (Ok(engine), BuildWhen::NotLocal | BuildWhen::Nowhere) => {
                 images::saved(orders, engine, &build.image).await?
             }
             _ => None,
         };
-        if digest.is_none() && matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry) {
+        // Another board may have taken the present image from the registry.
+        let mut running = present.containers.iter().map(|it| &it.image);
+        let is_change =
+            running.any(|it| it.name == build.image && Some(&it.digest) != local.as_ref());
+        let mut digest = local.clone();
+        if (local.is_none() || is_change)
+            && matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry)
+        {
             let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
             match images::find(orders, &mut one, Path::new("")).await {
                 Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
+                Err(Error::Image(_)) if local.is_some() => {}
                 Err(Error::Image(why)) => {
                     let note =
                         format!("No registry gives {}, so it must be built ({why}).", build.image);
@@ -64,6 +80,15 @@ pub(super) async fn find(
                 Err(other) => return Err(other),
             }
             containers.logins.extend(one.logins);
+        }
+        if let Ok(engine) = &engine
+            && local.is_some()
+            && digest == local
+        {
+            orders.report(Progress::Note(&format!(
+                "{} is the image that {engine} has on this computer. `--build` builds it again.",
+                build.image
+            )));
         }
         let digest = match (digest, &engine) {
             (Some(digest), _) => digest,
@@ -127,6 +152,8 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
             tail(log).unwrap_or_default()
         )));
     }
+    // The next run must not replace this image with that of the registry.
+    images::note(orders, image, None);
     images::saved(orders, engine, image).await?.ok_or_else(|| {
         Error::Build(format!(
             "{engine} has built {image}, but `{engine} save {image}` fails: choose a builder that keeps its images on this computer, and check the free space"

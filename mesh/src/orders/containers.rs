@@ -58,7 +58,7 @@ pub(super) async fn from_compose(
     let path = files.first();
     imports::claim_name(orders, &compose, path).await?;
     let mut containers = Containers::parse(&spec.later.containers)?;
-    builds::find(orders, &mut containers, &compose.builds, run.build).await?;
+    builds::find(orders, &mut containers, &compose, run.build).await?;
     images::find(orders, &mut containers, path.parent().unwrap_or(Path::new(""))).await?;
     imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);

@@ -64,29 +64,46 @@ pub(super) fn short_name(image: &str) -> String {
     last.split(ends).next().unwrap_or_default().to_ascii_lowercase()
 }
 
+fn noted(orders: &Orders) -> BTreeMap<String, String> {
+    let text = std::fs::read(orders.home.join(DIGESTS)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// Notes the digest that a registry has given for this name. None: the image is from elsewhere.
+pub(super) fn note(orders: &Orders, name: &str, digest: Option<&str>) {
+    let mut digests = noted(orders);
+    let before = digests.remove(name);
+    if before.as_deref() != digest {
+        digests.extend(digest.map(|digest| (name.to_owned(), digest.to_owned())));
+        // Only a later run needs the note.
+        let json = serde_json::json!(digests).to_string();
+        let _ = write_durably(&orders.home.join(DIGESTS), json.as_bytes());
+    }
+}
+
+/// Whether the last image of this name came to this board from a registry.
+pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
+    noted(orders).contains_key(name)
+}
+
 async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {
     let wanted = name.to_owned();
     let settings = registries::read(&orders.home).map_err(Error::Image)?;
     let resolve = move || settings.resolve(&wanted).map(|it| (it, settings.needed_logins(&wanted)));
     let found = spawn_blocking(resolve).await;
-    let notes = orders.home.join(DIGESTS);
-    let noted = std::fs::read(&notes).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let mut digests: BTreeMap<String, String> = noted.unwrap_or_default();
     let error = match found.map_err(|error| Error::Failed(error.to_string()))? {
         Ok((digest, logins)) => {
             all_logins.extend(logins.clone());
             if orders.is_preview() {
                 return Ok(digest);
             }
-            digests.insert(name.to_owned(), digest.clone());
-            // Only a later run without the registry needs the note.
-            let _ = write_durably(&notes, serde_json::json!(digests).to_string().as_bytes());
+            note(orders, name, Some(&digest));
             let image = Image { name: name.to_owned(), digest: digest.clone() };
             return pull(orders, image, logins).await.map(|()| digest);
         }
         Err(error) => error,
     };
-    let instead = match (&error, digests.remove(name)) {
+    let instead = match (&error, noted(orders).remove(name)) {
         (
             ImageError::Unreachable { .. } | ImageError::NoTls { .. } | ImageError::Registry { .. },
             Some(digest),
