@@ -85,7 +85,9 @@ fn readable_parts(spec: &ServiceSpec) -> Option<&'static str> {
     let containers = spec.containers().unwrap_or_default().containers;
     let has_env = !spec.env.is_empty() || containers.iter().any(|it| !it.env.is_empty());
     let has_arguments = spec.command.len() > 1 || containers.iter().any(|it| it.command.is_some());
+    let has_labels = containers.iter().any(|it| !it.options().labels.is_empty());
     match (has_env, has_arguments) {
+        _ if has_labels => Some("`labels`, `env` and the command go"),
         (true, _) => Some("`env` and the command go"),
         (false, true) => Some("the command goes"),
         (false, false) => None,
