@@ -10,7 +10,7 @@ use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 use hedgerow_core::words::shell::quoted;
 
 use crate::Options;
-use crate::error::ComposeError;
+use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin};
 use crate::survey::{self, Disks};
 use crate::volumes::name_of;
@@ -22,6 +22,10 @@ use crate::warnings::Warnings;
 pub struct Known {
     /// The present containers of the service.
     pub before: Containers,
+    /// Whether the service exists, but no board tells its present containers.
+    pub is_untold: bool,
+    /// The paths that were state at the last run. The order cannot tell `/media` from `./media`: both are the volume `media`.
+    pub state: Vec<PathBuf>,
     /// The containers of the other services, by their names.
     pub others: BTreeMap<String, Containers>,
     /// The data folder of this board.
@@ -86,6 +90,14 @@ pub enum Reason {
     Collection,
     /// It is large.
     Large,
+    /// It is a usual place of keys and passwords, or a whole home folder.
+    Secret,
+    /// The service runs on every board, so it has no state.
+    Everywhere,
+    /// The earlier decision is unknown: see [`Known::is_untold`].
+    Untold,
+    /// One of the [`Options`] names this path, which covers no mount. It may be a slip.
+    Stray(PathBuf),
     /// Nothing speaks against a copy.
     Default,
 }
@@ -151,6 +163,12 @@ impl fmt::Display for Reason {
             Self::Large => {
                 write!(f, "it has over {} GiB, or very many files", survey::BYTES_MAX >> 30)
             }
+            Self::Secret => f.write_str("it may hold keys or passwords of this computer"),
+            Self::Everywhere => f.write_str("the service runs everywhere"),
+            Self::Untold => f.write_str("no board tells how the service has it at present"),
+            Self::Stray(other) => {
+                write!(f, "an option names {}, which the file does not mount", other.display())
+            }
             Self::Default => f.write_str("that is the default, which `--local` changes"),
         }
     }
@@ -160,6 +178,11 @@ impl fmt::Display for Reason {
 pub(crate) struct Rule<'a> {
     /// The folder of the compose file.
     pub(crate) folder: &'a Path,
+    /// The place of warnings about the whole file.
+    pub(crate) at: &'a Place,
+    /// The home folder of the caller.
+    pub(crate) home: Option<PathBuf>,
+    pub(crate) is_everywhere: bool,
     pub(crate) options: &'a Options,
     pub(crate) known: &'a Known,
     /// The names of volumes that belong to no path outside of the folder.
@@ -185,14 +208,19 @@ impl Rule<'_> {
         let beside = uses.keys().filter(|path| path.starts_with(self.folder));
         self.taken.extend(beside.map(|path| name_of(self.folder, path)));
         let (mut all, disks) = (Decisions::new(), Disks::of_this_computer());
+        let stray = self.stray_option(&uses, warnings);
         for (&path, binds) in &uses {
             let is_writable = binds.iter().any(|bind| !bind.read_only);
             let outer = path.ancestors().find_map(|up| all.get(up));
             let (kept, reason) = self.settled(path, outer).unwrap_or_else(|| {
-                match (self.doubt(path, is_writable, (&uses, &disks)), is_writable) {
-                    (Some(reason), true) => (Kept::Undecided, reason),
-                    (Some(reason), false) => (Kept::Local, reason),
-                    (None, _) => (Kept::State, Reason::Default),
+                match (self.doubt(path, is_writable, (&uses, &disks)), stray) {
+                    // A volume of this name may have the path, and is not dropped unasked.
+                    (Some(reason), _) if is_writable || self.had_name(path) => {
+                        (Kept::Undecided, reason)
+                    }
+                    (Some(reason), _) => (Kept::Local, reason),
+                    (None, Some(stray)) => (Kept::Undecided, Reason::Stray(stray.to_owned())),
+                    (None, None) => (Kept::State, Reason::Default),
                 }
             });
             let (at, shown) = (&binds[0].at, path.display());
@@ -212,7 +240,63 @@ impl Rule<'_> {
                 Decision { path: path.to_owned(), is_writable, kept, reason, is_made, exists };
             all.insert(path.to_owned(), decision);
         }
+        self.warn_of_originals(&all, &uses, warnings);
         Ok(all)
+    }
+
+    /// Warns of each option that covers no mount, and returns one of them.
+    fn stray_option(&self, uses: &Uses<'_>, warnings: &mut Warnings) -> Option<&Path> {
+        let mut stray = None;
+        for (option, roots) in [("--state", &self.options.state), ("--local", &self.options.local)]
+        {
+            for root in roots.iter().filter(|root| !uses.keys().any(|it| it.starts_with(root))) {
+                let text = "has no effect: the file mounts nothing at or below this path";
+                warnings.add(self.at, format_args!("`{option} {}` {text}", quoted(root)));
+                stray.get_or_insert(&**root);
+            }
+        }
+        stray
+    }
+
+    /// Containers write to the volume of a path, so a mount of the board shows files that never change.
+    fn warn_of_originals(&self, all: &Decisions, uses: &Uses<'_>, warnings: &mut Warnings) {
+        let written: Vec<&Path> = all
+            .values()
+            .filter(|it| it.kept == Kept::State && it.is_writable)
+            .map(|it| &*it.path)
+            .collect();
+        for local in all.values().filter(|it| it.kept == Kept::Local) {
+            let path = &*local.path;
+            let mut others = self.known.others.iter().filter(|_| local.reason != Reason::System);
+            let theirs = others.find_map(|(service, all)| {
+                let volume = mounts(all).find_map(|mount| self.written_volume(mount, path))?;
+                Some(format!("the volume `{volume}` of the service {service}"))
+            });
+            for bind in &uses[path] {
+                let is_hidden = |inner: &&&Path| {
+                    inner.strip_prefix(path).is_ok_and(|part| {
+                        let target = Path::new(&bind.target).join(part);
+                        uses[**inner].iter().all(|it| Path::new(&it.target) != target)
+                    })
+                };
+                let own = written.iter().find(is_hidden);
+                let own = own.map(|inner| format!("the volume of {}", inner.display()));
+                for volume in own.iter().chain(&theirs) {
+                    let text = "shows the original files of the board, and not the data in";
+                    warnings.add(&bind.at, format_args!("{} {text} {volume}", bind.target));
+                }
+            }
+        }
+        for (service, theirs) in &self.known.others {
+            let is_seen = |path: &&&Path| {
+                mounts(theirs).filter_map(own_path).any(|other| path.starts_with(other))
+            };
+            if let Some(path) = written.iter().find(is_seen) {
+                let text =
+                    format!("the original {}, and not the data in its volume", path.display());
+                warnings.add(&uses[*path][0].at, format_args!("the service {service} sees {text}"));
+            }
+        }
     }
 
     /// The decision, unless it depends on the content. `outer` is that of the nearest mounted folder above the path.
@@ -230,7 +314,7 @@ impl Rule<'_> {
         if survey::is_special(path) {
             return Some((Kept::Local, Reason::System));
         }
-        if local.is_some() && (local >= state || was_local) {
+        if local.is_some() && local >= state {
             // Nothing would set its files aside, because their volume stays in use.
             let stays = inside(Kept::State).filter(|_| self.was_part(path));
             return stays.or(Some((Kept::Local, Reason::Given)));
@@ -249,6 +333,8 @@ impl Rule<'_> {
             .or_else(|| is_system.then_some((Kept::Local, Reason::System)))
             .or_else(|| inside(Kept::Undecided))
             .or_else(|| inside(Kept::Local).filter(|_| shares_tree))
+            .or_else(|| self.is_everywhere.then_some((Kept::Local, Reason::Everywhere)))
+            .or_else(|| self.known.is_untold.then_some((Kept::Undecided, Reason::Untold)))
     }
 
     /// What speaks against a copy. The slow look at the size comes last.
@@ -267,6 +353,7 @@ impl Rule<'_> {
         let data_folder = self.known.data_folder.as_deref();
         None.or_else(|| (!is_writable && survey::is_kept_fresh(path)).then_some(Reason::Renewed))
             .or_else(|| data_folder.is_some_and(overlaps).then_some(Reason::DataFolder))
+            .or_else(|| survey::is_secret(path, self.home.as_deref()).then_some(Reason::Secret))
             .or_else(|| self.other_writer(path).map(Reason::Shared))
             .or_else(|| disks.remote(path).map(|kind| Reason::Remote(kind.to_owned())))
             .or_else(|| disks.missing(path).map(|point| Reason::NotMounted(point.to_owned())))
@@ -274,16 +361,37 @@ impl Rule<'_> {
             .or_else(|| survey::is_large(path).then_some(Reason::Large))
     }
 
-    /// Another service that writes to the path: on the board, or in its own copy.
+    /// Another service that writes to the path, or to a part of it: on the board, or in its own copy.
     fn other_writer(&self, path: &Path) -> Option<String> {
-        let volumes: Vec<String> = self.volumes_above(path).collect();
-        let writes = |mount: &Mount| match &mount.source {
-            _ if mount.read_only => false,
-            Source::Board(other) => path.starts_with(other) && !survey::is_system(other.as_ref()),
-            source => volumes.iter().any(|name| source.volume() == Some(name)),
+        let writes = |mount: &Mount| match own_path(mount) {
+            Some(other) => !mount.read_only && (path.starts_with(other) || other.starts_with(path)),
+            None => self.written_volume(mount, path).is_some(),
         };
         let mut others = self.known.others.iter();
         others.find(|(_, all)| mounts(all).any(writes)).map(|(name, _)| name.clone())
+    }
+
+    /// The volume to which a mount of another service writes, if its name stands for a path that overlaps this one.
+    fn written_volume<'m>(&self, mount: &'m Mount, path: &Path) -> Option<&'m str> {
+        let volume = mount.source.volume().filter(|_| !mount.read_only)?;
+        let name = |path: &Path| name_of(Path::new("/"), path);
+        let is_below = |path: &Path| volume.starts_with(&format!("{}-", name(path)));
+        let is_above = path.ancestors().any(|up| !is_top(up) && name(up) == volume);
+        // `srv-app-db` can be `/srv/app/db` or `/srv/app-db`.
+        let is_neighbour = || {
+            let mut longer =
+                survey::neighbours(path).filter(|it| name(it).len() > name(path).len());
+            longer.any(|it| name(&it) == volume || is_below(&it))
+        };
+        let is_inner = !path.starts_with(self.folder) && is_below(path) && !is_neighbour();
+        (is_above || is_inner).then_some(volume)
+    }
+
+    /// Whether the present order has a volume with the name of this path, which is outside of the folder.
+    fn had_name(&self, path: &Path) -> bool {
+        let own = name_of(self.folder, path);
+        !self.taken.contains(&own)
+            && mounts(&self.known.before).any(|mount| mount.source.volume() == Some(&own))
     }
 
     /// The names that the path and the folders above it have as volumes. `/data` is left out: many volumes are called `data`.
@@ -293,9 +401,9 @@ impl Rule<'_> {
 
     /// Whether a volume of the present order has this path, which is outside of the folder.
     fn was_state(&self, path: &Path, is_system: bool) -> bool {
-        let (before, own) = (&self.known.before, name_of(self.folder, path));
-        let is_own = mounts(before).any(|mount| mount.source.volume() == Some(&own));
-        is_own && !self.taken.contains(&own) && !(is_system && is_top(path))
+        let before = &self.known.before;
+        let is_sure = !is_top(path) || !is_system && self.known.state.iter().any(|it| it == path);
+        self.had_name(path) && is_sure
             || self.volumes_above(path).any(|it| before.can_write(&it) && !self.taken.contains(&it))
             || self.was_part(path)
     }
@@ -343,6 +451,12 @@ impl Rule<'_> {
 
 fn mounts(all: &Containers) -> impl Iterator<Item = &Mount> {
     all.containers.iter().flat_map(|container| &container.mounts)
+}
+
+/// The path of the board that is mounted, unless it is a part of the system.
+fn own_path(mount: &Mount) -> Option<&Path> {
+    let Source::Board(path) = &mount.source else { return None };
+    Some(Path::new(path)).filter(|path| !survey::is_system(path))
 }
 
 /// Whether the path is the root, or a name in it.

@@ -109,14 +109,16 @@ pub(crate) fn add(
             }
             Some(after) => {
                 let problem = |problem| at.error(format!("`{name}`: {problem}"));
-                if after.starts_with(is_space)
-                    && after.trim_start_matches(is_space).starts_with('#')
-                {
+                let is_quoted = after.trim_start_matches(is_space).starts_with(['"', '\'']);
+                let (raw, after) = value(after).map_err(problem)?;
+                if !is_quoted && raw.starts_with('#') {
                     let text =
                         "has the comment as its value, as with Docker: for an empty value, write";
                     warnings.add(&at, format_args!("`{name}` {text} `{name}=\"\"`"));
+                } else if !is_quoted && raw.contains("\t#") {
+                    let text = "has the comment in its value, as with Docker: write a space before the `#`";
+                    warnings.add(&at, format_args!("`{name}` {text}"));
                 }
-                let (raw, after) = value(after).map_err(problem)?;
                 rest = after;
                 let get = |name: &str| outer.get(name).or_else(|| found.get(name).cloned());
                 let mut expansion = Expansion::new(&get, outer.budget);

@@ -153,7 +153,9 @@ pub fn read_files(
     for (key, service) in &services {
         binds.push((key.name.clone(), mounts::read(service, &file, &paths, &mut warnings)?));
     }
-    let mut volumes = Volumes::find(folder, options, &file, (&binds, known), &mut warnings)?;
+    let plain = |all: &[PathBuf]| all.iter().map(|path| mounts::plain(path)).collect();
+    let options = Options { state: plain(&options.state), local: plain(&options.local) };
+    let mut volumes = Volumes::find(&paths, &options, &file, (&binds, known), &mut warnings)?;
     let mut containers = Vec::new();
     for ((key, node), (_, binds)) in services.iter().zip(&binds) {
         let mut container = service::read(key, node, &paths, &mut warnings)?;

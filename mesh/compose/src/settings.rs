@@ -127,6 +127,12 @@ pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
     Ok(Some(settings))
 }
 
+/// Whether the service runs on every board. The parser of service files reports a wrong value.
+pub(crate) fn is_everywhere(file: &Node) -> bool {
+    let key = file.get(KEY).and_then(|all| all.get("everywhere"));
+    key.is_some_and(|node| node.flag().unwrap_or(false))
+}
+
 /// A string of TOML, in one line.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');

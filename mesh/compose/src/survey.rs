@@ -51,6 +51,11 @@ const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
 const RUN_OF_SYSTEM: &[&str] =
     &["containerd", "dbus", "docker", "podman", "systemd", "udev", "user"];
 
+/// Folders of the system with keys.
+const SECRET: &[&str] = &["/etc/pki", "/etc/ssh", "/etc/ssl", "/etc/wireguard"];
+/// The same in a home folder.
+const SECRET_AT_HOME: &[&str] = &[".aws", ".docker", ".gnupg", ".kube", ".ssh"];
+
 /// The last words in the names of folders that grow large, or that several programs share.
 const COLLECTIONS: &str = "audiobooks backup backups books comics download downloads ebooks films home media mnt movies music \
                            nas photos pictures podcasts recordings series shows torrents tv tvshows videos";
@@ -91,6 +96,22 @@ pub(crate) fn is_kept_fresh(path: &Path) -> bool {
     path.iter().any(|part| part == "log" || part == "logs")
         || ending(path) == Some("log")
         || path.starts_with("/etc/letsencrypt")
+}
+
+/// Whether the path is a home folder, or a usual place of keys and passwords. `home` is that of the caller.
+pub(crate) fn is_secret(path: &Path, home: Option<&Path>) -> bool {
+    let is_home = |it: &Path| {
+        Some(it) == home || it == Path::new("/root") || it.parent() == Some(Path::new("/home"))
+    };
+    let has_keys =
+        |it: &Path| SECRET_AT_HOME.contains(&&*name(it)) && it.parent().is_some_and(is_home);
+    is_below(path, SECRET) || is_home(path) || path.ancestors().any(has_keys)
+}
+
+/// All that is in the same folder as the path.
+pub(crate) fn neighbours(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = path.parent().and_then(|folder| fs::read_dir(folder).ok());
+    entries.into_iter().flatten().flatten().take(ENTRIES_MAX).map(|entry| entry.path())
 }
 
 /// Whether the last word of the path stands for a collection, as in `/srv/my_movies`.

@@ -7,10 +7,10 @@ use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 
 use crate::decisions::{Decision, Decisions, Kept, Known, Rule, is_top};
 use crate::error::{ComposeError, Place};
-use crate::mounts::{Bind, Origin};
+use crate::mounts::{Bind, Origin, Paths};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
-use crate::{Import, Options, survey};
+use crate::{Import, Options, settings, survey};
 
 /// The volumes of the service.
 pub(crate) struct Volumes<'a> {
@@ -32,7 +32,7 @@ pub(crate) struct Volumes<'a> {
 impl<'a> Volumes<'a> {
     /// Finds all volumes of the file and its mounts.
     pub(crate) fn find(
-        folder: &'a Path,
+        &Paths { folder, variables, .. }: &Paths<'a>,
         options: &'a Options,
         file: &Node,
         (binds, known): (&[(String, Vec<Bind>)], &'a Known),
@@ -61,7 +61,9 @@ impl<'a> Volumes<'a> {
         });
         let taken: BTreeSet<String> = all.names.keys().cloned().chain(unnamed).collect();
         let binds = || binds.iter().flat_map(|(_, binds)| binds);
-        let rule = Rule { folder, options, known, taken: taken.clone() };
+        let (at, home) = (&file.at, variables.get("HOME").map(PathBuf::from));
+        let is_everywhere = settings::is_everywhere(file);
+        let rule = Rule { folder, at, home, is_everywhere, options, known, taken: taken.clone() };
         all.decisions = rule.decide(binds(), warnings)?;
         let mut paths: Vec<(&PathBuf, &Place)> = Vec::new();
         for bind in binds() {

@@ -9,7 +9,17 @@ pub(crate) fn read(
     at: &Place,
     warnings: &mut Warnings,
 ) -> Result<Vec<String>, ComposeError> {
-    let (words, operator) = split(line).map_err(|problem| at.error(problem))?;
+    let Split { words, operator, escape } = split(line).map_err(|problem| at.error(problem))?;
+    if let Some(escape) = escape {
+        let what = match escape {
+            '\n' => "a backslash at the end of a line keeps the line break".to_owned(),
+            'n' => "`\\n` becomes a line break".to_owned(),
+            't' => "`\\t` becomes a tab".to_owned(),
+            other => format!("`\\{other}` loses its backslash"),
+        };
+        let text = "as with Docker, and unlike in a shell: write the command as a list";
+        warnings.add(at, format_args!("{what}, {text}"));
+    }
     if let Some(operator) = operator {
         let text = "as with Docker, because no shell reads it: write `sh -c \"…\"`";
         warnings.add(at, format_args!("the command ends before the `{operator}`, {text}"));
@@ -17,10 +27,18 @@ pub(crate) fn read(
     Ok(words)
 }
 
-/// Splits a line as Docker does, which is nearly as a shell does. It replaces nothing, and stops at an operator of the shell,
-/// which it also returns.
-fn split(line: &str) -> Result<(Vec<String>, Option<char>), String> {
-    let mut words = Vec::new();
+#[derive(Debug)]
+struct Split {
+    words: Vec<String>,
+    /// The operator of the shell at which the words end.
+    operator: Option<char>,
+    /// The first character after a backslash that a shell reads differently.
+    escape: Option<char>,
+}
+
+/// Splits a line as Docker does, which is nearly as a shell does. It replaces nothing, and stops at an operator of the shell.
+fn split(line: &str) -> Result<Split, String> {
+    let (mut words, mut escape) = (Vec::new(), None);
     // None: between two words. `''` is a word, too.
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -30,12 +48,18 @@ fn split(line: &str) -> Result<(Vec<String>, Option<char>), String> {
     while let Some(c) = chars.next() {
         match (c, quote) {
             (c, Some(open)) if c == open => quote = None,
-            ('\\', None | Some('"')) => match chars.next() {
-                None => {}
-                Some('n') => word.get_or_insert_default().push('\n'),
-                Some('t') => word.get_or_insert_default().push('\t'),
-                Some(c) => word.get_or_insert_default().push(c),
-            },
+            ('\\', None | Some('"')) => {
+                let Some(c) = chars.next() else { break };
+                let is_kept_by_shell = quote.is_some() && !matches!(c, '"' | '\\' | '$' | '`');
+                if is_kept_by_shell || matches!(c, '\n' | 'n' | 't') {
+                    escape.get_or_insert(c);
+                }
+                word.get_or_insert_default().push(match c {
+                    'n' => '\n',
+                    't' => '\t',
+                    c => c,
+                });
+            }
             ('"' | '\'', None) if until != Some(')') => {
                 quote = Some(c);
                 word.get_or_insert_default();
@@ -45,7 +69,7 @@ fn split(line: &str) -> Result<(Vec<String>, Option<char>), String> {
                 // The number of `2>` belongs to the operator.
                 let is_number = |it: &String| it.starts_with(|c: char| c.is_ascii_digit());
                 words.extend(word.filter(|it| c != '>' || !is_number(it)));
-                return Ok((words, Some(c)));
+                return Ok(Split { words, operator: Some(c), escape });
             }
             _ => {
                 let word = word.get_or_insert_default();
@@ -63,7 +87,7 @@ fn split(line: &str) -> Result<(Vec<String>, Option<char>), String> {
         Some(end) => Err(format!("the closing {end} is missing in this command")),
         None => {
             words.extend(word);
-            Ok((words, None))
+            Ok(Split { words, operator: None, escape })
         }
     }
 }
@@ -84,7 +108,7 @@ mod tests {
             ("a 2>x b", &["a"]),
             ("", &[]),
         ] {
-            assert_eq!(split(line).unwrap().0, expected, "{line}");
+            assert_eq!(split(line).unwrap().words, expected, "{line}");
         }
         assert!(split("sh -c 'echo").unwrap_err().contains('\''));
     }

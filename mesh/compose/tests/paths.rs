@@ -67,6 +67,9 @@ fn the_first_rule_that_fits_decides() {
     pi.file("small/file", 10);
     let _socket = UnixListener::bind(pi.top.join("door")).unwrap();
     pi.known.others.insert("other".into(), pi.mounts("HERE/theirs:/x").containers);
+    pi.file("near-by/file", 1);
+    let inner = pi.mounts("HERE/above/db:/x, HERE/near-by:/y").containers;
+    pi.known.others.insert("inner".into(), inner);
     pi.known.data_folder = Some(pi.top.join("lib/hedgerow"));
     let other = || Reason::Shared("other".into());
     for (volumes, kept, reason) in [
@@ -86,6 +89,12 @@ fn the_first_rule_that_fits_decides() {
         ("HERE/theirs/part:/x", Kept::Undecided, other()),
         ("HERE/theirs:/x:ro", Kept::Local, other()),
         ("HERE/theirs-not:/x", Kept::State, Reason::Default),
+        ("HERE/above:/x", Kept::Undecided, Reason::Shared("inner".into())),
+        ("HERE/near:/x", Kept::State, Reason::Default),
+        ("/home/nobody-here:/x", Kept::Undecided, Reason::Secret),
+        ("/home/nobody-here/.ssh/id:/x:ro", Kept::Local, Reason::Secret),
+        ("/home/nobody-here/app:/x", Kept::State, Reason::Default),
+        ("/etc/wireguard:/x", Kept::Undecided, Reason::Secret),
         ("HERE/lib:/x", Kept::Undecided, Reason::DataFolder),
         ("HERE/small:/x, HERE/small/db:/y", Kept::State, Reason::Inside(pi.top.join("small"))),
         ("HERE/large:/x:ro, HERE/large/db:/y", Kept::State, Reason::Default),
@@ -125,6 +134,66 @@ fn a_later_run_keeps_each_decision() {
 }
 
 #[test]
+fn a_path_of_the_board_that_shows_the_original_of_state_is_named() {
+    let mut pi = Computer::new("stale");
+    pi.options.local = vec![pi.top.join("srv")];
+    let backup = pi.mounts("HERE/srv:/source:ro").containers;
+    pi.options.state = vec![pi.top.join("srv/app")];
+    let warnings = pi.mounts("HERE/srv:/source:ro, HERE/srv/app:/x").warnings;
+    assert!(warnings[0].contains("/source shows the original files"), "{warnings:?}");
+    assert_eq!(pi.mounts("HERE/srv:/source:ro, HERE/srv/app:/source/app").warnings, [""; 0]);
+
+    pi.options = Options::default();
+    pi.known.others.insert("backup".into(), backup);
+    let app = pi.mounts("HERE/srv/app:/x");
+    assert!(app.warnings[0].contains("the service backup sees the original"));
+    pi.known.others = [("app".into(), app.containers)].into();
+    assert!(pi.mounts("HERE/srv:/source:ro").warnings[0].ends_with("of the service app"));
+}
+
+#[test]
+fn the_nearest_option_wins_and_one_without_a_mount_allows_no_guess() {
+    let mut pi = Computer::new("options");
+    pi.options.local = vec![pi.top.join("app/../srv")];
+    assert_eq!(pi.decides("../srv/db:/x"), (Kept::Local, Reason::Given));
+    assert_eq!(pi.decides("../other:/x"), (Kept::Undecided, Reason::Stray(pi.top.join("srv"))));
+    assert!(pi.mounts("./data:/x").warnings[0].contains("has no effect"));
+    pi.known.before = pi.mounts("../srv/db:/x").containers;
+    pi.options.state = vec![pi.top.join("srv/db")];
+    assert_eq!(pi.decides("../srv/db:/x"), (Kept::State, Reason::Given));
+}
+
+#[test]
+fn an_earlier_decision_that_is_not_sure_is_a_question() {
+    let mut pi = Computer::new("unsure");
+    pi.known.before = pi.mounts("./films:/x").containers;
+    for volume in ["/films:/x", "/films:/x:ro"] {
+        assert_eq!(pi.decides(volume), (Kept::Undecided, Reason::Collection));
+    }
+    pi.known.state = vec!["/films".into()];
+    assert_eq!(pi.decides("/films:/x"), (Kept::State, Reason::Earlier));
+
+    pi.known = Known::default();
+    pi.known.is_untold = true;
+    assert_eq!(pi.decides("HERE/db:/x:ro"), (Kept::Undecided, Reason::Untold));
+    assert_eq!(pi.decides("./db:/x"), (Kept::State, Reason::Beside));
+    let everywhere = pi.read("volumes: [HERE/db:/x]", "x-hedgerow: {everywhere: true}").unwrap();
+    assert_eq!(everywhere.paths[0].kept, Kept::Local);
+}
+
+#[test]
+fn what_docker_reads_unlike_a_shell_gets_a_warning() {
+    let pi = Computer::new("shell");
+    let warns = |keys: &str| pi.read(keys, "").unwrap().warnings.len();
+    for command in [r#"'a "\d"'"#, r"'a \n'", r"'a \t'", r#""a \\\n b""#] {
+        assert_eq!(warns(&format!("command: {command}")), 1, "{command}");
+    }
+    assert_eq!(warns(r#"command: 'a\ b \d "\""'"#), 0);
+    fs::write(pi.top.join("app/env"), "A=abc\t# note\nB=#x\nC='#x'\nD=a#b # note").unwrap();
+    assert_eq!(warns("env_file: env"), 2);
+}
+
+#[test]
 fn only_a_missing_or_empty_folder_is_made_on_each_board() {
     let mut pi = Computer::new("made");
     pi.file("own/full/file", 1);
@@ -143,6 +212,7 @@ fn only_a_missing_or_empty_folder_is_made_on_each_board() {
     ] {
         assert_eq!(web(&pi.mounts(volume)).options().create.contains("/x"), is_made, "{volume}");
     }
+    pi.options = Options::default();
     for folder in
         ["./example.org:/www/example.org", "./app-1.2:/a-1.2", "./x.y.de:/www", "./a.js/:/x"]
     {

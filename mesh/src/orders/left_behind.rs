@@ -181,7 +181,7 @@ impl Orders {
         Ok(former.map(|it| Name::capped(&it.instance)))
     }
 
-    fn write_note(&self, service: &str, kind: &str, bytes: &[u8]) {
+    pub(super) fn write_note(&self, service: &str, kind: &str, bytes: &[u8]) {
         let note = self.note_of(service, kind);
         let written =
             fs::create_dir_all(self.home.join(ORIGINS)).and_then(|()| fs::write(&note, bytes));
@@ -191,7 +191,7 @@ impl Orders {
     }
 
     /// No name of a service begins with a dot.
-    fn note_of(&self, service: &str, kind: &str) -> PathBuf {
+    pub(super) fn note_of(&self, service: &str, kind: &str) -> PathBuf {
         self.home.join(ORIGINS).join(format!(".{kind}.{service}"))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures::future::try_join_all;
-use hedgerow_compose::{Compose, ComposeError, Decision, Known, Options, Reason};
+use hedgerow_compose::{Compose, ComposeError, Decision, Kept, Known, Options, Reason};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -16,6 +16,8 @@ use super::{Error, Orders, Progress, Result};
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// The folder in which docker keeps its containers.
 const DOCKER_DATA: &str = "/var/lib/docker";
+/// The kind of the note with the paths outside of the folder that were state at the last `run` on this board.
+const STATE_PATHS: &str = "state-paths";
 
 impl Orders {
     /// Calls `read` with all that the mesh knows about the paths of a compose file, and tells the decisions.
@@ -32,9 +34,17 @@ impl Orders {
         // Only the name counts here. No path of the board is measured, or has to exist.
         let all_local = Options { state: Vec::new(), local: vec!["/".into()] };
         let name = read(&all_local, &known)?.name;
-        known.before = self.containers_of(&name).await?.unwrap_or_default();
+        if let Some(view) = self.find(&name).await? {
+            let present = self.present(view).await?;
+            known.is_untold = present.is_none();
+            known.before = present.map(|it| it.containers).unwrap_or_default();
+            let note = std::fs::read(self.note_of(&name, STATE_PATHS)).unwrap_or_default();
+            known.state = serde_json::from_slice(&note).unwrap_or_default();
+        }
         let mut compose = read(options, &known)?;
-        if compose.paths.iter().any(Decision::is_guess) {
+        let may_be_shared =
+            |it: &Decision| it.is_guess() || it.kept == Kept::Local && it.reason != Reason::System;
+        if compose.paths.iter().any(may_be_shared) {
             known.others = self.others_than(&name).await?;
             compose = read(options, &known)?;
         }
@@ -49,6 +59,16 @@ impl Orders {
             )));
         }
         if !self.previews(|preview| preview.add_paths(&compose.paths)) {
+            let state = compose
+                .paths
+                .iter()
+                .filter(|it| it.kept == Kept::State && it.reason != Reason::Beside);
+            let state: Vec<&Path> = state.map(|it| &*it.path).collect();
+            if state != known.state
+                && let Ok(json) = serde_json::to_vec(&state)
+            {
+                self.write_note(&name, STATE_PATHS, &json);
+            }
             let is_plain = |it: &&Decision| it.reason == Reason::Beside || is_socket(&it.path);
             for decision in compose.paths.iter().filter(|it| !is_plain(it)) {
                 self.report(Progress::Note(&decision.to_string()));

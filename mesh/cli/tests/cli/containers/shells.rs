@@ -113,8 +113,11 @@ impl Shells {
 
     pub(super) fn command_run(&self, service: &str, options: &[&str]) -> Command {
         let mut run = self.boards[0].command(&["-o", "json", "run"]);
-        run.arg(self.path(service).join("compose.yaml")).args(options);
-        for local in ["talk", "board"] {
+        let file = self.path(service).join("compose.yaml");
+        run.arg(&file).args(options);
+        // An option that covers no mount would turn each guess into a question.
+        let text = fs::read_to_string(file).unwrap_or_default();
+        for local in ["talk", "board"].into_iter().filter(|it| text.contains(&format!("/{it}"))) {
             run.arg("--local").arg(self.path(local));
         }
         run
