@@ -247,8 +247,13 @@ impl Preview {
             }
         }
         for member in spec.members() {
+            let guests = containers
+                .iter()
+                .filter(|it| it.options().network_of.as_ref() == Some(&member.name));
+            let names: Vec<String> =
+                [&member.name].into_iter().chain(guests.map(|it| &it.name)).cloned().collect();
             for network in member.networks.into_keys() {
-                self.networks.entry(network).or_default().push(member.name.clone());
+                self.networks.entry(network).or_default().extend(names.clone());
             }
         }
     }

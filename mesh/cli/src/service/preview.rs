@@ -30,7 +30,7 @@ fn for_people(it: &Preview) -> String {
     section("Built if needed", it.builds.iter().cloned().collect());
     section("Paths", it.paths.iter().map(|path| path.about.clone()).collect());
     let imports = it.imports.iter().map(|(name, path)| format!("{name}: {}", path.display()));
-    section("Imports into new or read-only volumes", imports.collect());
+    section("Imports, which never replace the data of a writable volume", imports.collect());
     section("Ports", it.ports.iter().map(port).collect());
     let networks = it.networks.iter().map(|(name, all)| format!("{name}: {}", all.join(", ")));
     section("Networks", networks.collect());

@@ -231,4 +231,7 @@ fn a_process_uses_a_port_of_another_one_in_its_network() {
     };
     until("the process reaches its neighbour", || echoes("user").is_ok());
     assert!(echoes("outsider").is_err());
+    assert!(
+        boards[home].text(&["why", "outsider"]).prose().contains("no service in its `networks`")
+    );
 }

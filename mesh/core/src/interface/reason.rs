@@ -282,6 +282,8 @@ pub enum ServiceReason {
     },
     /// Its standby does not hold its state yet.
     StandbyFilling,
+    /// The standby has not said yet that it has the images.
+    StandbyFetching,
     /// The disk of this board is nearly full, so older states were removed.
     OlderStatesGone,
     /// It runs, and has not passed its health check since it was started.
@@ -395,6 +397,8 @@ pub enum StandbyFinding {
     Replaced(String),
     /// It holds no usable state yet.
     NotFilled,
+    /// It holds the state, but has not said yet that it has the images.
+    Fetching,
 }
 
 /// Why a command was not carried out.

@@ -371,6 +371,9 @@ impl Node {
             return Some(ServiceReason::StandbyUnable { standby, service });
         }
         if row.ready && !self.is_ready(row) {
+            if self.members.is_up(&standby) {
+                return Some(ServiceReason::StandbyFetching);
+            }
             return Some(match self.nowhere(row) {
                 Some(reasons) => ServiceReason::StandbyAwayNoRoom(reasons),
                 None => ServiceReason::StandbyAway,
@@ -459,7 +462,8 @@ impl Node {
     pub(super) fn instance_findings(&self, now: Time, row: &Row) -> Vec<Reason> {
         let view = self.instance_view(now, row);
         let instance = row.instance();
-        let standby = standby_finding(row, &view);
+        let standby =
+            standby_finding(row, &view, row.standby.is_some_and(|it| self.members.is_up(&it)));
         let mut findings =
             vec![Finding::Service(view.state, view.active.clone(), Box::new(view.why))];
         if !view.about.is_empty() {
@@ -494,7 +498,7 @@ impl Node {
 }
 
 /// What the standby of an instance could do.
-fn standby_finding(row: &Row, view: &InstanceView<Reason>) -> Option<Finding> {
+fn standby_finding(row: &Row, view: &InstanceView<Reason>, is_up: bool) -> Option<Finding> {
     let standby = view.standby.as_ref().filter(|_| !row.retiring)?;
     let active = || view.active.clone();
     let finding = match (row.ready, &view.fill) {
@@ -502,6 +506,7 @@ fn standby_finding(row: &Row, view: &InstanceView<Reason>) -> Option<Finding> {
             StandbyFinding::Unable
         }
         (true, _) if row.able == Some(false) => StandbyFinding::WouldBeUnable(active()),
+        (true, _) if !view.ready && is_up => StandbyFinding::Fetching,
         (true, _) if !view.ready => StandbyFinding::Away,
         (true, None) if view.state == Phase::Running.name() => StandbyFinding::CarriesOn(active()),
         (true, None) => StandbyFinding::Holds,

@@ -103,6 +103,7 @@ impl fmt::Display for StandbyFinding {
             Self::Replaced(fill) => {
                 write!(f, "holds its state; {fill} is being given the state to replace it")
             }
+            Self::Fetching => f.write_str("holds its state, and is getting its images ready"),
             Self::NotFilled => f.write_str("is the standby, but does not hold a usable state yet"),
         }
     }

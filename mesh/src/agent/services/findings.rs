@@ -100,6 +100,10 @@ impl Client {
         let places = self.places();
         let closed = places.iter().filter(|place| place.service == view.instance);
         let closed = closed.filter_map(|place| self.published.of(place.port));
+        let unknown = self.tunnels.unknown_names(&view.instance).into_iter();
+        let closed = closed.chain(unknown.map(|name| {
+            format!("it uses `{name}`, but no service in its `networks` has that name")
+        }));
         let address = Some(view.address_fault.clone()).filter(|why| !why.is_empty());
         let folder = home.fault_of_state(&view.instance);
         let emptied = home.emptied_state(&view.instance, runs_here);
@@ -147,6 +151,9 @@ fn reach(view: &InstanceView) -> Vec<String> {
     let ports = ports
         .map(|(name, port)| format!("every board answers on port {port} for its port `{name}`"));
     let addresses = view.addresses.iter();
+    let bound = view.bound.iter().filter_map(|port| port.split_once('='));
+    let ports =
+        ports.chain(bound.map(|(name, at)| format!("its port `{name}` answers only at {at}")));
     ports.chain(addresses.map(|address| format!("its address is {address}"))).collect()
 }
 

@@ -1,7 +1,6 @@
 //! A process has no network of its own. It reaches each port that it `uses` at an entrance on loopback.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::{Member, Protocol, entrance};
@@ -10,9 +9,6 @@ use super::way;
 use crate::publish::door::Visit;
 use crate::publish::way::Destination;
 use crate::publish::{Faults, Front, Tunnels};
-
-/// The time after which a name that no service has is reported.
-const UNKNOWN_AFTER: Duration = Duration::from_secs(10);
 
 /// Keeps the entrance open while a neighbour has the name.
 pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port): (String, u16)) {
@@ -35,17 +31,22 @@ pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port):
                 fronts.extend([Protocol::Tcp, Protocol::Udp].map(open));
             }
         }
-        let report = async {
-            tokio::time::sleep(UNKNOWN_AFTER).await;
-            tracing::warn!(
-                "service {instance} uses `{name}`, but no service in its networks has that name"
-            );
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            _ = all.changed() => {}
-            () = report, if found.is_none() => {}
+        if all.changed().await.is_err() {
+            return;
         }
+    }
+}
+
+impl Tunnels {
+    /// The names that a process on this board uses, and that no service in its networks has.
+    pub fn unknown_names(&self, instance: &str) -> Vec<String> {
+        let (all, me) = (self.neighbours.all.borrow(), self.swarm().id());
+        let own =
+            all.iter().filter(|it| it.instance == instance && it.active == me && !it.is_stopped);
+        let unknown = own
+            .flat_map(|it| &it.uses)
+            .filter(|(name, port)| find(&all, instance, (name, *port)).is_none());
+        unknown.map(|(name, _)| name.clone()).collect()
     }
 }
 
