@@ -13,6 +13,8 @@ use crate::harness::docker::Docker;
 use crate::harness::site::{PHONE, Site, address};
 
 const ROUNDS: usize = 5;
+/// Boards prefer QUIC.
+const QUIC: &str = "/ip4/0.0.0.0/udp/0/quic-v1";
 const TOOLS: &str = "iperf3 redis-server redis-benchmark";
 /// `client` runs each line that it gets on port 23. `HOST` is the board of the file.
 const FILE: &str = r#"
@@ -104,11 +106,11 @@ pub(crate) fn beside_docker() {
     let Some((mut today, plain)) = site().zip(site()) else { return };
     let Some(docker) = Docker::start(&plain.lan, 0) else { return };
     docker.compose(&plain.path("servers.yaml"), &["up", "--detach"]);
-    today.start("sd");
+    today.start_program("sd", QUIC, std::env::var_os("HEDGEROW_PROGRAM"));
     today.run("servers.yaml").json();
     let before = std::env::var_os("HEDGEROW_BEFORE").and_then(|program| {
         let mut site = site()?;
-        site.start_program("sd", Some(program));
+        site.start_program("sd", QUIC, Some(program));
         site.run("servers.yaml").json();
         Some(site)
     });

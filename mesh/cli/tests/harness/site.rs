@@ -55,11 +55,16 @@ impl Site {
 
     /// Starts the boards. The variable `HEDGEROW_PROGRAM` can name another build of the program.
     pub(crate) fn start(&mut self, preset: &str) {
-        self.start_program(preset, std::env::var_os("HEDGEROW_PROGRAM"));
+        self.start_program(preset, "/ip4/0.0.0.0/tcp/0", std::env::var_os("HEDGEROW_PROGRAM"));
     }
 
     /// Starts the boards with this build of the program. None: the one that is tested.
-    pub(crate) fn start_program(&mut self, preset: &str, program: Option<std::ffi::OsString>) {
+    pub(crate) fn start_program(
+        &mut self,
+        preset: &str,
+        listen: &str,
+        program: Option<std::ffi::OsString>,
+    ) {
         for place in 0..3 {
             let mut board = Board::new();
             if let Some(program) = &program {
@@ -72,7 +77,7 @@ impl Site {
             let logins = format!("DOCKER_CONFIG={}", self.place.0.display());
             let through =
                 ["env", "HEDGEROW_LOG=info,hedgerow::net::copies::capture=debug", &logins];
-            let options = ["--preset", preset, "--listen", "/ip4/0.0.0.0/tcp/0"];
+            let options = ["--preset", preset, "--listen", listen];
             self.lan.up_through(&mut board, place, &format!("pi-{place}"), &through, &options);
             self.boards.push(board);
         }
