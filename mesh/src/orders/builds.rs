@@ -35,9 +35,7 @@ pub(super) async fn find(
         return Ok(());
     }
     if orders.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
-        let images = containers.containers.iter_mut().map(|container| &mut container.image);
-        let built = images.filter(|image| builds.iter().any(|build| build.image == image.name));
-        built.for_each(|image| UNREAD.clone_into(&mut image.digest));
+        leave_unread(containers, builds);
         return Ok(());
     }
     let engine = engine().await;
@@ -103,6 +101,13 @@ pub(super) async fn find(
         users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
     }
     Ok(())
+}
+
+/// A dry run builds nothing.
+fn leave_unread(containers: &mut Containers, builds: &[Build]) {
+    let images = containers.containers.iter_mut().map(|container| &mut container.image);
+    let built = images.filter(|image| builds.iter().any(|build| build.image == image.name));
+    built.for_each(|image| UNREAD.clone_into(&mut image.digest));
 }
 
 /// The first program that can build, or why there is none.

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{replace, way};
+use super::way;
 use crate::publish::door::{Answer, Descriptions, Door, Outgoing, Seen, Wish};
 use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 
@@ -22,6 +22,8 @@ const LOOK_SOON: Duration = Duration::from_millis(25);
 const LOOK_LATE: Duration = Duration::from_millis(400);
 /// The longest time between two questions for the descriptions of a neighbour. Its health changes without a report.
 const DESCRIBE_AGAIN: Duration = Duration::from_secs(2);
+/// The most bytes of the descriptions of all neighbours. They must fit into a frame of the door.
+const DESCRIBED_BYTES_MAX: usize = 8 << 20;
 
 type Described = watch::Sender<BTreeMap<String, Descriptions>>;
 
@@ -104,9 +106,7 @@ async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), describ
         let ask = async {
             let Some(route) = &route else { return std::future::pending().await };
             if let Ok(descriptions) = tunnels.describe(&own, route).await {
-                let mut known = described.borrow().clone();
-                known.insert(other.clone(), descriptions);
-                replace(&described, known);
+                described.send_if_modified(|known| keep(known, &other, descriptions));
             }
             sleep(pause).await;
         };
@@ -115,6 +115,17 @@ async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), describ
             () = way.moved(route.as_ref()) => LOOK_SOON,
         };
     }
+}
+
+/// Keeps the descriptions of a neighbour if they are news, and fit. Returns whether `known` has changed.
+fn keep(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descriptions) -> bool {
+    if known.get(instance) == Some(&new) {
+        return false;
+    }
+    let had = known.remove(instance).is_some();
+    let fits = serde_json::to_vec(&(&known, &new)).is_ok_and(|it| it.len() <= DESCRIBED_BYTES_MAX);
+    known.extend(fits.then(|| (instance.to_owned(), new)));
+    had || fits
 }
 
 /// Carries the calls that the supervisor hands over. A call for which there is no room is closed.
