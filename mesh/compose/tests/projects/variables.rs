@@ -24,8 +24,9 @@ services:
         env(container(&compose, "web")),
         ["A=#1", "B=2", "C=#12-myshop", "D=# text", "E=\"$A\" # all", "OWN=myshop"]
     );
-    let [warning] = &compose.warnings[..] else { panic!("{:?}", compose.warnings) };
-    assert!(warning.contains("b.env:2:1: `D` has the comment as its value"));
+    let [first, second] = &compose.warnings[..] else { panic!("{:?}", compose.warnings) };
+    assert!(first.contains("a.env:1:1: `A` has the comment as its value"));
+    assert!(second.contains("b.env:2:1: `D` has the comment as its value"));
 }
 
 #[test]
