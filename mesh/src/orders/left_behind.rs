@@ -56,7 +56,7 @@ impl Orders {
     pub(super) async fn check_data(&self, spec: &ServiceSpec, run: &Run) -> Result<Checked> {
         let mut checked = Checked { name: spec.name.to_string(), began: None, former: None };
         if !self.is_preview() {
-            // Whoever runs a former name again wants to keep that service.
+            // A user who runs a former name again wants to keep that service.
             let _ = fs::remove_file(self.note_of(&spec.name, RENAMED));
         }
         if spec.state.is_none() {

@@ -1,7 +1,7 @@
 //! The last step: the connection to an instance on this board.
 //!
 //! A container is reached through the [door](super::door), and sees the address of its client. A process is reached at an
-//! address of the board, because many programs trust whoever comes from loopback.
+//! address of the board, because many programs trust each client on loopback.
 
 use std::collections::BTreeSet;
 use std::io;
