@@ -104,6 +104,8 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     site.sees(PHONE, &at_app(&format!("busybox nslookup {caller}")), "proxy-proxy-1.front");
     let stand_in = output(&site, PHONE, &at_app("wget -qO- proxy/cgi-bin/who"));
 
+    // The same command succeeds where the way is open.
+    site.sees(PHONE, &proxy(&fails("store")), "app");
     for line in [
         proxy(&fails("db")),
         proxy(&fails("10.77.0.9")),
