@@ -46,9 +46,11 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
-use hedgerow_core::trust::remote::DataTask;
+use hedgerow_core::trust::remote::{DataTask, Task};
 use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
+
+use crate::agent::remote::{Asker, Channel};
 
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
 pub use self::choices::{Choices, UpdateBy};
@@ -114,8 +116,11 @@ pub trait Board: Debug + Send + Sync {
         progress: Box<dyn Fn(u64, u64) + Send>,
     ) -> Answer<'_, ()>;
 
-    /// Lets this board carry out a task about its data, or an `other` board in the name of an operator. The answer is JSON.
-    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>>;
+    /// Lets this board carry out a task about its data. The answer is JSON.
+    fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>>;
+
+    /// Opens a stream for one remote command to a member, which may be this board.
+    fn remote(&self, target: NodeId) -> Answer<'_, Channel>;
 }
 
 /// What happens during an order. At most one step is open at a time.
@@ -197,6 +202,17 @@ impl Orders {
         let (whole, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.service() == name);
         others.retain(|it| format!("{}.{}", it.service(), it.ordinal) == name);
         Ok(if whole.is_empty() { others } else { whole })
+    }
+
+    /// Gives a board a task in the name of the operator. The channel has its input and output.
+    ///
+    /// # Errors
+    /// This folder has no operator's key, or the board cannot be reached.
+    pub async fn begin(&self, target: NodeId, task: Task) -> Result<Channel> {
+        let asker = Asker::Operator(self.operator().await?.into());
+        let channel = self.board.remote(target).await?;
+        channel.begin(target, asker, task).await.map_err(Error::Refused)?;
+        Ok(channel)
     }
 
     /// After an update, the old program may still run here. It would call an order that it cannot read forged.

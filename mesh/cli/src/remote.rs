@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
-use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::Text;
-use hedgerow_core::base::signed::Signed;
-use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Request, SignedRequest, Task, WORDS_MAX};
+use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Task, WORDS_MAX};
 use serde_json::Value;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -73,12 +71,15 @@ pub(crate) async fn fetch(context: &Context, board: &NodeView, task: Task) -> Ou
     Err(Failure::failed(format!("{} sent more than {ANSWER_BYTES_MAX} bytes", board.name)))
 }
 
-async fn begin(context: &Context, board: &NodeView, task: Task) -> Outcome<Channel> {
+/// Gives a board a task in the name of the operator.
+///
+/// # Errors
+/// This folder has no operator's key, or the board cannot be reached.
+pub(crate) async fn begin(context: &Context, board: &NodeView, task: Task) -> Outcome<Channel> {
     if board.state == "left" {
         let message = format!("{} has left the mesh, or was revoked", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));
     }
-    let Operator { key, credential, .. } = context.orders().operator().await?;
     let unreachable = |why: &str| {
         let (name, advice) = (&board.name, context.command(&format!("why {}", board.name)));
         Failure::new(
@@ -87,21 +88,11 @@ async fn begin(context: &Context, board: &NodeView, task: Task) -> Outcome<Chann
             format!("cannot reach {name}: {why}; `{advice}` says more"),
         )
     };
-    let channel = match context.client().upgrade(&format!("/v1/remote/{}", board.node)).await {
-        Err(failure) if failure.code == "unreachable" => return Err(unreachable(&failure.message)),
-        stream => Channel::new(stream?),
-    };
-    let Ok(Frame::Challenge(challenge)) = receive_soon(&channel).await else {
-        return Err(unreachable("the board does not answer, or it runs too many remote commands"));
-    };
-    let request = Signed::seal(&Request { target: board.node, challenge, task }, &key)
-        .map_err(|_| too_long())?;
-    let signed = SignedRequest { operator: key.public(), credential, request };
-    channel
-        .send(Frame::Request(Box::new(signed)))
-        .await
-        .map_err(|closed| unreachable(&closed.to_string()))?;
-    Ok(channel)
+    match context.orders().begin(board.node, task).await.map_err(Failure::from) {
+        Err(failure) if failure.code == "unreachable" => Err(unreachable(&failure.message)),
+        Err(failure) if failure.code == "too-long" => Err(too_long()),
+        channel => channel,
+    }
 }
 
 async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {

@@ -11,11 +11,13 @@
 //! The operator's agent only passes the bytes on: it signs nothing. The target's core
 //! [judges](hedgerow_core::trust::remote) the request.
 
-#[cfg(feature = "orders")]
+#[cfg(feature = "net")]
 mod ask;
 mod channel;
 #[cfg(feature = "net")]
 mod logs;
+#[cfg(feature = "net")]
+mod service;
 mod session;
 mod tasks;
 
@@ -23,13 +25,15 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::node::Node;
 pub use hedgerow_core::trust::remote::Access;
-use hedgerow_core::trust::remote::{Challenge, SignedRequest, Task};
+use hedgerow_core::trust::remote::{Challenge, ServiceTask, SignedRequest, Task};
 use hedgerow_network::swarm::{BulkError, Swarm};
 use hedgerow_sys::clock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tracing::Level;
 
+#[cfg(feature = "net")]
+pub use self::ask::{Asker, service_task};
 pub use self::channel::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
 #[cfg(feature = "net")]
 pub use self::logs::log_files;
@@ -58,7 +62,14 @@ pub(super) enum Call {
 pub(super) struct Asked {
     from: NodeId,
     challenge: Challenge,
-    signed: SignedRequest,
+    by: By,
+}
+
+/// In whose name a request is given.
+#[derive(Clone)]
+enum By {
+    Operator(Box<SignedRequest>),
+    Member(ServiceTask),
 }
 
 impl Client {
@@ -124,7 +135,14 @@ impl Remote {
     }
 
     fn judge(&self, asked: &Asked, node: &Node) -> Result<Task, Failure> {
-        let task = node.judge_remote(Time(clock::now_ns()), &asked.signed, &asked.challenge);
+        let task = match &asked.by {
+            By::Operator(signed) => {
+                node.judge_remote(Time(clock::now_ns()), signed, &asked.challenge)
+            }
+            By::Member(task) => {
+                node.judge_member(asked.from, task).map(|()| Task::Service(task.clone()))
+            }
+        };
         let task = task.map_err(|why| Failure::new("refused", why))?;
         match self.access.allows(&task) {
             true => Ok(task),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::NodeView;
-use hedgerow_core::trust::remote::{DataTask, PRUNED_MAX};
+use hedgerow_core::trust::remote::{DataTask, PRUNED_MAX, Task};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -44,8 +44,13 @@ impl Orders {
         task: DataTask,
         wait: Duration,
     ) -> Result<T> {
-        let other = if board.me { None } else { Some((board.node, self.operator().await?)) };
-        let answer = timeout(wait, self.board.data(other, task)).await;
+        let answer = async {
+            if board.me {
+                return self.board.data(task).await;
+            }
+            self.begin(board.node, Task::Data(task)).await?.output().await.map_err(Error::Refused)
+        };
+        let answer = timeout(wait, answer).await;
         let answer =
             answer.map_err(|_| Error::Failed("it has not answered in time".to_owned()))??;
         serde_json::from_slice(&answer)

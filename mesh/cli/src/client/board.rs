@@ -7,13 +7,13 @@ use futures::FutureExt as _;
 use hedgerow::control::schema::{Imported, Pull, Pulled, Status, Version};
 use hedgerow::net::remote::Channel;
 use hedgerow::net::updates::Request;
-use hedgerow::orders::{Answer, Board, Error, Operator};
+use hedgerow::orders::{Answer, Board, Error};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, MoveView, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
-use hedgerow_core::trust::remote::{DataTask, Task};
+use hedgerow_core::trust::remote::DataTask;
 use serde::de::DeserializeOwned;
 
 use super::Client;
@@ -102,15 +102,13 @@ impl Board for Client {
         })
     }
 
-    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>> {
+    fn remote(&self, target: NodeId) -> Answer<'_, Channel> {
+        async move { Ok(Channel::new(self.upgrade(&format!("/v1/remote/{target}")).await?)) }
+            .boxed()
+    }
+
+    fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>> {
         Box::pin(async move {
-            if let Some((target, operator)) = other {
-                let channel = Channel::new(self.upgrade(&format!("/v1/remote/{target}")).await?);
-                return channel
-                    .ask(target, operator, Task::Data(task))
-                    .await
-                    .map_err(Error::Refused);
-            }
             let garbled = |error: serde_json::Error| Error::Failed(error.to_string());
             let body = serde_json::to_vec(&task).map_err(garbled)?;
             match self.ask_long::<serde_json::Value>("/v1/data", body, IMPORT_WAIT).await {

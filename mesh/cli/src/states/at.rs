@@ -5,7 +5,7 @@ use std::str::FromStr;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, ToSpan as _, Zoned, civil};
+use jiff::{Span, Timestamp, ToSpan as _, ZonedDateTime, civil};
 
 /// What `--at` names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ impl FromStr for At {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        read(text.trim(), &Zoned::now()).ok_or_else(|| {
+        read(text.trim(), &ZonedDateTime::now()).ok_or_else(|| {
             format!(
                 "`{text}` is neither a state nor a time: write EPOCH.NUMBER as `hedgerow states` lists \
                  them, or for instance \"14:00\", \"2026-12-23 14:00\", \"2h ago\" or \
@@ -31,7 +31,7 @@ impl FromStr for At {
 }
 
 /// `text`, read at `now`. Times without an offset are in the time zone of `now`.
-fn read(text: &str, now: &Zoned) -> Option<At> {
+fn read(text: &str, now: &ZonedDateTime) -> Option<At> {
     if let Some((epoch, seq)) = text.split_once('.')
         && let (Ok(epoch), Ok(seq)) = (epoch.parse(), seq.parse())
     {
@@ -44,7 +44,7 @@ fn read(text: &str, now: &Zoned) -> Option<At> {
         // "23:00" in the morning is the one of yesterday.
         if today > *now { today.checked_sub(1.day()).ok()?.timestamp() } else { today.timestamp() }
     } else if let Ok(time) = text.parse::<civil::DateTime>() {
-        time.to_zoned(now.time_zone().clone()).ok()?.timestamp()
+        time.to_zoned_datetime(now.time_zone().clone()).ok()?.timestamp()
     } else {
         let span = text.ends_with("ago").then(|| text.parse::<Span>().ok())??;
         now.checked_add(span).ok()?.timestamp()
@@ -55,7 +55,7 @@ fn read(text: &str, now: &Zoned) -> Option<At> {
 /// Unix seconds in the time zone of this computer: `2026-12-23 14:00:05 +01:00`.
 pub(crate) fn local(unix: u64) -> String {
     let time = i64::try_from(unix).ok().and_then(|unix| Timestamp::from_second(unix).ok());
-    let time = time.unwrap_or_default().to_zoned(TimeZone::system());
+    let time = time.unwrap_or_default().to_zoned_datetime(TimeZone::system());
     time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
 }
 
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn a_state_and_all_usual_ways_to_write_a_time_are_understood() {
         let zone = TimeZone::fixed(jiff::tz::offset(1));
-        let now = civil::date(2026, 12, 23).at(15, 30, 0, 0).to_zoned(zone).unwrap();
+        let now = civil::date(2026, 12, 23).at(15, 30, 0, 0).to_zoned_datetime(zone).unwrap();
         let unix = |hour: i64, minute: i64| 1_797_980_400 + hour * 3_600 + minute * 60;
         let reads = |text: &str| match read(text, &now) {
             Some(At::Time(time)) => i64::try_from(time).unwrap(),

@@ -1,9 +1,13 @@
 //! Judges remote commands. The driver carries them out.
 
 use super::Node;
+use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::OpenError;
-use crate::trust::remote::{Challenge, RequestError, SignedRequest, Task};
+use crate::service::order::SignedOrder;
+use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
+use crate::trust::remote::{Challenge, RequestError, ServiceTask, SignedRequest, Task, Verb};
 use crate::trust::ticket::Revoked;
 
 impl Node {
@@ -39,6 +43,29 @@ impl Node {
             return Err(RequestError::Expired);
         }
         Ok(request.task)
+    }
+
+    /// Checks a task that the member `from` gives in its own name (rule `orders-for-their-boards`).
+    ///
+    /// # Errors
+    /// Only an operator may give it.
+    pub fn judge_member(&self, from: NodeId, task: &ServiceTask) -> Result<(), RequestError> {
+        let table = self.directory.newest().map(|newest| &newest.table);
+        let rows = table.map_or(&[][..], |table| table.rows_of(&task.service));
+        let is_allowed = match task.verb {
+            Verb::Describe => true,
+            Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
+            _ => false,
+        };
+        is_allowed.then_some(()).ok_or(RequestError::NotForMembers)
+    }
+
+    /// The order that the table names for a service, and its specification with the secrets. None: this board lacks the order or
+    /// its key.
+    pub fn readable_order(&self, service: &str) -> Option<(&SignedOrder, ServiceSpec)> {
+        let row = self.directory.newest()?.table.rows_of(service).first()?;
+        let spec = self.failover.decrypt(&row.instance(), self.specs.get(&row.spec)?)?;
+        Some((self.specs.order(&row.spec)?, spec))
     }
 }
 

@@ -34,6 +34,58 @@ pub enum Task {
     Exec(List<Text<REQUEST_BYTES_MAX>, WORDS_MAX>),
     /// Tell about data, or remove it. The answer is JSON.
     Data(DataTask),
+    /// Do something with one service.
+    Service(ServiceTask),
+    /// Serve the control API on this stream, for a client.
+    Control,
+}
+
+/// A task about a service, or about one of its instances. The core judges it by its name and its verb.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceTask {
+    /// The service, or an instance such as `web.2`.
+    #[serde(deserialize_with = "service_name")]
+    pub service: Name,
+    /// What the target shall do.
+    pub verb: Verb,
+    /// The arguments of the verb as JSON, so that they can gain fields.
+    pub details: Text<REQUEST_BYTES_MAX>,
+}
+
+/// What a board does with a service.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Verb {
+    /// Tell its containers, and how they do.
+    Describe,
+    /// Send its output.
+    Logs,
+    /// End it, or one of its containers, and start it again.
+    Restart,
+    /// Run a program inside it.
+    Exec,
+    /// Send files out of it.
+    GetFiles,
+    /// Put files into it.
+    PutFiles,
+    /// Send what operators have ordered for it, with the secrets.
+    GetRevisions,
+    /// Keep what an operator has ordered for it.
+    PutRevision,
+    /// Send one of its states.
+    GetState,
+    /// Take a state with which it begins.
+    PutState,
+    /// Send a part of one of its images, or the archive of one of its imports.
+    GetPart,
+}
+
+impl ServiceTask {
+    /// A task with the arguments in `details`.
+    pub fn new(service: Name, verb: Verb, details: Text<REQUEST_BYTES_MAX>) -> Self {
+        Self { service, verb, details }
+    }
 }
 
 /// A task about the data on one board.
@@ -99,6 +151,14 @@ impl Access {
             Task::Status | Task::Logs(_) => self != Self::Off,
             Task::Data(DataTask::Look { .. } | DataTask::List) => self != Self::Off,
             Task::Exec(_) | Task::Data(DataTask::Prune(_)) => self == Self::All,
+            Task::Service(task) => match task.verb {
+                Verb::Exec | Verb::GetFiles | Verb::PutFiles => self == Self::All,
+                Verb::Logs | Verb::GetState | Verb::GetPart => self != Self::Off,
+                // These belong to orders, which the setting does not limit.
+                Verb::Describe | Verb::Restart | Verb::PutState => true,
+                Verb::GetRevisions | Verb::PutRevision => true,
+            },
+            Task::Control => self != Self::Off,
         }
     }
 }
@@ -122,4 +182,7 @@ pub enum RequestError {
     /// The operator's ticket or delegate has expired.
     #[error("the operator's ticket has expired by the board's clock: join with a new one")]
     Expired,
+    /// A board has asked without an operator's signature, and the table gives it no right to that.
+    #[error("this needs the key of an operator")]
+    NotForMembers,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::codec;
-use hedgerow_core::trust::remote::{Challenge, REQUEST_BYTES_MAX, SignedRequest};
+use hedgerow_core::trust::remote::{Challenge, REQUEST_BYTES_MAX, ServiceTask, SignedRequest};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Mutex, Semaphore, mpsc};
@@ -49,6 +49,8 @@ pub enum Frame {
         /// The reason for people.
         message: Text<512>,
     },
+    /// In place of [`Frame::Request`]: a task that a board gives in its own name.
+    OfMember(Box<ServiceTask>),
 }
 
 /// The other side has gone, or has broken the protocol.

@@ -8,7 +8,7 @@ use hedgerow_core::trust::remote::Task;
 use hedgerow_sys::random_seed;
 use tokio::time::{sleep, timeout};
 
-use super::{Asked, Call, Channel, Closed, Frame, tasks};
+use super::{Asked, By, Call, Channel, Closed, Frame, tasks};
 use crate::agent::Client;
 
 /// Why a task did not run to its end.
@@ -48,28 +48,37 @@ pub(super) async fn serve(client: Client, from: NodeId, channel: Channel) {
 async fn challenge(from: NodeId, channel: &Channel) -> Result<Asked, Closed> {
     let challenge = *random_seed();
     channel.send(Frame::Challenge(challenge)).await?;
-    let Frame::Request(signed) = channel.receive().await? else { return Err(Closed) };
-    Ok(Asked { from, challenge, signed: *signed })
+    let by = match channel.receive().await? {
+        Frame::Request(signed) => By::Operator(signed),
+        Frame::OfMember(task) => By::Member(*task),
+        _ => return Err(Closed),
+    };
+    Ok(Asked { from, challenge, by })
 }
 
 async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<u8, Failure> {
     let task = judge(client, asked).await?;
-    // This is no event, because services may read events, and a command line may hold a password.
     let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
-    tracing::info!(%id, operator = %asked.signed.operator, from = %asked.from.short(), ?task, "remote command");
+    // Boards ask each other often, and only for what the table gives them.
+    let operator = if let By::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
+    if let Some(operator) = operator {
+        // This is no event, because services may read events, and a command line may hold a password.
+        tracing::info!(%id, %operator, from = %asked.from.short(), ?task, "remote command");
+    }
     let ended = tokio::select! {
         ended = tasks::run(task, client, channel) => ended,
         failure = operator_ends(client, asked) => Err(failure),
         () = channel.closed() => Err(Closed.into()),
     };
     match &ended {
+        _ if operator.is_none() => {}
         Ok(exit) => tracing::info!(%id, exit, "remote command ended"),
         Err(failure) => tracing::info!(%id, why = ?failure.message, "remote command failed"),
     }
     ended
 }
 
-/// Returns when the operator is revoked, or its ticket expires.
+/// Returns when the operator is revoked, its ticket expires, or the member loses its right.
 async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
     loop {
         sleep(JUDGE_INTERVAL).await;

@@ -32,6 +32,8 @@ pub(super) async fn run(task: Task, client: &Client, channel: &Channel) -> Resul
             let answer = client.data(task).await.map_err(failed)?;
             send_all(&answer[..], Frame::Output, channel).await.map(|()| 0)
         }
+        #[cfg(feature = "net")]
+        Task::Service(task) => super::service::run(task, client, channel).await,
         Task::Exec(words) => {
             let words: Vec<&str> = words.iter().map(|word| &**word).collect();
             exec(start(&words, &client.home).await?, channel).await

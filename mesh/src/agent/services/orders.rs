@@ -7,12 +7,12 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, Reply, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
-use hedgerow_core::trust::remote::{DataTask, Task};
+use hedgerow_core::trust::remote::DataTask;
 use hedgerow_core::wire::WIRE_VERSION;
 
 use crate::agent::remote::Channel;
 use crate::agent::{AskError, Client};
-use crate::orders::{Answer, Board, Error, Operator};
+use crate::orders::{Answer, Board, Error};
 use crate::updates::Request;
 
 impl Board for Client {
@@ -65,17 +65,13 @@ impl Board for Client {
         async { pulled.await.map_err(Error::Download) }.boxed()
     }
 
-    fn data(&self, other: Option<(NodeId, Operator)>, task: DataTask) -> Answer<'_, Vec<u8>> {
-        Box::pin(async move {
-            let Some((target, operator)) = other else {
-                return Ok(Client::data(self, task).await.map_err(AskError::from)?);
-            };
-            let stream = self.open_remote(target).await.map_err(refused("unreachable"))?;
-            Channel::new(stream)
-                .ask(target, operator, Task::Data(task))
-                .await
-                .map_err(Error::Refused)
-        })
+    fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>> {
+        async { Ok(Client::data(self, task).await.map_err(AskError::from)?) }.boxed()
+    }
+
+    fn remote(&self, target: NodeId) -> Answer<'_, Channel> {
+        async move { self.open_remote(target).await.map(Channel::new).map_err(refused("unreachable")) }
+            .boxed()
     }
 }
 

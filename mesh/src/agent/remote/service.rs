@@ -1,0 +1,52 @@
+//! Passes each task about a service to the module that carries it out.
+
+use hedgerow_core::trust::remote::{ServiceTask, Verb};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::session::Failure;
+use super::tasks::{failed, send_all};
+use super::{Channel, Frame};
+use crate::agent::Client;
+
+/// Returns the exit code.
+pub(super) async fn run(
+    task: ServiceTask,
+    client: &Client,
+    channel: &Channel,
+) -> Result<u8, Failure> {
+    let unknown = || Err(failed("the program on this board does not have that command"));
+    let _ = (client, channel);
+    match task.verb {
+        Verb::Describe => unknown(),
+        Verb::Logs => unknown(),
+        Verb::Restart => unknown(),
+
+        Verb::Exec => unknown(),
+        Verb::GetFiles => unknown(),
+        Verb::PutFiles => unknown(),
+
+        Verb::GetRevisions => unknown(),
+        Verb::PutRevision => unknown(),
+
+        Verb::GetState => unknown(),
+        Verb::PutState => unknown(),
+        Verb::GetPart => unknown(),
+
+        _ => unknown(),
+    }
+}
+
+/// The arguments of a task.
+#[allow(dead_code)]
+pub(super) fn details<T: DeserializeOwned>(task: &ServiceTask) -> Result<T, Failure> {
+    serde_json::from_str(&task.details)
+        .map_err(|error| failed(format!("the board does not understand the command: {error}")))
+}
+
+/// Sends a value as the whole output of a task.
+#[allow(dead_code)]
+pub(super) async fn answer(value: &impl Serialize, channel: &Channel) -> Result<u8, Failure> {
+    let json = serde_json::to_vec(value).map_err(failed)?;
+    send_all(&json[..], Frame::Output, channel).await.map(|()| 0)
+}
