@@ -61,6 +61,8 @@ pub use self::lifecycle::Stopped;
 pub use self::placing::Placing;
 pub use self::preview::{Preview, PreviewContainer, PreviewMount, PreviewPath, PreviewPort};
 pub use self::run::{ImageService, Run, Source, Started};
+#[doc(hidden)]
+pub use self::syntax::nearest;
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
 pub use crate::board::tickets::TicketEntry;

@@ -38,6 +38,8 @@ mod service;
 mod settings;
 mod states;
 mod systemd;
+#[allow(dead_code)]
+mod target;
 mod text;
 mod ticket;
 mod unattended;

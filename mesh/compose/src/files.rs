@@ -7,6 +7,7 @@ use crate::error::{ComposeError, Place};
 use crate::mounts::plain;
 use crate::variables::Variables;
 use crate::warnings::Warnings;
+use crate::{project, service_name};
 
 /// The names that Docker looks for. The first one wins.
 const USUAL: [&str; 4] =
@@ -28,6 +29,16 @@ pub struct Files {
     /// A further folder with a `.env`, whose variables go before those beside the first file.
     pub(crate) start: Option<PathBuf>,
     pub(crate) warnings: Vec<(Place, String)>,
+}
+
+/// The names in a project.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Outline {
+    /// The name of its service in the mesh.
+    pub name: String,
+    /// The keys below `services`, whatever their profiles are.
+    pub containers: Vec<String>,
 }
 
 impl Files {
@@ -83,6 +94,18 @@ impl Files {
     /// The file that the others change.
     pub fn first(&self) -> &Path {
         &self.paths[0]
+    }
+
+    /// The names in the project. The keys of its containers are not checked.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn outline(&self, environment: Environment<'_>) -> Result<Outline, ComposeError> {
+        let budget = Budget::default();
+        let project = project::load(self, environment, &budget, &mut Warnings::default())?;
+        let all = project.file.get("services").and_then(|it| it.map().ok());
+        let containers = all.into_iter().flatten().map(|(key, _)| key.name.clone()).collect();
+        Ok(Outline { name: service_name(&project.name), containers })
     }
 
     fn usual(folder: &Path) -> Option<Self> {

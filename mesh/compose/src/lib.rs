@@ -33,7 +33,7 @@ use budget::Budget;
 pub use builds::{Build, BuildWhen};
 pub use decisions::{Decision, Kept, Known, Reason};
 pub use error::{ComposeError, Place};
-pub use files::Files;
+pub use files::{Files, Outline};
 use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers};
 use hedgerow_core::service::placement::Placement;
 use mounts::Paths;

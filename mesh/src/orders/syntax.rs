@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 pub use self::encoding::decode;
-pub(super) use self::typo::nearest;
+pub use self::typo::nearest;
 use self::typo::suggested;
 use super::{Error, Result};
 

@@ -19,7 +19,7 @@ pub(super) fn suggested(told: String) -> String {
 
 /// The known word that was meant, if one is near enough: some letters are wrong, or one word abbreviates the
 /// other.
-pub(crate) fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let typos = |known: &str| match abbreviates(wrong, known) || abbreviates(known, wrong) {
         true => levenshtein(wrong, known).min(TYPOS_MAX),
         false => levenshtein(wrong, known),
