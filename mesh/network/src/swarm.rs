@@ -83,8 +83,8 @@ const SUBSTREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const BULK_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Inbound bulk substreams open at once, per peer.
 const BULK_INBOUND_MAX: usize = 2;
-/// Inbound remote commands at once, per peer.
-const REMOTE_INBOUND_MAX: usize = 8;
+/// Inbound remote commands at once, per peer. Those of all clients of a gateway come from that one peer.
+const REMOTE_INBOUND_MAX: usize = 24;
 /// Inbound substreams for parts of images open at once, per peer.
 const PARTS_INBOUND_MAX: usize = 4;
 /// Questions about paths that are answered at once, per peer.

@@ -167,4 +167,4 @@ async fn open(swarm: &Swarm, target: NodeId) -> Result<Box<dyn Stream>, String> 
 }
 
 /// The commands of all members at the same time. The swarm limits those of one member.
-const SESSIONS_MAX: usize = 32;
+const SESSIONS_MAX: usize = 48;

@@ -5,7 +5,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hedgerow_core::base::id::NodeId;
 use hyper_util::rt::TokioIo;
-use tokio::io::{copy, split};
+use tokio::io::{BufReader, copy_buf, split};
 use tokio::sync::Semaphore;
 
 use super::problem::Problem;
@@ -13,6 +13,8 @@ use crate::agent::Client;
 
 /// An upgraded connection does not count among the connections of the socket, so it has this limit.
 static STREAMS: Semaphore = Semaphore::const_new(64);
+/// The bytes that are passed on at once.
+const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) async fn upgrade(
     node: &Client,
@@ -39,12 +41,14 @@ pub(super) async fn upgrade(
         .map_err(|why| Problem::new(StatusCode::BAD_GATEWAY, "unreachable", why))?;
     tokio::spawn(async move {
         let Ok(near) = hyper::upgrade::on(request).await else { return };
-        let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
+        let ((from_near, mut to_near), (from_far, mut to_far)) =
             (split(TokioIo::new(near)), split(far));
+        let mut from_near = BufReader::with_capacity(BUFFER_BYTES, from_near);
+        let mut from_far = BufReader::with_capacity(BUFFER_BYTES, from_far);
         // The protocol has no half-closed state: the end of either side is the end.
         tokio::select! {
-            _ = copy(&mut from_near, &mut to_far) => {}
-            _ = copy(&mut from_far, &mut to_near) => {}
+            _ = copy_buf(&mut from_near, &mut to_far) => {}
+            _ = copy_buf(&mut from_far, &mut to_near) => {}
         }
         drop(permit);
     });

@@ -65,6 +65,7 @@ impl Channel {
                 return Err(failed("refused", &RequestError::NotForMembers.to_string()));
             }
         };
+        self.expect_window();
         self.send(frame).await.map_err(|_| silent())
     }
 

@@ -1,17 +1,25 @@
 //! The frames of one remote command, in both directions.
 //!
-//! A frame is a u32 LE length and a value in the node's codec. Each side sends at most [`WINDOW`] frames that the other
+//! A frame is a u32 LE length and a value in the node's codec. Each side sends at most a window of frames that the other
 //! side has not taken. So the stream itself is always read: a stalled pager cannot fill the connection that carries
 //! leases, and each side notices at once when the other side has gone.
+//!
+//! The window is [`NARROW`], as in release 0.3.0. For a task that this release does not know, the target offers a [`WIDE`]
+//! one, and the other side answers with its own offer. A [`Pace`] decides how much of it is used, so that heartbeats do not
+//! wait behind a transfer.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::codec;
-use hedgerow_core::trust::remote::{Challenge, REQUEST_BYTES_MAX, ServiceTask, SignedRequest};
+use hedgerow_core::trust::remote::{
+    Challenge, REQUEST_BYTES_MAX, ServiceTask, SignedRequest, Task,
+};
+use hedgerow_network::pace::Pace;
+use hedgerow_sys::clock;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 
 /// The most bytes of input or output in one frame.
@@ -51,6 +59,17 @@ pub enum Frame {
     },
     /// In place of [`Frame::Request`]: a task that a board gives in its own name.
     OfMember(Box<ServiceTask>),
+    /// The sender has room for so many frames. The channel sends and handles this frame by itself.
+    Window(u16),
+    /// The terminal has a new size.
+    Resize {
+        /// Its height.
+        rows: u16,
+        /// Its width.
+        columns: u16,
+    },
+    /// The program shall get the signal with this number.
+    Signal(u8),
 }
 
 /// The other side has gone, or has broken the protocol.
@@ -63,27 +82,62 @@ pub struct Closed;
 pub struct Channel {
     outbox: mpsc::Sender<Frame>,
     inbox: Mutex<mpsc::Receiver<Frame>>,
-    credit: Arc<Semaphore>,
+    flow: watch::Sender<Flow>,
+    /// Senders take turns, so that much output does not hold back an error message.
+    turn: Mutex<()>,
     task: JoinHandle<()>,
+}
+
+/// The windows of both directions.
+#[derive(Debug)]
+struct Flow {
+    /// The frames for which this side has room.
+    own_window: usize,
+    /// The frames for which the other side has room.
+    window: usize,
+    /// Whether this side answers an offer of a wide window with its own.
+    answers_offer: bool,
+    pace: Pace,
+    /// For each frame that is not taken yet, the bytes that were sent up to its end.
+    untaken: VecDeque<u64>,
 }
 
 impl Channel {
     /// Starts to read and write the stream, on the current tokio runtime.
     pub fn new(stream: impl Stream) -> Self {
         let (reader, writer) = tokio::io::split(stream);
-        let (outbox, mut unsent) = mpsc::channel(2 * WINDOW);
-        let (arrived, inbox) = mpsc::channel(WINDOW);
-        let credit = Arc::new(Semaphore::new(WINDOW));
-        let granted = credit.clone();
+        // There is room for a window of frames, as many receipts, and the offer.
+        let (outbox, mut unsent) = mpsc::channel(2 * WIDE + 1);
+        let (arrived, inbox) = mpsc::channel(WIDE);
+        let flow = watch::Sender::new(Flow {
+            own_window: NARROW,
+            window: NARROW,
+            answers_offer: false,
+            pace: Pace::new(),
+            untaken: VecDeque::new(),
+        });
+        let (shared, answers) = (flow.clone(), outbox.clone());
         let task = tokio::spawn(async move {
             // After a failed write, the last frames of the other side are still read.
             tokio::select! {
-                _ = read(reader, &arrived, &granted) => {}
+                _ = read(reader, &arrived, &shared, &answers) => {}
                 Some(()) = write(writer, &mut unsent) => {}
             }
-            granted.close();
         });
-        Self { outbox, inbox: Mutex::new(inbox), credit, task }
+        Self { outbox, inbox: Mutex::new(inbox), flow, turn: Mutex::new(()), task }
+    }
+
+    /// On the target: offers the wide window, if whoever gives this task knows it.
+    pub(super) fn offer_window(&self, task: &Task) {
+        if matches!(task, Task::Service(_) | Task::Control) {
+            self.flow.send_modify(|flow| flow.offer(&self.outbox));
+        }
+    }
+
+    /// On the side that gives the task: agrees to a wide window if the target offers one.
+    #[cfg(feature = "net")]
+    pub(super) fn expect_window(&self) {
+        self.flow.send_modify(|flow| flow.answers_offer = true);
     }
 
     /// Sends a frame when the other side has room for it.
@@ -91,8 +145,16 @@ impl Channel {
     /// # Errors
     /// The stream has ended.
     pub async fn send(&self, frame: Frame) -> Result<(), Closed> {
-        self.credit.acquire().await.map_err(|_| Closed)?.forget();
-        self.outbox.send(frame).await.map_err(|_| Closed)
+        let _turn = self.turn.lock().await;
+        let mut flow = self.flow.subscribe();
+        tokio::select! {
+            () = async { drop(flow.wait_for(Flow::has_room).await) } => {}
+            () = self.closed() => return Err(Closed),
+        }
+        let place = self.outbox.reserve().await.map_err(|_| Closed)?;
+        self.flow.send_modify(|flow| flow.on_sent(&frame));
+        place.send(frame);
+        Ok(())
     }
 
     /// The next frame.
@@ -118,19 +180,56 @@ impl Drop for Channel {
     }
 }
 
+impl Flow {
+    fn has_room(&self) -> bool {
+        self.untaken.len() < self.window && self.pace.room() > 0
+    }
+
+    fn offer(&mut self, outbox: &mpsc::Sender<Frame>) {
+        (self.own_window, self.answers_offer) = (WIDE, false);
+        let _ = outbox.try_send(Frame::Window(WIDE as u16));
+    }
+
+    fn on_offer(&mut self, frames: u16, outbox: &mpsc::Sender<Frame>) {
+        self.window = usize::from(frames).clamp(NARROW, WIDE);
+        if self.answers_offer {
+            self.offer(outbox);
+        }
+    }
+
+    fn on_sent(&mut self, frame: &Frame) {
+        let bytes = match frame {
+            Frame::Input(bytes) | Frame::Output(bytes) | Frame::Errors(bytes) => bytes.len(),
+            _ => 0,
+        };
+        // The pace tells frames apart by their ends, so none may be empty.
+        self.pace.on_sent(bytes.max(1) as u64, clock::now_ns());
+        self.untaken.push_back(self.pace.sent());
+    }
+
+    /// Returns false if no frame was on its way.
+    fn on_taken(&mut self) -> bool {
+        let end = self.untaken.pop_front();
+        end.is_some_and(|end| self.pace.on_consumed(end, clock::now_ns()).is_ok())
+    }
+}
+
 /// Reads until the stream ends or breaks a rule.
 async fn read(
-    mut stream: impl AsyncRead + Unpin,
+    stream: impl AsyncRead + Unpin,
     arrived: &mpsc::Sender<Frame>,
-    credit: &Semaphore,
+    flow: &watch::Sender<Flow>,
+    outbox: &mpsc::Sender<Frame>,
 ) -> Option<()> {
+    let mut stream = BufReader::new(stream);
     loop {
         let length = stream.read_u32_le().await.ok()? as usize;
         let mut body = (length <= FRAME_BYTES_MAX).then(|| vec![0; length])?;
         stream.read_exact(&mut body).await.ok()?;
         match codec::decode(&body).ok()? {
-            Frame::Taken if credit.available_permits() >= WINDOW => return None,
-            Frame::Taken => credit.add_permits(1),
+            Frame::Taken => flow.send_if_modified(Flow::on_taken).then_some(())?,
+            Frame::Window(frames) => flow.send_modify(|flow| flow.on_offer(frames, outbox)),
+            _ if WIDE - arrived.capacity() >= flow.borrow().own_window => return None,
             frame => arrived.try_send(frame).ok()?,
         }
     }
@@ -141,16 +240,26 @@ async fn write(
     mut stream: impl AsyncWrite + Unpin,
     unsent: &mut mpsc::Receiver<Frame>,
 ) -> Option<()> {
-    while let Some(frame) = unsent.recv().await {
-        let body = codec::encode(&frame).ok()?;
-        let length = u32::try_from(body.len()).ok()?.to_le_bytes();
-        stream.write_all(&[&length[..], &body].concat()).await.ok()?;
+    let mut frames = Vec::new();
+    while unsent.recv_many(&mut frames, WRITTEN_TOGETHER_MAX).await > 0 {
+        let mut bytes = Vec::new();
+        for frame in frames.drain(..) {
+            let body = codec::encode(&frame).ok()?;
+            bytes.extend_from_slice(&u32::try_from(body.len()).ok()?.to_le_bytes());
+            bytes.extend_from_slice(&body);
+        }
+        stream.write_all(&bytes).await.ok()?;
         stream.flush().await.ok()?;
     }
     Some(())
 }
 
-const WINDOW: usize = 4;
+/// The window at the start, in frames.
+const NARROW: usize = 4;
+/// The largest window, in frames: 1 MiB. That is twice as much as QUIC lets one stream have on its way.
+const WIDE: usize = 64;
+/// The most frames in one write.
+const WRITTEN_TOGETHER_MAX: usize = 8;
 /// A request with its credential is the largest frame.
 const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 12 * 1024;
 
@@ -163,13 +272,54 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_breaks_a_rule_ends_the_channel() {
         let framed = |frame| [vec![1, 0, 0, 0], codec::encode(&frame).unwrap()].concat();
-        let beyond_the_window = framed(Frame::InputEnd).repeat(WINDOW + 1);
+        let beyond_the_window = framed(Frame::InputEnd).repeat(NARROW + 1);
         let (oversize, unknown) = (vec![0, 0, 1, 0], vec![1, 0, 0, 0, 99]);
-        for bytes in [beyond_the_window, framed(Frame::Taken), oversize, unknown] {
+        // An offer of the other side gives it no more room on this side.
+        let offered = [&[2, 0, 0, 0][..], &codec::encode(&Frame::Window(64)).unwrap()].concat();
+        let after_an_offer = [offered, beyond_the_window.clone()].concat();
+        for bytes in [beyond_the_window, after_an_offer, framed(Frame::Taken), oversize, unknown] {
             let (near, mut far) = tokio::io::duplex(1024);
             let channel = Channel::new(near);
             far.write_all(&bytes).await.unwrap();
             tokio::time::timeout(Duration::from_secs(30), channel.closed()).await.unwrap();
         }
+    }
+
+    /// How many small frames `from` sends while nobody takes them.
+    #[cfg(feature = "net")]
+    async fn room(from: &Channel) -> usize {
+        use futures::FutureExt as _;
+        let send = || tokio::task::unconstrained(from.send(Frame::InputEnd)).now_or_never();
+        std::iter::from_fn(send).take_while(Result::is_ok).count()
+    }
+
+    #[cfg(feature = "net")]
+    #[tokio::test]
+    async fn only_tasks_that_old_boards_do_not_know_get_the_wide_window() {
+        for (task, window) in [(Task::Status, NARROW), (Task::Control, WIDE)] {
+            let (near, far) = tokio::io::duplex(1024);
+            let (asker, target) = (Channel::new(near), Channel::new(far));
+            asker.expect_window();
+            target.offer_window(&task);
+            // Each offer and each receipt arrives before the next frame of its side.
+            for (from, to) in [(&target, &asker), (&asker, &target), (&target, &asker)] {
+                from.send(Frame::InputEnd).await.unwrap();
+                to.receive().await.unwrap();
+            }
+            assert_eq!(room(&asker).await, window);
+            target.receive().await.unwrap();
+            assert_eq!(room(&target).await, window);
+        }
+    }
+
+    #[cfg(feature = "net")]
+    #[tokio::test]
+    async fn a_wide_window_is_not_filled_with_bytes_at_once() {
+        use futures::FutureExt as _;
+        let (near, _far) = tokio::io::duplex(1024);
+        let channel = Channel::new(near);
+        channel.flow.send_modify(|flow| flow.window = WIDE);
+        let full = || Frame::Output(vec![0; CHUNK_BYTES_MAX].try_into().unwrap());
+        assert_eq!(std::iter::from_fn(|| channel.send(full()).now_or_never()).count(), NARROW);
     }
 }

@@ -58,6 +58,7 @@ async fn challenge(from: NodeId, channel: &Channel) -> Result<Asked, Closed> {
 
 async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<u8, Failure> {
     let task = judge(client, asked).await?;
+    channel.offer_window(&task);
     let id = data_encoding::HEXLOWER.encode(&asked.challenge[..4]);
     // Boards ask each other often, and only for what the table gives them.
     let operator = if let By::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
