@@ -42,6 +42,8 @@ pub(crate) const WIRE_HANDS_OVER: u16 = 4;
 pub(crate) const WIRE_GRACEFUL: u16 = 4;
 /// The first wire version with [`Support`], replicas, capacity by memory, and moves to a chosen board.
 pub const WIRE_PLACES: u16 = 4;
+/// From this version on, a master starts a stopped service without its file.
+pub const WIRE_STARTS: u16 = 4;
 /// The first wire version in which services share networks, and a tunnel tells the address of its client.
 pub const WIRE_NETWORKS: u16 = 4;
 /// The oldest wire version that this build speaks.

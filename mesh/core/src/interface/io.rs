@@ -681,6 +681,8 @@ pub enum Command {
     Vacate,
     /// Ask the master which moves would spread the services better. Nothing moves.
     PlanMoves,
+    /// Let an instance on this board end, and start it again. Answered at once.
+    Restart(Instance),
 }
 
 /// The answer to a [`Command`].

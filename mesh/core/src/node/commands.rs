@@ -49,6 +49,11 @@ impl Node {
             Command::PlanMoves if self.phase == Phase::Running => {
                 return self.plan_moves(now, op, out);
             }
+            Command::Restart(instance) if self.phase == Phase::Running => {
+                let (parts, mut ctx) = self.ctx(now, out);
+                let begun = parts.failover.restart(&mut ctx, &instance);
+                begun.map_or_else(Reply::from, |()| Reply::Done)
+            }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
                 parts.topics.publish(&mut ctx, topic, body);
@@ -63,6 +68,7 @@ impl Node {
             | Command::Withdraw { .. }
             | Command::States(_)
             | Command::PlanMoves
+            | Command::Restart(_)
             | Command::Publish { .. }
             | Command::Revoke(_)
             | Command::Order(_) => CommandError::NotRunning.into(),

@@ -51,6 +51,7 @@ mod peak;
 mod preparation;
 pub mod renewal;
 mod repair;
+mod restart;
 mod rolling;
 mod run_decisions;
 mod search;

@@ -53,7 +53,7 @@ impl Terms {
         duplicate_key: "two boards have the same key: one runs with a copy of the other's data folder. On the \
                         copy, stop `hedgerow up`, move the data folder away and join with a new ticket. The \
                         other board is let in again within a minute",
-        start_again: "run its service file again",
+        start_again: "use `hedgerow start`",
         no_port: "its service file names no port",
         ask_for_less: "ask for less in the service file",
         file: "file",

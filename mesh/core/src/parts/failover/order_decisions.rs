@@ -50,6 +50,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Recover { .. } => true,
         Action::Run(_)
         | Action::Scale { .. }
+        | Action::Start(_)
         | Action::Stop(_)
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
@@ -67,6 +68,7 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::Recover { service, .. }
         | Action::MoveTo { service, .. }
         | Action::Scale { service, .. }
+        | Action::Start(service)
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),

@@ -13,7 +13,7 @@ pub(super) use self::queue::{Asker, Done, OrderQueue, PASSED_PATIENCE, Passed, P
 use super::forget::{all_can_forget, may_forget};
 use super::order_decisions::{decide_drain, decide_rows, is_passed, who_carries_out};
 use super::preparation::who_prepares;
-use super::run_decisions::{Basis, decide_run, decide_scale};
+use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
 use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover, Notice};
 use crate::base::bounded::Text;
@@ -33,7 +33,7 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
-use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
+use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES, WIRE_STARTS};
 
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
@@ -83,6 +83,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order) -> Answer {
     let (service, wire) = match &order.action {
         Action::Run(spec) => (&spec.name, spec.wire_version()),
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
+        Action::Start(service) => (service, WIRE_STARTS),
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
@@ -483,6 +484,7 @@ impl Failover {
         let decided = match &order.action {
             Action::Run(spec) => decide_run(ctx, basis, spec, hash),
             Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
+            Action::Start(name) => decide_start(ctx, basis, name).map(Some),
             Action::Stop(name) => {
                 decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
             }

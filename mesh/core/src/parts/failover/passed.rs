@@ -101,6 +101,7 @@ impl Failover {
             | Action::MoveTo { .. }
             | Action::Scale { .. }
             | Action::Run(_)
+            | Action::Start(_)
             | Action::Stop(_)
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }

@@ -1,4 +1,4 @@
-//! How an order to run or to scale a service changes its rows. Each replica or shard is an ordinary row.
+//! How an order to run, to start or to scale a service changes its rows. Each replica or shard is an ordinary row.
 
 use core::fmt::Display;
 use core::net::IpAddr;
@@ -47,12 +47,7 @@ pub(super) fn decide_run(
     hash: SpecHash,
 ) -> Searched {
     let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
-    if let Some((port, other)) = port_of_another(ctx, table, spec) {
-        return Err(CommandError::PortTaken(port, other));
-    }
-    if let Some((address, other)) = address_of_another(ctx, table, spec) {
-        return Err(CommandError::AddressTaken(address, other));
-    }
+    check_ways(ctx, table, spec)?;
     let rows = table.rows_of(&spec.name);
     if rows.first().is_some_and(|first| first.removing) {
         return Err(CommandError::BeingRemoved(spec.name.to_string()));
@@ -116,6 +111,55 @@ pub(super) fn decide_scale(
         return Err(refused(&PlacementError::ReplicasWithData));
     }
     resize(ctx, basis, Wanted { spec: &spec, order, count })
+}
+
+/// Starts the stopped instances that `name` means. An instance that runs stays as it is.
+pub(super) fn decide_start(
+    ctx: &CallContext<'_>,
+    mut basis: Basis<'_>,
+    name: &Name,
+) -> Result<ChangeOf, CommandError> {
+    let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
+    let found = table.find(name).ok_or_else(|| CommandError::NoService(name.to_string()))?;
+    if found.removing {
+        return Err(CommandError::BeingRemoved(name.to_string()));
+    }
+    let is_whole = found.service == *name;
+    let rows = if is_whole { table.rows_of(name) } else { core::slice::from_ref(found) };
+    let mut changes = Vec::new();
+    for row in rows.iter().filter(|row| !row.removing) {
+        let started = Row { retiring: false, ..row.clone() };
+        if row.retiring {
+            // Rule `operators-end`.
+            if ctx.specs.order(&row.spec).is_some_and(|order| is_revoked(ctx.members, order)) {
+                let why = format!("a revoked operator has ordered `{name}`: run its file again");
+                return Err(CommandError::Refused(why));
+            }
+            let spec = ctx.specs.get(&row.spec).ok_or(CommandError::Busy)?;
+            check_ways(ctx, table, spec)?;
+            check_stay(ctx, &basis, row, Wanted { spec, order: row.spec, count: row.ordinal + 1 })?;
+            basis.pending.push(started.clone());
+        }
+        if row.retiring || changes.is_empty() {
+            changes.push(RowChange::of(row, Some(started)));
+        }
+    }
+    Ok(changes.into())
+}
+
+/// Checks that no other service has a published port or a floating address of this one.
+fn check_ways(
+    ctx: &CallContext<'_>,
+    table: &Table,
+    spec: &ServiceSpec,
+) -> Result<(), CommandError> {
+    if let Some((port, other)) = port_of_another(ctx, table, spec) {
+        return Err(CommandError::PortTaken(port, other));
+    }
+    if let Some((address, other)) = address_of_another(ctx, table, spec) {
+        return Err(CommandError::AddressTaken(address, other));
+    }
+    Ok(())
 }
 
 /// Gives the service its instances. A new version goes to the first one and to those that do not run; [`super::rolling`] brings

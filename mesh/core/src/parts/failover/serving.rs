@@ -129,6 +129,14 @@ impl Failover {
             why: match &assignment.last_exit {
                 _ if assignment.finishes_clients => Text::default(),
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
+                // It was restarted.
+                Some(Exit::Stopped)
+                    if assignment.run == Run::Idle
+                        && assignment.should_run()
+                        && !self.is_closed =>
+                {
+                    Text::default()
+                }
                 Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
                 // It may run for a while, and be killed again.
                 Some(exit @ Exit::Unhealthy { .. }) if !assignment.serves => {
