@@ -53,6 +53,11 @@ pub(crate) struct Shortage {
 }
 
 impl Survival {
+    /// Whether a board could not run all that it has, or all that it would take over.
+    pub fn lacks_capacity(&self) -> bool {
+        !self.shortages.is_empty()
+    }
+
     /// Whether all services would run again.
     pub(crate) fn holds(&self) -> bool {
         let are_protected = self.without_standby.is_empty() && self.not_ready.is_empty();

@@ -273,7 +273,7 @@ pub(super) mod tests {
         };
         says(&mut node, 10, peer.id(), duplicate_keys());
         let (isolated, text) = why(&mut node, 11);
-        assert!(isolated && text.starts_with("n1 refused this node: two boards"), "{text}");
+        assert!(isolated && text.starts_with("n1 refused this board: two boards"), "{text}");
         let shown = 10 + DUPLICATE_KEY_SHOWN.as_millis() as u64;
         assert!(why(&mut node, shown - 1).1.contains("two boards"));
         assert!(!why(&mut node, shown).1.contains("two boards"));

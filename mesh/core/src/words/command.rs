@@ -48,11 +48,10 @@ impl Explain for CommandError {
             Self::NotRecovered(why) => fmt::Display::fmt(why, f),
             Self::NoObject(name) => write!(
                 f,
-                "no service and no member has the name `{name}`, and no member has an id that \
-                 begins with it; {ps} and {nodes} list the names"
+                "no service or board has the name `{name}`; {ps} and {nodes} list the names"
             ),
             Self::Ambiguous(name, count) => {
-                write!(f, "{count} members match `{name}`; give more of the id")
+                write!(f, "{count} boards match `{name}`; give more of the id")
             }
             Self::NoBoard(node) => {
                 write!(f, "no board has the id {node}; {nodes} lists the boards")
@@ -64,14 +63,12 @@ impl Explain for CommandError {
             ),
             Self::NotDown(name) => write!(
                 f,
-                "{name} is not down. To take a running board out of the mesh, run `{hedgerow} leave` on it. If \
-                 it has just died, wait until {nodes} shows it as down"
+                "{name} is not down. If it has just died, try again in a moment. If it runs, use `{hedgerow} leave` on it"
             ),
             Self::StillNeeded(board, name) => write!(
                 f,
-                "`{name}` depends on {board}, and runs on no other board. Wait if {ps} shows a standby that \
-                 can take over; a stopped service or shard must be started for that. If not, start it from an older state with `{hedgerow} recover {name} --from \
-                 BOARD --force`, or remove it with `{hedgerow} rm {name} --force`"
+                "`{name}` depends on {board}. Wait for its standby to take over (start it if it is stopped), or use an \
+                 older state: `{hedgerow} recover {name} --from BOARD --force`. To give it up: `{hedgerow} rm {name} --force`"
             ),
             Self::TooManyDrained => {
                 write!(f, "too many boards are drained; run {undrain} for some of them first",)
@@ -96,8 +93,7 @@ impl Explain for CommandError {
             ),
             Self::NotCarriedOut => write!(
                 f,
-                "the board that must carry out the order did not do so in time: it cannot be \
-                 reached, or it cannot do this now; {ps} shows whether it did so later",
+                "the board of the service did not carry out the order in time; {ps} shows whether it did so later",
             ),
             Self::NotMoved(name) => write!(
                 f,
@@ -111,11 +107,9 @@ impl Explain for CommandError {
             Self::Conflict(Conflict::Once) => {
                 f.write_str("another change was made at the same time; try again")
             }
-            Self::Conflict(Conflict::Again) => write!(
-                f,
-                "other changes were made at the same time, again and again; look at {ps} and try \
-                 again",
-            ),
+            Self::Conflict(Conflict::Again) => {
+                write!(f, "other changes keep coming between; look at {ps} and try again",)
+            }
             Self::Conflict(Conflict::Moved) => {
                 write!(f, "another change was faster; {ps} shows where the service runs now",)
             }
@@ -243,25 +237,18 @@ impl Explain for StayReason {
         match self {
             Self::NoMaster => write!(
                 f,
-                "this board cannot reach a master, so nobody can say whether the others can decide \
-                 without it; {status} says why. `{hedgerow} leave --force` leaves without asking: \
-                 if this board is a voter, the others may then be unable to change anything",
+                "this board cannot reach a master; {status} says why. `{hedgerow} leave --force` leaves anyway, \
+                 but the others may then be unable to change anything",
             ),
             Self::Needed => write!(
                 f,
-                "this board is needed to decide: without it, nothing in the mesh could be changed. \
-                 It may leave when there are three voters, and the other two are up and neither \
-                 drained nor leaving. Let more boards join, run {undrain} for one, or wait until a \
-                 dead voter is replaced ({status}). To end a whole mesh, let the other boards leave \
-                 first. `{hedgerow} leave --force` leaves without asking",
+                "this board is needed to decide: it may leave when two other voters are up. Let more boards join, or \
+                 run {undrain} for one. To end the mesh, let the others leave first. `{hedgerow} leave --force` leaves anyway",
             ),
             Self::Service(name) => write!(
                 f,
-                "`{name}` needs this board: it runs here, or its newest state is here, and no \
-                 other board is ready to take over; {why_of}{name}` says why. Let a board join that \
-                 may run the service, start the service if it is stopped, or remove it. `{hedgerow} \
-                 leave --force` leaves without asking, and the mesh loses the state that only this \
-                 board has"
+                "`{name}` needs this board: no other board is ready to take over; {why_of}{name}` says why. \
+                 `{hedgerow} leave --force` leaves anyway, and the mesh loses the state that only this board has"
             ),
             Self::Slow => write!(
                 f,
@@ -280,17 +267,16 @@ impl fmt::Display for NotRecovered {
                  recover on a board with a durable disk"
             }
             Self::MasterKnown => {
-                "this board knows a master whose lease has not run out, so there is nothing to \
-                 recover. If that master is gone, try again in a few seconds"
+                "this board still knows a master, so there is nothing to recover. If that master is gone, try again \
+                 in a few seconds"
             }
             Self::NoTable => {
                 "this board has never heard from a master, so it does not know what to recover: \
                  recover on another board"
             }
             Self::EnoughLive => {
-                "the voters that you did not name as dead are enough: they elect a master by \
-                 themselves when they can reach each other. Name every voter that is gone for good \
-                 with --dead (`hedgerow status` lists the voters)"
+                "the voters that you did not name as dead are enough to elect a master. Name every voter that is \
+                 gone for good with --dead"
             }
             Self::OtherState => {
                 "the order was made for another board, by an older program, or another recovery came \

@@ -28,9 +28,7 @@ impl Names<'_> {
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
     fn told(&self, event: &Event) -> String {
         match event {
-            Event::Started { node, incarnation, .. } => {
-                format!("this board ({}) started, incarnation {incarnation}", node.short())
-            }
+            Event::Started { node, .. } => format!("this board ({}) started", self.of(node)),
             Event::Admitted { name, .. } => format!("this board let {name} in"),
             Event::Refused { node, reason } => {
                 format!("this board did not let {} in: {}", self.of(node), reason.advice_in(self.1))
@@ -38,9 +36,7 @@ impl Names<'_> {
             Event::RefusedBy { node, reason, .. } => {
                 format!("{} did not let this board in: {}", self.of(node), reason.advice_in(self.1))
             }
-            Event::MemberUp { name, incarnation, .. } => {
-                format!("{name} is up, incarnation {incarnation}")
-            }
+            Event::MemberUp { name, .. } => format!("{name} is up"),
             Event::Suspected { node, by } => {
                 format!("{} does not answer {}", self.of(node), self.of(by))
             }
@@ -48,22 +44,22 @@ impl Names<'_> {
                 format!("{} is up after all: it has answered", self.of(node))
             }
             Event::MemberDown { name, alerters: 0, .. } => {
-                format!("{name} was declared down by another member")
+                format!("{name} was declared down by another board")
             }
             Event::MemberDown { name, alerters, .. } => {
                 format!(
                     "{name} was declared down: {} lost contact with it",
-                    counted(*alerters, "member")
+                    counted(*alerters, "board")
                 )
             }
             Event::MemberLeft { name, .. } => format!("{name} left"),
             Event::Isolated { silent, of, isolated: true } => {
                 format!(
-                    "{silent} of {of} watched members are silent, so this board declares nobody down"
+                    "{silent} of {of} watched boards are silent, so this board declares nobody down"
                 )
             }
             Event::Isolated { isolated: false, .. } => {
-                "enough watched members answer again".to_owned()
+                "enough watched boards answer again".to_owned()
             }
             Event::Runs { .. }
             | Event::Adopted { .. }

@@ -66,10 +66,10 @@ impl Explain for Finding {
                 write!(f, "it is the board that answers; its view of the mesh: {view}")
             }
             Self::Watched(heard_ms, rtt_us) => {
-                write!(f, "this node watches it: heard {heard_ms} ms ago, round trip {rtt_us} µs")
+                write!(f, "this board watches it: heard {heard_ms} ms ago, round trip {rtt_us} µs")
             }
-            Self::NeverHeard => f.write_str("this node watches it but has never had an answer"),
-            Self::Unwatched => f.write_str("this node does not watch it; other members do"),
+            Self::NeverHeard => f.write_str("this board watches it but has never had an answer"),
+            Self::Unwatched => f.write_str("this board does not watch it; other members do"),
             Self::Connected(at) if at.contains("/p2p") || at.is_empty() => f.write_str("connected"),
             Self::Silent(at) if at.contains("/p2p") || at.is_empty() => {
                 f.write_str("the connection is still open, but silent")

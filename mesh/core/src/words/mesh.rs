@@ -23,8 +23,7 @@ impl Explain for MasterReason {
             Self::Down => f.write_str("the master is down; the other voters elect a new one"),
             Self::OneLossFromStop { up, voters } => write!(
                 f,
-                "{up} of the {voters} voters are up: if one more fails, nothing can be changed. \
-                 Another board replaces a voter that is gone, if there is one that is not drained"
+                "{up} of the {voters} voters are up: if one more fails, nothing can be changed"
             ),
             Self::DecidesAlone => {
                 f.write_str("there is only one voter; with three boards, any of them may die")
@@ -75,20 +74,19 @@ fn too_few_voters(
 
 impl Explain for ViewReason {
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
-        let Terms { hedgerow, invite, why_of, join_again, .. } = terms;
+        let Terms { hedgerow, invite, join_again, .. } = terms;
         match self {
             Self::WaitsForDisk => f.write_str("waiting for the disk"),
-            Self::Halted(why) => write!(f, "{why}; restart this node"),
-            Self::Left => write!(f, "this node left; {join_again}"),
+            Self::Halted(why) => write!(f, "{why}; restart this board"),
+            Self::Left => write!(f, "this board left; {join_again}"),
             Self::RefusedBy(name, refusal) => {
-                write!(f, "{name} refused this node: {}", refusal.advice_in(terms))
+                write!(f, "{name} refused this board: {}", refusal.advice_in(terms))
             }
             Self::Refuses(name, refusal) => {
-                write!(f, "this node does not let {name} in: {}", refusal.advice_in(terms))
+                write!(f, "this board does not let {name} in: {}", refusal.advice_in(terms))
             }
             Self::NobodyAnswers => f.write_str(
-                "no board named in the ticket answers yet; check that one of them is up and that its addresses \
-                 can be reached from here",
+                "no board named in the ticket answers yet; check that one is up and can be reached from here",
             ),
             Self::NobodyJoined => write!(
                 f,
@@ -97,14 +95,12 @@ impl Explain for ViewReason {
             ),
             Self::Isolated { silent, of } => write!(
                 f,
-                "{silent} of the {of} watched members are silent: the fault may be on this side, so \
-                 this node declares nobody down"
+                "{silent} of the {of} boards that this board watches are silent; check its own network first"
             ),
             Self::AllGone => write!(
                 f,
-                "every other member is down or has left; {why_of}NODE` says more about each. If \
-                 they should be up and have new addresses, run {invite} on one of them and \
-                 `{hedgerow} join TICKET` here",
+                "every other board is down or has left. If they are up with new addresses, run {invite} on one \
+                 of them and `{hedgerow} join TICKET` here",
             ),
             Self::Doubts(name) => write!(
                 f,
@@ -164,9 +160,8 @@ impl Explain for BoardReason {
             ),
             Self::Stalled { worst_ms, preset, carried_ms } => write!(
                 f,
-                "this board recently stalled for {worst_ms} ms, but the leases of its preset \
-                 `{preset}` allow only {carried_ms} ms, so its services may be stopped without need; \
-                 start it with a preset that has longer leases (`sd`, `wan`)"
+                "this board recently stalled for {worst_ms} ms, but its preset `{preset}` allows only {carried_ms} ms, \
+                 so services may be stopped without need; choose a slower preset (`sd`, `wan`)"
             ),
             Self::Suspected(by) => write!(f, "no answer to {}", by.join(", ")),
             Self::Down(ago @ DOWN_FOR_LONG_SECONDS..) => {
@@ -251,12 +246,11 @@ impl Explain for RecoverError {
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
         let Terms { found_or_join, join_again, .. } = terms;
         match self {
-            Self::NoMesh => write!(f, "this node belongs to no mesh yet: {found_or_join}"),
+            Self::NoMesh => write!(f, "this board belongs to no mesh yet: {found_or_join}"),
             Self::OtherMesh => f.write_str(
-                "the ticket is for another mesh than this node: a node never changes its mesh. Use \
-                 another data folder, or move this one away",
+                "the ticket is for another mesh than this board. Use another data folder, or move this one away",
             ),
-            Self::HasLeft => write!(f, "this node has left its mesh: {join_again}"),
+            Self::HasLeft => write!(f, "this board has left its mesh: {join_again}"),
         }
     }
 }

@@ -47,15 +47,12 @@ impl Explain for ServiceReason {
             ),
             Self::DownTakenOver(active) => write!(
                 f,
-                "its board {active} is down; its standby takes over when the promises to {active} \
-                 have run out"
+                "its board {active} is down; its standby takes over in a moment"
             ),
             Self::DownUnable { active, service } => write!(
                 f,
                 "its board {active} is down, and its standby does not have the program: \
-                 {why_of}{service}` on the standby says what is missing. The service runs again \
-                 when {active} returns, when the standby has the program, or when a board with the \
-                 program was given the state"
+                 {why_of}{service}` on the standby says what is missing"
             ),
             Self::Down(active) => write!(
                 f,
@@ -69,7 +66,7 @@ impl Explain for ServiceReason {
                 write!(f, "{active} does not have its state, so its standby takes over: {why}")
             }
             Self::StartsAgain { exit, logs } => {
-                write!(f, "{exit}; its board starts it again, after longer and longer pauses")?;
+                write!(f, "{exit}; its board starts it again")?;
                 match logs {
                     None => Ok(()),
                     Some((service, active)) => {
@@ -101,7 +98,7 @@ impl Explain for ServiceReason {
             Self::OperatorRevoked => write!(
                 f,
                 "the operator who ordered it was revoked later, so it runs on: check its service \
-                 file and give it to `{hedgerow} run` again, which starts the service anew",
+                 file and give it to `{hedgerow} run` again",
             ),
             Self::NoRoomForStandby(reasons) => write!(
                 f,
