@@ -213,8 +213,8 @@ impl Node {
             published,
             tunnels,
         };
-        #[cfg(feature = "orders")]
-        services.give_orders_to(client.clone());
+        #[cfg(feature = "net")]
+        services.connect(client.clone());
         let driver = Driver {
             node,
             swarm,

@@ -13,6 +13,8 @@ pub(crate) mod journal;
 pub(crate) mod operator;
 #[cfg(feature = "containers")]
 pub(crate) mod registries;
+#[cfg(feature = "net")]
+pub(crate) mod revisions;
 #[cfg_attr(
     not(feature = "orders"),
     expect(unreachable_pub, reason = "`orders` publishes its types")

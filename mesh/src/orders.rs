@@ -31,6 +31,8 @@ mod operator;
 mod paths;
 mod placing;
 mod preview;
+mod revisions;
+mod rollback;
 mod run;
 mod secrets;
 mod syntax;
@@ -60,6 +62,8 @@ pub use self::file::image::Keep;
 pub use self::lifecycle::Stopped;
 pub use self::placing::Placing;
 pub use self::preview::{Preview, PreviewContainer, PreviewMount, PreviewPath, PreviewPort};
+pub use self::revisions::{FileKind, Hider, Revision, Written, WrittenFile};
+pub use self::rollback::Pulled;
 pub use self::run::{ImageService, Run, Source, Started};
 #[doc(hidden)]
 pub use self::syntax::nearest;

@@ -157,6 +157,16 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
+    /// Print the files with which a service was ordered. Secrets are hidden.
+    Show(crate::revisions::ShowArgs),
+    /// List the revisions of a service: what was ordered, when, and by whom.
+    History(crate::revisions::HistoryArgs),
+    /// Compare two revisions of a service, or files with the service that runs.
+    Diff(crate::revisions::DiffArgs),
+    /// Run an earlier revision of a service again. Its data stays as it is.
+    Rollback(crate::revisions::RollbackArgs),
+    /// Give a service the newest images for its tags. If they fail their trial, the old ones go on.
+    Pull(crate::revisions::PullArgs),
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
     Prune(crate::prune::PruneArgs),
     /// Move a service to its standby, with all its files.

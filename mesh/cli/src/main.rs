@@ -33,6 +33,7 @@ mod prune;
 #[cfg(test)]
 mod reference;
 mod remote;
+mod revisions;
 mod see;
 mod service;
 mod settings;
@@ -110,6 +111,11 @@ fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Stop { name } => client(service::stop(context, &name)),
         Command::Rm { name, force } => client(service::remove(context, &name, force)),
+        Command::Show(args) => client(revisions::show(context, args)),
+        Command::History(args) => client(revisions::history(context, args)),
+        Command::Diff(args) => client(revisions::diff(context, args)),
+        Command::Rollback(args) => client(revisions::rollback(context, args)),
+        Command::Pull(args) => client(revisions::pull(context, args)),
         Command::Prune(args) => client(prune::prune(context, args)),
         Command::Failover { name, to, fast } => {
             client(service::failover(context, &name, to.as_deref(), fast))

@@ -48,6 +48,7 @@ pub(crate) async fn run(
     } else {
         files.source()?
     });
+    run.options = files::lasting_options();
     run.placing = choices.placing();
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
     (run.set_aside, run.build) = (set_aside, build);
@@ -63,7 +64,15 @@ pub(crate) async fn run(
     {
         started = context.orders().run(&run).await;
     }
-    match show_stuck(context, started)? {
+    show_started(context, show_stuck(context, started)?).await
+}
+
+/// Prints where a service runs after an order.
+///
+/// # Errors
+/// The board does not answer.
+pub(crate) async fn show_started(context: &Context, started: Started) -> Outcome {
+    match started {
         Started::Running(instance) if instance.is_everywhere() => context.show(&instance, |it| {
             let head =
                 format!("{} runs here, and starts on every other board that fits.", it.instance);
@@ -94,7 +103,7 @@ pub(crate) async fn run(
 }
 
 /// Prints the instance that has made an order fail.
-fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
+pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
     if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result {
         context.show(&**instance, for_people)?;
     }

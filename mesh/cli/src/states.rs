@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use hedgerow_core::interface::io::{StateView, StatesView};
 
-pub(crate) use self::at::At;
+pub(crate) use self::at::{At, local};
 pub(crate) use self::export::export;
 pub(crate) use self::restore::restore;
 use crate::client::segment;

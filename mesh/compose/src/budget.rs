@@ -1,15 +1,19 @@
 //! The limit of what a compose file can grow to. A few lines of aliases, variables or `extends` can stand for gigabytes.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use crate::error::{ComposeError, Place};
+use crate::file::Source;
 
 /// The most bytes that are read or copied for one compose file, with the files that it names.
 const GROWN_BYTES_MAX: usize = 16 << 20;
 
-/// The bytes that were read or copied so far.
+/// What was read or copied so far.
 #[derive(Default)]
-pub(crate) struct Budget(Cell<usize>);
+pub(crate) struct Budget {
+    bytes: Cell<usize>,
+    pub(crate) sources: RefCell<Vec<Source>>,
+}
 
 /// The budget is used up.
 #[derive(Debug, thiserror::Error)]
@@ -21,8 +25,8 @@ pub(crate) struct TooLarge;
 
 impl Budget {
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), TooLarge> {
-        self.0.set(self.0.get().saturating_add(bytes));
-        if self.0.get() <= GROWN_BYTES_MAX { Ok(()) } else { Err(TooLarge) }
+        self.bytes.set(self.bytes.get().saturating_add(bytes));
+        if self.bytes.get() <= GROWN_BYTES_MAX { Ok(()) } else { Err(TooLarge) }
     }
 
     /// The same, with an error about this place.

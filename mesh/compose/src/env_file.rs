@@ -48,7 +48,7 @@ pub(crate) fn of_service(
 
 /// The text with `\n` at the ends of its lines.
 fn lines_of(path: &Path, outer: &Variables<'_>) -> Result<String, ComposeError> {
-    let text = read_text(path, outer.budget)?;
+    let text = read_text(path, true, outer.budget)?;
     Ok(text.replace(if text.contains('\n') { "\r\n" } else { "\r" }, "\n"))
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::budget::Budget;
 use crate::error::{ComposeError, Place};
@@ -10,8 +10,33 @@ use crate::error::{ComposeError, Place};
 /// The largest file, bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The text of the file, without a byte-order mark.
-pub(crate) fn read_text(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
+/// A file that a project was read from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Source {
+    /// Its absolute path.
+    pub path: PathBuf,
+    /// Its content.
+    pub text: String,
+    /// Whether it has variables, such as `.env`. If not, it is a compose file.
+    pub is_env: bool,
+}
+
+/// The text of the file, without a byte-order mark. It becomes one of the sources of the project.
+pub(crate) fn read_text(
+    path: &Path,
+    is_env: bool,
+    budget: &Budget,
+) -> Result<String, ComposeError> {
+    let (text, path) = (decoded(path, budget)?, crate::files::absolute(path)?);
+    let mut sources = budget.sources.borrow_mut();
+    if sources.iter().all(|it| it.path != path) {
+        sources.push(Source { path, text: text.clone(), is_env });
+    }
+    Ok(text)
+}
+
+fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
     let whole = Place::whole(path);
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));

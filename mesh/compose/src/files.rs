@@ -108,6 +108,11 @@ impl Files {
         Ok(Outline { name: service_name(&project.name), containers })
     }
 
+    /// All files, in the order in which they are read.
+    pub fn paths(&self) -> &[PathBuf] {
+        &self.paths
+    }
+
     fn usual(folder: &Path) -> Option<Self> {
         let mut files = Self { paths: Vec::new(), start: None, warnings: Vec::new() };
         files.add_first(folder, &USUAL)?;

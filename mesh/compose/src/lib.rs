@@ -33,6 +33,7 @@ use budget::Budget;
 pub use builds::{Build, BuildWhen};
 pub use decisions::{Decision, Kept, Known, Reason};
 pub use error::{ComposeError, Place};
+pub use file::Source;
 pub use files::{Files, Outline};
 use hedgerow_core::service::containers::{CONTAINERS_MAX, Containers};
 use hedgerow_core::service::placement::Placement;
@@ -67,6 +68,8 @@ pub struct Compose {
     pub settings: Option<Settings>,
     /// One sentence for each key that has no effect, with its line.
     pub warnings: Vec<String>,
+    /// The files that were read.
+    pub sources: Vec<Source>,
 }
 
 /// A port of the service. Its own number is any free one.
@@ -182,6 +185,7 @@ pub fn read_files(
         builds,
         settings,
         warnings,
+        sources: budget.sources.take(),
     })
 }
 

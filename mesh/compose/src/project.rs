@@ -114,7 +114,8 @@ impl Loader<'_> {
             return Err(Place::whole(path).error(problem));
         }
         let file = Arc::from(path);
-        let documents = yaml::parse(&file, &file::read_text(path, self.budget)?, self.budget)?;
+        let documents =
+            yaml::parse(&file, &file::read_text(path, false, self.budget)?, self.budget)?;
         self.folders.0.push((file, folder.to_owned()));
         Ok(documents)
     }

@@ -56,10 +56,18 @@ impl Registries {
     /// # Errors
     /// The registry has no such image, does not answer, or wants credentials.
     pub fn resolve(&self, name: &str) -> Result<String, ImageError> {
+        self.resolve_with(name, Logins::new())
+    }
+
+    /// As [`Registries::resolve`], with the credentials of an order.
+    ///
+    /// # Errors
+    /// As for [`Registries::resolve`].
+    pub fn resolve_with(&self, name: &str, logins: Logins) -> Result<String, ImageError> {
         if let Some(digest) = parse(name)?.digest() {
             return Ok(Digest::parse(digest)?.to_string());
         }
-        let sources = Sources::of(name, self.clone(), Logins::new())?;
+        let sources = Sources::of(name, self.clone(), logins)?;
         sources.ask(|registry| Ok(Digest::parse(&registry.digest()?)?.to_string()))
     }
 

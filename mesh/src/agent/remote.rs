@@ -17,6 +17,8 @@ mod channel;
 #[cfg(feature = "net")]
 mod logs;
 #[cfg(feature = "net")]
+mod revisions;
+#[cfg(feature = "net")]
 mod service;
 mod session;
 mod tasks;

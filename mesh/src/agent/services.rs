@@ -7,6 +7,7 @@ mod data;
 mod findings;
 #[cfg(feature = "orders")]
 mod orders;
+mod revisions;
 mod settings;
 mod sweep;
 
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) use self::client::Handle;
 use self::data::{Look, board_names};
+use self::revisions::Duties;
 pub(crate) use self::settings::Wish;
 use self::settings::Wishes;
 use self::sweep::Sweeper;
@@ -63,6 +65,7 @@ pub(super) struct Services {
     copied: mpsc::Receiver<Input>,
     updates: Updates,
     sweeper: Sweeper,
+    duties: Duties,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     metering: Metering,
     /// The memory of other programs at the start, if this board tells it.
@@ -123,6 +126,7 @@ impl Services {
             copied,
             updates,
             sweeper,
+            duties: Duties::default(),
             looks,
             metering,
             other_memory,
@@ -150,10 +154,11 @@ impl Services {
         }
     }
 
-    /// Lets releases of services become orders. Call this before the driver runs.
-    #[cfg(feature = "orders")]
-    pub(super) fn give_orders_to(&self, client: super::Client) {
-        self.updates.give_orders_to(Arc::new(client));
+    /// Starts the work that goes through the node: revisions, and releases that become orders. Call this before the driver runs.
+    pub(super) fn connect(&self, client: super::Client) {
+        #[cfg(feature = "orders")]
+        self.updates.give_orders_to(Arc::new(client.clone()));
+        self.duties.start(client);
     }
 
     /// Waits for news. Nothing is lost if the future is dropped.
@@ -284,9 +289,10 @@ impl Services {
         }
     }
 
-    /// Sets the data of removed services aside. Called after each round of inputs.
+    /// Sets the data of removed services aside, and fetches revisions. Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.sweeper.watch(node);
+        self.duties.watch(node);
     }
 
     /// Removes the images that no service needs, and sets aside what had to wait. Called now and then.

@@ -1,6 +1,8 @@
 //! A service made of containers: from a compose file, or from one image.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Mutex;
 
 use hedgerow_compose::{Compose, Files, Known, Options};
 use hedgerow_core::base::bounded::{List, Text};
@@ -16,7 +18,9 @@ use hedgerow_core::trust::record::Name;
 
 use super::file::compose::{self, Given};
 use super::file::image::add_mount;
-use super::{Error, ImageService, Orders, Progress, Result, Run, Source, builds, images, imports};
+use super::{
+    Error, ImageService, Orders, Progress, Result, Run, Source, Written, builds, images, imports,
+};
 
 /// The compose files of a source. None: it is something else.
 ///
@@ -28,7 +32,7 @@ pub(super) fn files_of(source: &Source) -> Result<Option<Files>> {
     Ok(match source {
         Source::Compose(files) => Some(files.clone()),
         Source::File(path) if is_compose(path) => Some(Files::at(path, &variable)?),
-        Source::File(_) | Source::Image(_) => None,
+        Source::File(_) | Source::Image(_) | Source::Revision(_) => None,
     })
 }
 
@@ -44,11 +48,19 @@ pub(super) async fn from_compose(
     orders: &Orders,
     files: &Files,
     run: &Run,
+    written: &mut Written,
 ) -> Result<(ServiceSpec, bool)> {
+    let used = Mutex::new(BTreeMap::new());
+    let variable = |name: &str| {
+        let value = variable(name)?;
+        used.lock().ok()?.insert(name.to_owned(), value.clone());
+        Some(value)
+    };
     let read = |options: &Options, known: &Known| {
         hedgerow_compose::read_files(files, &variable, options, known)
     };
     let mut compose = orders.decide_paths(&run.compose, read).await?;
+    written.add_project((files, &compose), used.into_inner().unwrap_or_default());
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }

@@ -151,6 +151,10 @@ impl Error {
         }
     }
 
+    pub(super) fn refused(code: &str, message: String) -> Self {
+        Self::Refused(ReplyError { code: code.to_owned(), message })
+    }
+
     pub(super) fn file(what: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File { what, path: path.to_owned(), source }
     }

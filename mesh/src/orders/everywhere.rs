@@ -10,6 +10,7 @@ use hedgerow_sys::files::write_durably;
 use hedgerow_updates::{Kind, Status};
 
 use super::follow::{IMAGES_WAIT, STEADY_LOOKS};
+use super::revisions::Draft;
 use super::{Error, Orders, Progress, Result, ServiceFile, Started, containers};
 use crate::notes::everywhere::EverywhereAction;
 
@@ -55,11 +56,12 @@ pub(super) async fn for_all_members(orders: &Orders, mut spec: ServiceSpec) -> R
     Ok(spec)
 }
 
-pub(super) async fn run(orders: &Orders, spec: ServiceSpec) -> Result<Started> {
+pub(super) async fn run(orders: &Orders, spec: ServiceSpec, draft: Draft) -> Result<Started> {
     let spec = for_all_members(orders, spec).await?;
     refuse_conflicts(orders, &spec, true).await?;
     let (name, digest) = (spec.name.to_string(), spec.digest());
-    order(orders, &name, EverywhereAction::Run(Box::new(spec))).await?;
+    order(orders, &name, EverywhereAction::Run(Box::new(spec.clone()))).await?;
+    orders.record(draft, (&spec, digest), true).await;
     if !orders.wait(&name, APPEAR_WAIT, |it| it.spec == Some(digest)).await?.1 {
         return Ok(Started::OnOtherBoards(name));
     }
@@ -148,7 +150,7 @@ fn newest(status: &Status, name: &str) -> u64 {
 }
 
 /// Empty if the board runs an older release, or if its updater is busy with an import.
-async fn status(orders: &Orders) -> Status {
+pub(super) async fn status(orders: &Orders) -> Status {
     let status = tokio::time::timeout(STATUS_WAIT, orders.board.updates()).await;
     status.ok().and_then(Result::ok).unwrap_or_default()
 }

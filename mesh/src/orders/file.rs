@@ -226,6 +226,7 @@ pub struct ServiceFile {
     /// Whether the service runs on every board that fits.
     pub is_everywhere: bool,
     pub(super) secrets: Secrets,
+    pub(super) text: String,
 }
 
 impl ServiceFile {
@@ -265,7 +266,7 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
             .map_err(|error| at(image.span(), error.to_string()))?;
     }
     match spec.check() {
-        Ok(()) => Ok(ServiceFile { spec, is_everywhere, secrets }),
+        Ok(()) => Ok(ServiceFile { spec, is_everywhere, secrets, text: text.to_owned() }),
         Err(error) => Err(at(spans.of(&error), error.to_string())),
     }
 }

@@ -86,6 +86,29 @@ pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
     noted(orders).contains_key(name)
 }
 
+/// The digest that the name of an image has in its registry now. If that is another one, this board downloads the image.
+///
+/// # Errors
+/// The registry does not tell.
+pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) -> Result<String> {
+    let (name, known) = (image.name.clone(), logins.clone());
+    let settings = registries::read(&orders.home).map_err(Error::Image)?;
+    // This computer may never have logged in, and the credentials in the order may have expired.
+    let resolve = move || match settings.resolve(&name) {
+        Ok(digest) => Ok((digest, settings.needed_logins(&name))),
+        Err(error) if known.is_empty() => Err(error),
+        Err(_) => settings.resolve_with(&name, known).map(|digest| (digest, Logins::new())),
+    };
+    let found = spawn_blocking(resolve).await.map_err(|error| Error::Failed(error.to_string()))?;
+    let (digest, needed) = found.map_err(Error::Image)?;
+    note(orders, &image.name, Some(&digest));
+    if digest != image.digest {
+        logins.extend(needed);
+        pull(orders, Image { digest: digest.clone(), ..image.clone() }, logins.clone()).await?;
+    }
+    Ok(digest)
+}
+
 async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {
     let wanted = name.to_owned();
     let settings = registries::read(&orders.home).map_err(Error::Image)?;

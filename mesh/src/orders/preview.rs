@@ -15,7 +15,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use serde::Serialize;
 
 use super::run::Prepared;
-use super::{Error, Orders, Progress, Result, Run, everywhere, paths};
+use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths};
 
 /// Stands for the digest of an image that a preview does not read.
 pub(super) const UNREAD: &str = "unread";
@@ -57,6 +57,9 @@ pub struct Preview {
     /// Why `run` would give no order. It would end with the first of these.
     #[serde(serialize_with = "with_codes")]
     pub refused: Vec<Error>,
+    /// The revision that `run` would make, without its number. It has the secrets, so it is not serialized.
+    #[serde(skip)]
+    pub revision: Option<Revision>,
 }
 
 /// A container in a [`Preview`].
@@ -138,7 +141,8 @@ impl Orders {
         let dry = Self::new(self.home.clone(), Arc::clone(&self.board), progress);
         let dry =
             Self { preview: Some(Arc::clone(&found)), ..dry.suggesting(self.program.clone()) };
-        let (spec, ordered, is_everywhere) = match dry.prepare(run).await? {
+        let (prepared, draft) = dry.prepare(run).await?;
+        let (spec, ordered, is_everywhere) = match prepared {
             Prepared::Everywhere(spec) => {
                 let spec = everywhere::for_all_members(&dry, spec).await?;
                 (spec.clone(), spec, true)
@@ -165,6 +169,7 @@ impl Orders {
         };
         preview.instances = (!is_everywhere).then_some(count);
         preview.describe(&spec);
+        preview.revision = Some(draft.revision(spec, ordered.digest(), is_everywhere));
         Ok(preview)
     }
 

@@ -8,10 +8,11 @@ use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 
 use super::follow::Goal;
+use super::revisions::Draft;
 use super::secrets::Secrets;
 use super::{
-    Choices, Error, Orders, Placing, Progress, Result, ServiceFile, containers, everywhere, images,
-    trial,
+    Choices, Error, FileKind, Orders, Placing, Progress, Result, Revision, ServiceFile, Written,
+    containers, everywhere, images, trial,
 };
 
 /// What to run, and how.
@@ -32,6 +33,8 @@ pub struct Run {
     pub set_aside: bool,
     /// Whether each image with `build` in a compose file is built, also if it exists.
     pub build: bool,
+    /// These settings as options of `hedgerow run`, for the [`Revision`].
+    pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
     pub(crate) is_release: bool,
 }
@@ -46,6 +49,8 @@ pub enum Source {
     Image(ImageService),
     /// The compose files of one project.
     Compose(Files),
+    /// A revision as it is. The other settings of the [`Run`] do not change it.
+    Revision(Box<Revision>),
 }
 
 /// A service that is one container. The texts are those of the options of `hedgerow run`.
@@ -95,6 +100,7 @@ impl Run {
             compose: Options::default(),
             set_aside: false,
             build: false,
+            options: Vec::new(),
             is_release: false,
         }
     }
@@ -107,28 +113,67 @@ impl Orders {
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
         match self.prepare(run).await? {
-            Prepared::Everywhere(spec) => everywhere::run(self, spec).await,
-            Prepared::Placed { spec, encrypted } => {
+            (Prepared::Everywhere(spec), draft) => everywhere::run(self, spec, draft).await,
+            (Prepared::Placed { spec, encrypted }, draft) => {
                 let checked = self.check_data(&spec, run).await?;
-                checked.finish(self, self.order_and_wait(*encrypted).await).await
+                let record = self.record(draft, (&spec, encrypted.digest()), false);
+                checked.finish(self, self.order_and_wait(*encrypted, record).await).await
             }
         }
     }
 
-    /// Reads the description, and takes in its images and files.
-    pub(super) async fn prepare(&self, run: &Run) -> Result<Prepared> {
+    /// Reads the description, takes in its images and files, and encrypts it.
+    pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
+        let (mut spec, is_everywhere, written) = self.read(run).await?;
+        let history = self.history(&spec.name, is_everywhere).await?;
+        let draft = match &run.source {
+            Source::Revision(it) => Draft {
+                history,
+                written,
+                cause: it.cause.clone(),
+                source: Some((it.number, it.previous)),
+            },
+            _ => {
+                let cause = if run.is_release { "release" } else { "run" };
+                Draft { history, written, cause: cause.to_owned(), source: None }
+            }
+        };
+        if is_everywhere {
+            return Ok((Prepared::Everywhere(spec), draft));
+        }
+        let encrypt = |spec| Secrets::encrypt(self, spec, draft.written.has_secrets);
+        if let Some(plain) = containers::without_no_copy(&spec) {
+            // The volumes of a service that runs so have begun already, and a restart would change nothing.
+            let digest = encrypt(plain.clone()).await?.digest();
+            let found = self.find(&plain.name).await?;
+            if found.is_some_and(|it| it.state == "running" && it.spec == Some(digest)) {
+                spec = plain;
+            }
+        }
+        let encrypted;
+        (spec, encrypted) = match self.unchanged(&spec, &draft).await? {
+            Some(present) => present,
+            None => (spec.clone(), encrypt(spec).await?),
+        };
+        self.board_speaks(encrypted.wire_version(), "read this file").await?;
+        Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted) }, draft))
+    }
+
+    /// The specification of a description, whether the service runs everywhere, and the sources.
+    async fn read(&self, run: &Run) -> Result<(ServiceSpec, bool, Written)> {
         let Run { source, choices, imports, .. } = run;
         let memory = choices.keep_memory();
-        let (mut secrets, mut file) = (Secrets::default(), None);
+        let mut written = Written { options: run.options.clone(), ..Written::default() };
         let project = containers::files_of(source)?.map(Source::Compose);
-        let spec = match project.as_ref().unwrap_or(source) {
-            Source::Image(image) => containers::from_image(self, image, imports, memory).await?,
+        let (spec, is_everywhere) = match project.as_ref().unwrap_or(source) {
+            Source::Revision(it) => {
+                return Ok((it.spec.clone(), it.is_everywhere, it.written.clone()));
+            }
+            Source::Image(image) => {
+                (containers::from_image(self, image, imports, memory).await?, false)
+            }
             Source::Compose(files) => {
-                let (spec, is_everywhere) = containers::from_compose(self, files, run).await?;
-                if is_everywhere {
-                    return Ok(Prepared::Everywhere(self.complete(spec, run).await?));
-                }
-                spec
+                containers::from_compose(self, files, run, &mut written).await?
             }
             Source::File(path) if images::is_archive(path) => {
                 return Err(Error::Usage(format!(
@@ -141,26 +186,57 @@ impl Orders {
                 if read.is_everywhere {
                     choices.refuse_for_everywhere(imports, &run.placing)?;
                 }
-                let spec = containers::with_images(self, read.spec, path, imports).await?;
-                if read.is_everywhere {
-                    return Ok(Prepared::Everywhere(self.complete(spec, run).await?));
-                }
-                (secrets, file) = (read.secrets, Some(&**path));
-                spec
+                let mut spec = containers::with_images(self, read.spec, path, imports).await?;
+                let name = path.file_name().filter(|name| *name != "-");
+                let name = name.map_or_else(|| format!("{}.toml", spec.name).into(), PathBuf::from);
+                written.add_file(&name, FileKind::Service, read.text);
+                written.has_secrets = read.secrets.names().next().is_some();
+                read.secrets.add_to(&mut spec, path, &mut written)?;
+                (spec, read.is_everywhere)
             }
         };
-        let mut spec = self.complete(choices.apply(spec)?, run).await?;
-        if let Some(plain) = containers::without_no_copy(&spec) {
-            // The volumes of a service that runs so have begun already, and a restart would change nothing.
-            let digest = secrets.encrypt(self, plain.clone(), file).await?.digest();
-            let found = self.find(&plain.name).await?;
-            if found.is_some_and(|it| it.state == "running" && it.spec == Some(digest)) {
-                spec = plain;
-            }
+        let spec = if is_everywhere { spec } else { choices.apply(spec)? };
+        let names =
+            spec.containers().unwrap_or_default().containers.into_iter().map(|it| it.image.name);
+        written.local_images = names.filter(|name| !images::is_from_registry(self, name)).collect();
+        if is_everywhere {
+            // Each member keeps these revisions, and a file of variables may have more than the service uses.
+            written.files.retain(|file| file.kind != FileKind::Variables);
         }
-        let encrypted = secrets.encrypt(self, spec.clone(), file).await?;
-        self.board_speaks(encrypted.wire_version(), "read this file").await?;
-        Ok(Prepared::Placed { spec, encrypted: Box::new(encrypted) })
+        Ok((self.complete(spec, run).await?, is_everywhere, written))
+    }
+
+    /// The present specification, plain and encrypted, if `spec` would run the same. A new encryption would restart the service if
+    /// the present order was given on another board.
+    async fn unchanged(
+        &self,
+        spec: &ServiceSpec,
+        draft: &Draft,
+    ) -> Result<Option<(ServiceSpec, ServiceSpec)>> {
+        let (Some(present), Some(ordered)) = (draft.history.present(), &draft.history.ordered)
+        else {
+            return Ok(None);
+        };
+        // A variable that becomes a secret must leave the plain order.
+        if draft.written.has_secrets && ordered.later.secrets.is_none() {
+            return Ok(None);
+        }
+        let mut alike = spec.clone();
+        // `pull` sets this for its own order only.
+        alike.later.update_by_move |=
+            present.spec.later.update_by_move && spec.later.placement.count <= 1;
+        if let (Some(mut all), Some(running)) = (spec.containers(), present.spec.containers()) {
+            let nodes = self.board.status().await?.nodes;
+            let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");
+            for (volume, seed) in &mut all.seeds {
+                let packer = running.seeds.get(volume).and_then(|it| it.packer);
+                seed.packer = packer.filter(|board| is_up(*board)).or(seed.packer);
+            }
+            alike.later.containers = Text::capped(&all.to_json()?);
+        }
+        let mut ordered = ordered.clone();
+        ordered.later.placement.count = spec.later.placement.count;
+        Ok(alike.is_same_version(&present.spec).then_some((alike, ordered)))
     }
 
     /// The steps that are the same for each kind of description.
@@ -172,12 +248,16 @@ impl Orders {
         self.place(self.replace_socket(spec, &run.compose.local).await?, run).await
     }
 
-    async fn order_and_wait(&self, spec: ServiceSpec) -> Result<Started> {
+    async fn order_and_wait(
+        &self,
+        spec: ServiceSpec,
+        accepted: impl Future<Output = ()>,
+    ) -> Result<Started> {
         let name = spec.name.to_string();
         everywhere::refuse_conflicts(self, &spec, false).await?;
         let (count, before) = (spec.later.placement.instances(), self.instances_of(&name).await?);
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
-        trial::order(self, spec.clone()).await?;
+        trial::order(self, spec.clone(), accepted).await?;
         self.note_outline(&spec);
         drop(preparing);
         let going = before.iter().filter(|it| it.ordinal >= count && it.state == "running");

@@ -10,7 +10,7 @@ use hedgerow_core::trust::record::Name;
 use serde::Deserialize;
 
 use super::syntax::read_text;
-use super::{Error, Orders, Result};
+use super::{Error, FileKind, Orders, Result, Written};
 use crate::board::home::{Home, KeyFile};
 
 /// Environment variables whose values only the boards of the service can read.
@@ -48,26 +48,45 @@ impl Secrets {
         self.0.keys()
     }
 
-    /// Adds the secrets to the environment of the service, and encrypts its specification. Containers are always encrypted,
-    /// because compose files have passwords in many places. `file` is the service file.
+    /// Adds the secrets to the environment of the service, and notes where they come from. `file` is the service file.
     ///
     /// # Errors
     /// A secret cannot be read, or is too long. No message shows a value.
-    pub(super) async fn encrypt(
+    pub(super) fn add_to(
         &self,
+        spec: &mut ServiceSpec,
+        file: &Path,
+        written: &mut Written,
+    ) -> Result<()> {
+        let folder = file.parent().unwrap_or(Path::new(""));
+        for (name, secret) in &self.0 {
+            let failed = |why| Error::Secrets(format!("the secret {name}: {why}"));
+            let value = secret.value(folder).map_err(failed)?;
+            match secret {
+                Secret::Text(_) => {}
+                Secret::File { file } => written.add_file(file, FileKind::Secret, value.clone()),
+                Secret::Variable { env } => {
+                    drop(written.variables.insert(env.clone(), value.clone()))
+                }
+            }
+            add(spec, name, value).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Encrypts a specification. Containers are always encrypted, because compose files have passwords in many places.
+    ///
+    /// # Errors
+    /// The secrets are too long.
+    pub(super) async fn encrypt(
         orders: &Orders,
-        mut spec: ServiceSpec,
-        file: Option<&Path>,
+        spec: ServiceSpec,
+        has_secrets: bool,
     ) -> Result<ServiceSpec> {
         // The boards of other services in a network get the order, too.
         let has_neighbours = !spec.later.access.networks.is_empty();
-        if self.0.is_empty() && spec.later.containers.is_empty() && !has_neighbours {
+        if !has_secrets && spec.later.containers.is_empty() && !has_neighbours {
             return Ok(spec);
-        }
-        let folder = file.and_then(Path::parent).unwrap_or(Path::new(""));
-        for (name, secret) in &self.0 {
-            let added = secret.value(folder).and_then(|value| add(&mut spec, name, value));
-            added.map_err(|why| Error::Secrets(format!("the secret {name}: {why}")))?;
         }
         // Without a running board, that is the error to show, and not a missing key.
         orders.board.wire_max().await?;

@@ -13,22 +13,27 @@ use super::{Error, Orders, Result};
 const READY_WAIT: Duration = Duration::from_secs(60);
 const TRY_AGAIN: Duration = Duration::from_millis(500);
 
-/// Orders a service. Returns at once unless the specification wants a trial.
+/// Orders a service, and awaits `accepted` when the master has accepted it. Returns then, unless the specification wants a trial.
 ///
 /// # Errors
 /// The order is refused, or the new version has not passed its trial.
-pub(super) async fn order(orders: &Orders, spec: ServiceSpec) -> Result<()> {
+pub(super) async fn order(
+    orders: &Orders,
+    spec: ServiceSpec,
+    accepted: impl Future<Output = ()>,
+) -> Result<()> {
     let (name, by_move) = (spec.name.to_string(), spec.later.update_by_move);
     let action = Action::Run(Box::new(spec));
     let before = if by_move { orders.find(&name).await? } else { None };
-    let Some(before) = before else { return orders.order(action).await };
     let begun = Instant::now();
     while let Err(error) = orders.order(action.clone()).await {
-        if error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
+        if before.is_none() || error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
             return Err(error);
         }
         sleep(TRY_AGAIN).await;
     }
+    accepted.await;
+    let Some(before) = before else { return Ok(()) };
     let mut looks = 0;
     let ended = orders.wait(&name, IMAGES_WAIT, |it| {
         // This board may learn of the move a moment later.

@@ -32,6 +32,10 @@ impl Images {
         match *self {}
     }
 
+    pub(crate) fn having(&self, _: Vec<String>) -> Vec<String> {
+        match *self {}
+    }
+
     pub(crate) fn pack(&self, _: &Path) -> Result<Seed, Infallible> {
         match *self {}
     }

@@ -2,7 +2,11 @@
 
 use std::path::PathBuf;
 
+use clap::CommandFactory as _;
+use clap::parser::ValueSource;
 use hedgerow::orders::{ComposeFiles, Error, Source};
+
+use crate::args::Args;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct FileArgs {
@@ -17,8 +21,44 @@ pub(crate) struct FileArgs {
     pub(super) build: bool,
 }
 
+/// The options of `run` that say nothing about the service, or that count only once.
+const NOT_LASTING: [&str; 6] = ["file", "build", "set-aside", "dry-run", "json", "import"];
+
+/// The options with which this process was given `run`, as far as another `run` needs them to order the same.
+pub(super) fn lasting_options() -> Vec<String> {
+    let command = Args::command();
+    let matches = command.clone().get_matches();
+    let (Some(run), Some(("run", given))) = (command.find_subcommand("run"), matches.subcommand())
+    else {
+        return Vec::new();
+    };
+    let mut words = Vec::new();
+    for arg in run.get_arguments() {
+        let id = arg.get_id().as_str();
+        if given.value_source(id) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+        let values =
+            given.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
+        match arg.get_long().filter(|long| !NOT_LASTING.contains(long)) {
+            Some(long) if arg.get_action().takes_values() => {
+                words.extend(values.map(|value| format!("--{long}={value}")));
+            }
+            Some(long) => words.push(format!("--{long}")),
+            None if arg.is_last_set() => words.extend(["--".to_owned()].into_iter().chain(values)),
+            None => {}
+        }
+    }
+    words
+}
+
 impl FileArgs {
-    pub(super) fn source(self) -> Result<Source, Error> {
+    /// A file or folder, or else the compose file of the current folder.
+    pub(crate) fn of(file: Option<PathBuf>) -> Self {
+        Self { file, files: Vec::new(), build: false }
+    }
+
+    pub(crate) fn source(self) -> Result<Source, Error> {
         let variable = |name: &str| std::env::var(name).ok();
         let mut listed = self.files.into_iter();
         Ok(match (self.file, listed.next()) {

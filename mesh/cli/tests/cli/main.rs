@@ -48,6 +48,7 @@ mod reach;
 mod releases;
 mod remote;
 mod replicas;
+mod revisions;
 mod rolling;
 mod rollout;
 mod secrets;

@@ -134,6 +134,8 @@ pub enum Domain {
     Remote,
     /// A note about updates, signed by a board or an operator.
     UpdateNote,
+    /// What an operator has ordered for a service, with its files, signed by the operator's key.
+    Revision,
 }
 
 impl Domain {
@@ -148,6 +150,7 @@ impl Domain {
             Self::Revocation => b"hedgerow/revocation/1\0",
             Self::Command => b"hedgerow/command/1\0",
             Self::UpdateNote => b"hedgerow/update-note/1\0",
+            Self::Revision => b"hedgerow/revision/1\0",
             Self::Remote => b"hedgerow/remote/1\0",
             Self::Leave => b"hedgerow/leave/1\0",
             Self::Serving => b"hedgerow/serving/1\0",

@@ -5,9 +5,9 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::OpenError;
 use crate::service::order::SignedOrder;
-use crate::service::spec::ServiceSpec;
 use crate::state::table::Row;
 use crate::trust::remote::{Challenge, RequestError, ServiceTask, SignedRequest, Task, Verb};
+use crate::trust::secrets::SecretsKey;
 use crate::trust::ticket::Revoked;
 
 impl Node {
@@ -60,12 +60,14 @@ impl Node {
         is_allowed.then_some(()).ok_or(RequestError::NotForMembers)
     }
 
-    /// The order that the table names for a service, and its specification with the secrets. None: this board lacks the order or
-    /// its key.
-    pub fn readable_order(&self, service: &str) -> Option<(&SignedOrder, ServiceSpec)> {
+    /// The order that the table names for a service, and the key for its secrets. None: this board lacks the order or its key.
+    pub fn readable_order(&self, service: &str) -> Option<(&SignedOrder, Option<&SecretsKey>)> {
         let row = self.directory.newest()?.table.rows_of(service).first()?;
-        let spec = self.failover.decrypt(&row.instance(), self.specs.get(&row.spec)?)?;
-        Some((self.specs.order(&row.spec)?, spec))
+        let key = match &self.specs.get(&row.spec)?.later.secrets {
+            Some(secrets) => Some(self.failover.key(&row.instance(), secrets.id)?),
+            None => None,
+        };
+        Some((self.specs.order(&row.spec)?, key))
     }
 }
 

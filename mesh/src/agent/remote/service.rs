@@ -26,8 +26,8 @@ pub(super) async fn run(
         Verb::GetFiles => unknown(),
         Verb::PutFiles => unknown(),
 
-        Verb::GetRevisions => unknown(),
-        Verb::PutRevision => unknown(),
+        Verb::GetRevisions => super::revisions::get(task, client, channel).await,
+        Verb::PutRevision => super::revisions::put(task, client, channel).await,
 
         Verb::GetState => unknown(),
         Verb::PutState => unknown(),

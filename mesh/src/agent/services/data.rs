@@ -216,7 +216,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// A runtime that stops would wait for a blocking task, and a disk can take long.
-async fn on_thread<T: Send + 'static>(
+pub(super) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Gone> {
     let (done, result) = oneshot::channel();

@@ -135,6 +135,13 @@ impl Images {
         parts::serve(&self.turns, stream, move |digest| images.find(digest, &peer)).await
     }
 
+    /// The digests among these whose parts are here. Blocks.
+    pub(crate) fn having(&self, mut digests: Vec<String>) -> Vec<String> {
+        let store = self.folder.exists().then(|| self.store().ok()).flatten();
+        digests.retain(|digest| store.as_ref().is_some_and(|it| it.blob(digest).is_some()));
+        digests
+    }
+
     /// Looks for a part of an image for another board. Blocks.
     fn find(&self, digest: &str, peer: &NodeId) -> Found {
         if !self.folder.exists() {

@@ -134,6 +134,11 @@ impl Failover {
         }
     }
 
+    /// The key with this id, if this board keeps it for the service of the instance.
+    pub(crate) fn key(&self, instance: &Instance, id: Digest16) -> Option<&SecretsKey> {
+        self.keys.of(instance).find(|key| key.id == id)
+    }
+
     pub(crate) fn on_want_key(&self, ctx: &mut CallContext<'_>, from: NodeId, want: WantKey) {
         let row = self.row(ctx, &want.instance);
         if row.is_some_and(|row| names(&row, from))

@@ -1,0 +1,170 @@
+//! `diff`: what differs between two revisions, or between the present revision and files on this computer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hedgerow::orders::{Hider, Revision, Run};
+use serde::Serialize;
+use similar::{ChangeTag, TextDiff};
+
+use super::{choose, printable};
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::service::FileArgs;
+
+/// The unchanged lines of a file that are shown around a change.
+const CONTEXT_LINES: usize = 3;
+/// After this time, the difference may be longer than it must be.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
+/// The name under which the settings are compared.
+const SETTINGS: &str = "settings";
+/// The most changes that `history` names for one revision.
+const NAMED_MAX: usize = 3;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct DiffArgs {
+    /// A service, to compare two of its revisions. Or a file or folder as for `run`, to see what `run` would change [default: the
+    /// compose file of the current folder].
+    #[arg(value_name = "SERVICE|FILE")]
+    what: Option<String>,
+    /// The older revision [default: the one that ran before the present one].
+    from: Option<u32>,
+    /// The newer revision [default: the present one].
+    to: Option<u32>,
+    /// Also print the secrets.
+    #[arg(long)]
+    secrets: bool,
+}
+
+#[derive(Serialize)]
+struct Compared {
+    service: String,
+    from: u32,
+    /// None: the files on this computer.
+    to: Option<u32>,
+    /// In the unified format. Empty: nothing differs.
+    diff: String,
+}
+
+/// Each line as it is, and with its secrets hidden.
+type Lines = Vec<(String, String)>;
+
+/// Prints the difference.
+///
+/// # Errors
+/// As for [`super::show`], or the files are wrong.
+pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
+    let orders = context.orders();
+    let services = orders.services().await?;
+    // A folder often has the name of its service.
+    let is_service = |it: &&String| services.contains(it) || !PathBuf::from(it).exists();
+    let (all, local) = match args.what.as_ref().filter(is_service) {
+        Some(service) => (orders.revisions(service).await?, None),
+        None => {
+            let source = FileArgs::of(args.what.map(PathBuf::from)).source()?;
+            let local = orders.preview(&Run::new(source)).await?.revision;
+            let local = local.ok_or_else(|| Failure::failed("the files make no service"))?;
+            (orders.revisions(&local.service).await?, Some(local))
+        }
+    };
+    let new = local.as_ref().map_or_else(|| choose(context, &all, args.to), Ok)?;
+    let old = match (args.from, &local) {
+        (None, None) => {
+            new.previous.and_then(|number| Revision::numbered(&all, number)).ok_or_else(|| {
+                let message = format!(
+                    "the mesh knows no revision of {} before revision {}",
+                    new.service, new.number
+                );
+                Failure::new(Exit::NotFound, "no-revision", message)
+            })?
+        }
+        (number, _) => choose(context, &all, number)?,
+    };
+    let to = local.is_none().then_some(new.number);
+    let sides = [
+        format!("revision {}", old.number),
+        to.map_or("here".to_owned(), |it| format!("revision {it}")),
+    ];
+    let (before, after) = (texts(old), texts(new));
+    let mut names: Vec<&String> =
+        before.keys().chain(after.keys()).collect::<BTreeSet<_>>().into_iter().collect();
+    names.sort_by_key(|name| *name == SETTINGS);
+    let of = |name: &String| {
+        let [old, new] = [&before, &after].map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
+        let hunks =
+            unified(old, new, if name == SETTINGS { 0 } else { CONTEXT_LINES }, args.secrets);
+        let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
+        if hunks.is_empty() { hunks } else { head + &hunks }
+    };
+    let diff = names.into_iter().map(of).collect();
+    let compared = Compared { service: new.service.clone(), from: old.number, to, diff };
+    context.show(&compared, |it| match it.diff.is_empty() {
+        true => "Nothing differs.".to_owned(),
+        false => printable(&it.diff),
+    })
+}
+
+/// Names the settings that differ, or else the files.
+pub(super) fn summary(old: &Revision, new: &Revision) -> String {
+    let [before, after] = [old, new]
+        .map(|it| it.settings().into_iter().map(|(line, _)| line).collect::<BTreeSet<_>>());
+    let name = |line: &String| {
+        let name = line.split(" = ").next().unwrap_or_default().trim_start_matches("containers.");
+        let parts = name.trim_end_matches(".digest").trim_end_matches(".name").split('.');
+        parts.take_while(|part| part.parse::<u32>().is_err()).collect::<Vec<_>>().join(".")
+    };
+    let mut names: BTreeSet<String> = before.symmetric_difference(&after).map(name).collect();
+    // `pull` sets this for its own order.
+    names.remove("update_by_move");
+    let mut named: Vec<String> = names.iter().take(NAMED_MAX).cloned().collect();
+    named.extend((names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX)));
+    if named.is_empty() { "the same settings".to_owned() } else { named.join(", ") }
+}
+
+fn texts(revision: &Revision) -> BTreeMap<String, Lines> {
+    let (hider, written) = (Hider::of(revision), &revision.written);
+    let files = written.files.iter().map(|file| {
+        let hidden = hider.file(file);
+        let lines = file
+            .text
+            .lines()
+            .zip(hidden.lines())
+            .map(|(real, hidden)| (real.to_owned(), hidden.to_owned()));
+        (format!("./{}", file.path.display()), lines.collect())
+    });
+    let options = written.options.iter().map(|it| (it.clone(), hider.line(it))).collect();
+    files
+        .chain([("options".to_owned(), options), (SETTINGS.to_owned(), revision.settings())])
+        .collect()
+}
+
+/// Compares the lines as they are, so a changed secret shows although both of its values are hidden.
+fn unified(
+    old: &[(String, String)],
+    new: &[(String, String)],
+    around: usize,
+    secrets: bool,
+) -> String {
+    let [before, after] =
+        [old, new].map(|all| all.iter().map(|(real, _)| &**real).collect::<Vec<_>>());
+    let diff = TextDiff::configure().timeout(SEARCH_TIME_MAX).diff_slices(&before, &after);
+    let mut text = String::new();
+    for hunk in diff.unified_diff().context_radius(around).iter_hunks() {
+        text.extend((around > 0).then(|| format!("{}\n", hunk.header())));
+        for change in hunk.iter_changes() {
+            let sides =
+                [change.old_index().map(|at| &old[at]), change.new_index().map(|at| &new[at])];
+            // A line that both sides have may be a secret on only one of them.
+            let line = sides.into_iter().flatten().max_by_key(|(real, hidden)| real != hidden);
+            let Some((real, hidden)) = line else { continue };
+            let sign = match change.tag() {
+                ChangeTag::Delete => '-',
+                ChangeTag::Insert => '+',
+                ChangeTag::Equal => ' ',
+            };
+            text.push_str(&format!("{sign}{}\n", if secrets { real } else { hidden }));
+        }
+    }
+    text
+}

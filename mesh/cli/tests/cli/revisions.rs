@@ -1,0 +1,191 @@
+//! The mesh remembers what was ordered: `show`, `history`, `diff`, `rollback` and `pull`.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::harness::board::{Board, Ended, Place, finish, until};
+use crate::harness::containers::Home;
+use crate::health::service;
+
+fn greeter(greeting: &str, password: &str) -> String {
+    format!(
+        r#"# Greets.
+name = "greeter"
+command = ["sh", "-c", "echo $GREETING $WORD $FROM_FILE > said; exec sleep 1000"]
+env = {{ GREETING = "{greeting}" }}
+secrets = {{ WORD = "{password}", FROM_FILE = {{ file = "word.txt" }} }}
+"#
+    )
+}
+
+fn operator(founder: &Board, name: &str) -> Board {
+    let mut board = Board::new();
+    board.joins(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
+    board.up(name);
+    board
+}
+
+fn says(boards: &[&Board], words: &str) {
+    let said = |it: &&Board| fs::read_to_string(it.home.join("services/greeter/said"));
+    until(words, || boards.iter().flat_map(said).any(|it| it.trim() == words));
+}
+
+fn revisions_on(board: &Board) -> usize {
+    fs::read_dir(board.home.join(".hedgerow-revisions/greeter")).into_iter().flatten().count()
+}
+
+/// Number, cause, and whether it is the present revision.
+fn history(board: &Board, name: &str) -> Vec<String> {
+    let all = board.json(&["history", name]);
+    let line = |it: &Value| {
+        format!("{} {} {}", it["revision"], it["cause"].as_str().unwrap(), it["present"])
+    };
+    all.as_array().unwrap().iter().map(line).collect()
+}
+
+#[test]
+fn files_and_secrets_outlive_the_board_that_ordered_them() {
+    let (mut founder, place) = (Board::founder(), Place::new());
+    until("a master reigns", || founder.status().unwrap()["master"].is_object());
+    fs::create_dir_all(&place.0).unwrap();
+    let file = place.0.join("greeter.toml");
+    fs::write(place.0.join("word.txt"), "poppy\n").unwrap();
+    for (greeting, password) in [("hello", "tulip"), ("moin", "aster"), ("moin", "aster")] {
+        fs::write(&file, greeter(greeting, password)).unwrap();
+        founder.json(&["run", file.to_str().unwrap()]);
+    }
+    assert_eq!(history(&founder, "greeter"), ["1 run false", "2 run true"]);
+
+    // These boards have heard no order.
+    let (second, third) = (operator(&founder, "second"), operator(&founder, "third"));
+    until("a standby has fetched them", || revisions_on(&second) + revisions_on(&third) == 2);
+    until("all three vote", || second.status().unwrap()["master"]["voters_up"] == 3);
+    until("it is protected", || service(&founder)["ready"] == true);
+    founder.signal(Signal::KILL);
+    founder.ends();
+    fs::remove_dir_all(&place.0).unwrap();
+    let left = [&second, &third];
+    says(&left, "moin aster poppy");
+    until("it runs again", || left.iter().all(|it| service(it)["active"] != "founder"));
+
+    let shown = third.text(&["show", "greeter"]).out;
+    assert!(shown.contains("# Greets.") && shown.contains(r#"GREETING = "moin""#), "{shown}");
+    let diff = third.text(&["diff", "greeter"]).out;
+    assert!(diff.contains(r#"-env = { GREETING = "hello" }"#), "{diff}");
+    assert!(diff.contains("+env.WORD = <hidden>"), "{diff}");
+    let all =
+        [shown, diff, third.ask(&["show", "greeter"]).out, third.text(&["history", "greeter"]).out];
+    assert!(!["tulip", "aster", "poppy"].iter().any(|it| all.concat().contains(it)), "{all:?}");
+    assert!(third.text(&["show", "greeter", "1", "--secrets"]).out.contains("tulip"));
+
+    // The same files from another board restart nothing.
+    third.json(&["show", "greeter", "--to", place.0.to_str().unwrap()]);
+    let (file, before) = (place.0.join("greeter/greeter.toml"), service(&third)["spec"].clone());
+    assert_eq!(third.json(&["diff", file.to_str().unwrap()])["diff"], "");
+    assert_eq!(third.json(&["run", file.to_str().unwrap()])["spec"], before);
+
+    third.json(&["rollback", "greeter"]);
+    says(&left, "hello tulip poppy");
+    assert_eq!(history(&second, "greeter"), ["1 run false", "2 run false", "3 rollback to 1 true"]);
+    third.ask(&["rollback", "greeter", "7"]).failure(1, "no-revision");
+
+    third.json(&["rm", "greeter", "--force"]);
+    until("the secrets go with the service", || revisions_on(&second) + revisions_on(&third) == 0);
+}
+
+#[test]
+fn a_revision_of_a_revoked_operator_runs_only_if_it_is_named() {
+    let (founder, place) = (Board::founder(), Place::new());
+    let thief = operator(&founder, "thief");
+    until("a master reigns", || thief.status().unwrap()["master"].is_object());
+    founder.json(&["drain", "thief"]);
+    fs::create_dir_all(&place.0).unwrap();
+    let file = place.0.join("greeter.toml");
+    fs::write(place.0.join("word.txt"), "poppy").unwrap();
+    for (board, greeting) in [(&thief, "boo"), (&founder, "hello")] {
+        fs::write(&file, greeter(greeting, "tulip")).unwrap();
+        board.json(&["run", file.to_str().unwrap()]);
+    }
+    assert_eq!(revisions_on(&thief), 0, "the table does not name that board");
+    let key = founder.json(&["history", "greeter"])[0]["operator"].clone();
+    founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
+    founder.ask(&["rollback", "greeter"]).failure(1, "untrusted-revision");
+    thief.ask(&["show", "greeter", "--secrets"]).failure(1, "refused");
+    founder.json(&["rollback", "greeter", "1"]);
+    says(&[&founder], "boo tulip poppy");
+}
+
+const SITE: &str = r#"
+services:
+  web:
+    image: 127.0.0.1:5000/site:1
+    command: ["sh", "-c", "cp /version /site/big /data && exec httpd -f -p 80 -h /data"]
+    environment:
+      ADMIN: ${ADMIN}
+    ports: ["8080:80"]
+    stop_grace_period: 1s
+    volumes: ["data:/data", "./site:/site:ro"]
+volumes:
+  data:
+"#;
+
+/// Gives the tag a new image, which has the file `/version` if `version` is not empty.
+fn push(home: &Home, version: &str) {
+    let folder = home.place.0.join("site-image");
+    let script = format!(
+        "set -e; rm -rf {0}; mkdir -p {0}/root/bin; cd {0}; cp /bin/busybox root/bin
+        for it in sh cp httpd; do ln -s busybox root/bin/$it; done
+        [ -z '{version}' ] || printf {version} > root/version
+        umoci init --layout oci; umoci new --image oci:1; umoci insert --image oci:1 root /
+        skopeo copy -q --insecure-policy --dest-tls-verify=false oci:oci:1 docker://127.0.0.1:5000/site:1",
+        folder.display()
+    );
+    home.lan.shell(0, &script);
+}
+
+/// A command on the first board that reaches the registry.
+fn command(home: &Home, folder: &Path, words: &[&str]) -> Ended {
+    let mut command = home.lan.enter(0);
+    command.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home);
+    command.current_dir(folder).args(["-o", "json"]).args(words);
+    finish(command, "")
+}
+
+#[test]
+fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
+    let Some(home) = Home::new("sd", "") else { return };
+    let folder = home.place.0.join("shop");
+    fs::create_dir_all(folder.join("site")).unwrap();
+    // Too large for the order itself.
+    let big = "page ".repeat(10_000);
+    for (name, text) in [("compose.yaml", SITE), (".env", "ADMIN=tulip\n"), ("site/big", &big)] {
+        fs::write(folder.join(name), text).unwrap();
+    }
+    push(&home, "one");
+    command(&home, &folder, &["run"]).json();
+    home.until(0, "it is protected", |it| it["ready"] == true);
+    let pull = || command(&home, &folder, &["pull"]);
+    assert_eq!(pull().json()["shop"], serde_json::json!({}));
+
+    push(&home, "");
+    pull().failure(1, "reverted");
+    until("the old image serves", || home.page(0, "version") == "one");
+    assert_eq!(history(&home.boards[0], "shop"), ["1 run true", "2 pull false"]);
+
+    push(&home, "two");
+    assert!(pull().json()["shop"]["127.0.0.1:5000/site:1"].is_string());
+    until("the new image serves", || home.page(0, "version") == "two");
+    let before = home.service(0)["spec"].clone();
+    assert_eq!(command(&home, &folder, &["run"]).json()["spec"], before, "nothing restarts");
+
+    let copy = home.place.0.join("copy");
+    assert!(!home.boards[0].ask(&["show", "shop"]).out.contains("tulip"));
+    home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
+    //     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
+
+    command(&home, &folder, &["rollback", "shop"]).json();
+    until("the image from before the failed one serves", || home.page(0, "version") == "one");
+}

@@ -1,0 +1,479 @@
+//! Revisions: what operators have ordered for a service. The boards of the service keep them.
+
+mod hide;
+mod mounted;
+mod settings;
+mod written;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use hedgerow_core::base::id::{CellId, Digest16, MeshId, NodeId};
+use hedgerow_core::interface::io::{InstanceView, StatusView};
+use hedgerow_core::service::order::{Action, SignedOrder};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::trust::secrets::SecretsKey;
+use hedgerow_core::wire::WIRE_NETWORKS;
+use hedgerow_sys::clock::unix_now;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+pub use self::hide::Hider;
+pub use self::written::{FileKind, Written, WrittenFile};
+use super::{Error, LOOK_AGAIN, Operator, Orders, Progress, Result};
+use crate::agent::remote::{CHUNK_BYTES_MAX, Frame, service_task};
+use crate::board::revisions::{Held, REVISION_BYTES_MAX, Sealed, Wanted, from_text};
+
+/// How long the first board may take to answer, or to store a revision.
+const ANSWER_WAIT: Duration = Duration::from_secs(10);
+/// How much longer the other boards may take. One of them may have died just now.
+const OTHERS_WAIT: Duration = Duration::from_secs(1);
+/// How long the board behind the API may take to learn of a new service.
+const APPEAR_WAIT: Duration = Duration::from_secs(2);
+/// The most boards that are asked, or that get a revision.
+const BOARDS_MAX: usize = 8;
+
+/// One version of a service, as an operator has ordered it. It has the secrets of the service.
+#[derive(Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Revision {
+    /// The name of the service.
+    pub service: String,
+    /// Rises with each revision, from 1.
+    pub number: u32,
+    /// The time of the order by the operator's clock, unix seconds. 0: unknown.
+    pub at: u64,
+    /// The key of the operator. Empty: unknown.
+    pub operator: String,
+    /// The command that has made it, such as `run`, `pull` or `rollback to 3`. Empty: unknown.
+    pub cause: String,
+    /// The number of the revision that it has replaced.
+    pub previous: Option<u32>,
+    /// The specification.
+    pub spec: ServiceSpec,
+    /// The digest of the specification in the order, where its secrets are encrypted.
+    pub digest: Digest16,
+    /// Whether the service runs on every board that fits.
+    pub is_everywhere: bool,
+    /// The files and options.
+    pub written: Written,
+    /// Whether the service has this revision now.
+    #[serde(skip)]
+    pub is_present: bool,
+    /// Whether the operator who has signed it is revoked.
+    #[serde(skip)]
+    pub is_revoked: bool,
+}
+
+/// What the boards know about one service.
+#[derive(Default)]
+pub(super) struct History {
+    /// Oldest first.
+    pub(super) revisions: Vec<Revision>,
+    /// The specification in the present order, with encrypted secrets. None: no board has shown a signed one.
+    pub(super) ordered: Option<ServiceSpec>,
+    /// Where the present revision comes from, if no board has stored it.
+    pub(super) derived: Option<Derived>,
+}
+
+/// The origin of a revision that is made from what runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Derived {
+    FromOrder,
+    /// From the word of a board. It must not be signed (rule `revisions-are-signed`).
+    FromBoard,
+}
+
+/// A revision whose order is not given yet.
+pub(super) struct Draft {
+    pub(super) history: History,
+    pub(super) written: Written,
+    pub(super) cause: String,
+    /// The number and the predecessor of the revision that this one repeats.
+    pub(super) source: Option<(u32, Option<u32>)>,
+}
+
+impl Orders {
+    /// The names of all services, also those that run everywhere but not on this board.
+    ///
+    /// # Errors
+    /// The board does not answer.
+    pub async fn services(&self) -> Result<Vec<String>> {
+        let instances = self.board.instances().await?;
+        let mut all: BTreeSet<String> = instances.iter().map(|it| it.service().into()).collect();
+        let decrees = super::everywhere::status(self).await.decrees;
+        all.extend(decrees.into_iter().filter(|(_, runs)| *runs).map(|(name, _)| name));
+        Ok(all.into_iter().collect())
+    }
+
+    /// The revisions of a service, oldest first. There is at least one.
+    ///
+    /// # Errors
+    /// There is no such service, no board that has its revisions answers, or this folder has no operator's key.
+    pub async fn revisions(&self, service: &str) -> Result<Vec<Revision>> {
+        Ok(self.known_history(service).await?.revisions)
+    }
+
+    /// The revision that a service has now.
+    ///
+    /// # Errors
+    /// As for [`Orders::revisions`], or no board has the present order.
+    pub async fn present_revision(&self, service: &str) -> Result<Revision> {
+        self.known_history(service).await?.require_present(service).cloned()
+    }
+
+    /// Stores revisions from another mesh on the boards of their services, which must exist.
+    ///
+    /// # Errors
+    /// No board of a service takes them, or this folder has no operator's key.
+    pub async fn import_revisions(&self, revisions: &[Revision]) -> Result<()> {
+        for revision in revisions {
+            self.store(revision).await?;
+        }
+        Ok(())
+    }
+
+    /// As [`Orders::history`], but it has a revision. If the boards of the service are gone, its former boards are asked.
+    pub(super) async fn known_history(&self, service: &str) -> Result<History> {
+        let (status, views) = (self.board.status().await?, self.views_of(service).await?);
+        let mut found = self.history_on(&boards_of(&status, &views), service, &views).await;
+        if !views.is_empty() && !found.as_ref().is_ok_and(|it| !it.revisions.is_empty()) {
+            found = self.history_on(&boards_of(&status, &[]), service, &views).await;
+        }
+        match found {
+            Ok(history) if !history.revisions.is_empty() => Ok(history),
+            Err(error @ (Error::NoOperator { .. } | Error::Unreachable(_))) => Err(error),
+            Err(error) if status.wire >= WIRE_NETWORKS => Err(error),
+            _ if views.is_empty() => Err(self.no_service(service).await),
+            _ if status.wire < WIRE_NETWORKS => Err(Error::refused(
+                "update-first",
+                format!(
+                    "the boards of {service} run an older release, which keeps no revisions: update them"
+                ),
+            )),
+            _ => Err(Error::refused(
+                "no-revision",
+                format!(
+                    "no board that is up knows what was ordered for {service}: start one of its boards"
+                ),
+            )),
+        }
+    }
+
+    /// The history before an order. An order does not depend on it, so it is empty after a failure.
+    pub(super) async fn history(&self, service: &str, is_everywhere: bool) -> Result<History> {
+        let views = self.views_of(service).await?;
+        if views.is_empty() && !is_everywhere {
+            return Ok(History::default());
+        }
+        let boards = boards_of(&self.board.status().await?, &views);
+        Ok(self.history_on(&boards, service, &views).await.unwrap_or_default())
+    }
+
+    /// For each of these archives, a board of the service that has it.
+    pub(super) async fn holders(
+        &self,
+        service: &str,
+        parts: Vec<String>,
+    ) -> Result<Vec<(String, NodeId)>> {
+        let boards = boards_of(&self.board.status().await?, &self.views_of(service).await?);
+        let answers =
+            self.ask_boards(&boards, service, &Wanted { parts, ..Wanted::default() }).await?;
+        let of_board =
+            |(board, held): (NodeId, Held)| held.parts.into_iter().map(move |it| (it, board));
+        Ok(answers.into_iter().flat_map(of_board).collect())
+    }
+
+    /// Stores the revision of an accepted order, unless it is the present one. `digest` is that of the order.
+    pub(super) async fn record(
+        &self,
+        draft: Draft,
+        (spec, digest): (&ServiceSpec, Digest16),
+        is_everywhere: bool,
+    ) {
+        let Draft { history, written, source, .. } = &draft;
+        let present = history.present();
+        let is_same = present.is_some_and(|it| it.digest == digest);
+        let is_kept = |it: &Revision| it.written == *written && it.spec == *spec && !it.is_revoked;
+        if is_same && history.derived.is_none() && present.is_some_and(is_kept) {
+            return;
+        }
+        // A derived revision gets its files under its own number, or is kept so that `rollback` can go back to it.
+        let is_replaced = is_same && history.derived.is_some();
+        let earlier = present.filter(|_| !is_same && history.derived == Some(Derived::FromOrder));
+        let numbers = history.revisions.iter().map(|it| it.number).chain(source.map(|it| it.0));
+        let previous = match present {
+            Some(present) if is_replaced => present.previous,
+            Some(present) => Some(present.number),
+            None => source.and_then(|(_, previous)| previous),
+        };
+        let stored = async {
+            let new = Revision {
+                number: numbers.max().unwrap_or(0).saturating_add((!is_replaced).into()),
+                operator: self.operator().await?.key.public().to_string(),
+                previous,
+                ..draft.revision(spec.clone(), digest, is_everywhere)
+            };
+            // Boards fetch no revisions of a service that runs everywhere, so a new board gets them here.
+            let signed = history.revisions.iter().filter(|it| {
+                is_everywhere && !it.is_revoked && !(it.is_present && history.derived.is_some())
+            });
+            for revision in [&new].into_iter().chain(earlier).chain(signed) {
+                self.store(revision).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        if let Err(why) = stored.await
+            && self.board.status().await.is_ok_and(|status| status.wire >= WIRE_NETWORKS)
+        {
+            self.report(Progress::Warning(&format!(
+                "the mesh has not stored the files of {} ({why}): keep them, and repeat this command later",
+                spec.name
+            )));
+        }
+    }
+
+    /// Succeeds if one board has stored the revision.
+    async fn store(&self, revision: &Revision) -> Result<()> {
+        let begun = Instant::now();
+        let mut views = Vec::new();
+        while !revision.is_everywhere && views.is_empty() {
+            views = self.views_of(&revision.service).await?;
+            if views.is_empty() && begun.elapsed() > APPEAR_WAIT {
+                return Err(self.no_service(&revision.service).await);
+            }
+            if views.is_empty() {
+                sleep(LOOK_AGAIN).await;
+            }
+        }
+        let json = sealed(revision, &self.operator().await?)?;
+        let boards = boards_of(&self.board.status().await?, &views);
+        let put = async |board: NodeId| {
+            let task = service_task(&revision.service, Verb::PutRevision, &());
+            let channel = self.begin(board, task.map_err(Error::Refused)?).await?;
+            for chunk in json.chunks(CHUNK_BYTES_MAX).filter_map(|it| it.to_vec().try_into().ok()) {
+                // The output tells why the board has closed the stream.
+                let _ = channel.send(Frame::Input(chunk)).await;
+            }
+            let _ = channel.send(Frame::InputEnd).await;
+            channel.output().await.map_err(Error::Refused)
+        };
+        let all = join_all(boards.iter().map(|board| timeout(ANSWER_WAIT, put(*board)))).await;
+        let results = all.into_iter().map(|it| it.unwrap_or_else(|_| Err(silent())));
+        results.reduce(Result::or).unwrap_or_else(|| Err(silent())).map(drop)
+    }
+
+    async fn views_of(&self, service: &str) -> Result<Vec<InstanceView>> {
+        let mut all = self.board.instances().await?;
+        all.retain(|it| it.service() == service);
+        Ok(all)
+    }
+
+    async fn history_on(
+        &self,
+        boards: &[NodeId],
+        service: &str,
+        views: &[InstanceView],
+    ) -> Result<History> {
+        let mesh = self.board.status().await?.mesh;
+        let answers = self.ask_boards(boards, service, &Wanted::default()).await?;
+        let answers = answers.into_iter().map(|(_, held)| held);
+        let answers: Vec<Held> = answers.filter(|it| MeshId::of_root(&it.root) == mesh).collect();
+        Ok(History::of(service, views.first(), &answers))
+    }
+
+    /// The answers, in the order of `boards`. There is at least one.
+    async fn ask_boards(
+        &self,
+        boards: &[NodeId],
+        service: &str,
+        wanted: &Wanted,
+    ) -> Result<Vec<(NodeId, Held)>> {
+        let task = service_task(service, Verb::GetRevisions, wanted).map_err(Error::Refused)?;
+        let ask = async |board: NodeId| {
+            let json = self.begin(board, task.clone()).await?.output().await;
+            let held = serde_json::from_slice(&json.map_err(Error::Refused)?);
+            let garbled =
+                |error| Error::Failed(format!("a board's answer is not understood: {error}"));
+            Ok((board, held.map_err(garbled)?))
+        };
+        let mut open: FuturesUnordered<_> = boards.iter().map(|board| ask(*board)).collect();
+        let (mut answers, mut failure) = (Vec::<(NodeId, Held)>::new(), silent());
+        let mut end = Instant::now() + ANSWER_WAIT;
+        while let Ok(Some(answer)) = timeout_at(end, open.next()).await {
+            match answer {
+                // A board that knows nothing answers first.
+                Ok(answer @ (_, Held { order: Some(_), .. })) => {
+                    end = end.min(Instant::now() + OTHERS_WAIT);
+                    answers.push(answer);
+                }
+                Ok(answer) => answers.push(answer),
+                Err(error) => failure = error,
+            }
+        }
+        answers.sort_by_key(|(board, _)| boards.iter().position(|it| it == board));
+        if answers.is_empty() { Err(failure) } else { Ok(answers) }
+    }
+
+    async fn no_service(&self, name: &str) -> Error {
+        let all = self.services().await.unwrap_or_default();
+        let near = super::syntax::nearest(name, all.iter().map(String::as_str));
+        let advice = match near {
+            Some(near) => format!("did you mean `{near}`?"),
+            None => format!("`{} ps` lists the services", self.program),
+        };
+        Error::refused("not-found", format!("there is no service `{name}`: {advice}"))
+    }
+}
+
+impl History {
+    fn of(service: &str, first: Option<&InstanceView>, answers: &[Held]) -> Self {
+        let (mut history, mut seen) = (Self::default(), BTreeSet::new());
+        let revoked: BTreeSet<_> = answers.iter().flat_map(|held| &held.revoked).collect();
+        for held in answers {
+            for sealed in held.revisions.iter().filter(|it| it.open(&held.root, service).is_some())
+            {
+                let Ok(revision) = serde_json::from_str::<Revision>(&sealed.body) else { continue };
+                let is_revoked = sealed.signer().is_some_and(|(key, _)| revoked.contains(&key));
+                if seen.insert((revision.number, revision.at, revision.digest)) {
+                    history.revisions.push(Revision { is_revoked, ..revision });
+                }
+            }
+        }
+        // A board that was off during `rm` still has the revisions of the removed service.
+        let is_everywhere = first.is_none_or(InstanceView::is_everywhere);
+        history.revisions.retain(|it| it.is_everywhere == is_everywhere);
+        history.revisions.sort_by_key(|it| (it.number, it.at));
+        let digest = first.and_then(|view| view.spec);
+        let mut running = answers.iter().filter_map(|held| Revision::running(held, service));
+        let running = running.find(|(it, _)| digest.is_none_or(|digest| digest == it.digest));
+        let digest = digest.or(running.as_ref().map(|(it, _)| it.digest));
+        let stored = history.revisions.iter_mut().rfind(|it| Some(it.digest) == digest);
+        let is_stored = stored.map(|it| it.is_present = true).is_some();
+        let Some((mut present, ordered)) = running else { return history };
+        if !is_stored {
+            present.previous = history.revisions.last().map(|it| it.number);
+            present.number = present.previous.unwrap_or(0).saturating_add(1);
+            history.revisions.push(present);
+            history.derived =
+                Some(ordered.as_ref().map_or(Derived::FromBoard, |_| Derived::FromOrder));
+        }
+        Self { ordered, ..history }
+    }
+
+    pub(super) fn present(&self) -> Option<&Revision> {
+        self.revisions.iter().find(|it| it.is_present)
+    }
+
+    pub(super) fn require_present(&self, service: &str) -> Result<&Revision> {
+        self.present().ok_or_else(|| {
+            let message = format!(
+                "no board that is up runs {service} or stands by for it, so its present revision is unknown"
+            );
+            Error::refused("no-revision", message)
+        })
+    }
+}
+
+impl Revision {
+    /// What a board runs, without files and without a number. Also the specification in its signed order, if it has one.
+    fn running(held: &Held, service: &str) -> Option<(Self, Option<ServiceSpec>)> {
+        let (spec, ordered, at, operator) = match &held.order {
+            Some(text) => {
+                let (signed, key): (SignedOrder, Option<SecretsKey>) = from_text(text)?;
+                let order = signed.verify(&held.root, CellId::default()).ok()?;
+                let Action::Run(ordered) = order.action else { return None };
+                let spec = match ordered.later.secrets {
+                    Some(_) => ordered.decrypt(&key?)?,
+                    None => (*ordered).clone(),
+                };
+                (spec, Some(*ordered), order.issued, order.operator.to_string())
+            }
+            None => {
+                (ServiceSpec::deserialize(held.everywhere.as_ref()?).ok()?, None, 0, String::new())
+            }
+        };
+        let has_secrets = ordered.as_ref().is_some_and(|it| it.later.secrets.is_some());
+        let revision = Self {
+            service: spec.name.to_string(),
+            number: 0,
+            at,
+            operator,
+            cause: String::new(),
+            previous: None,
+            digest: ordered.as_ref().unwrap_or(&spec).digest(),
+            spec,
+            is_everywhere: ordered.is_none(),
+            written: Written { has_secrets, ..Written::default() },
+            is_present: true,
+            is_revoked: false,
+        };
+        (revision.service == service).then_some((revision, ordered))
+    }
+}
+
+impl Draft {
+    /// The revision as far as it is known before its order.
+    pub(super) fn revision(
+        &self,
+        spec: ServiceSpec,
+        digest: Digest16,
+        is_everywhere: bool,
+    ) -> Revision {
+        Revision {
+            service: spec.name.to_string(),
+            number: 0,
+            at: unix_now(),
+            operator: String::new(),
+            cause: self.cause.clone(),
+            previous: None,
+            spec,
+            digest,
+            is_everywhere,
+            written: self.written.clone(),
+            is_present: false,
+            is_revoked: false,
+        }
+    }
+}
+
+impl std::fmt::Debug for Revision {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "revision {} of {}", self.number, self.service)
+    }
+}
+
+/// The boards that are up and that `views` name, the first active first. For a service that runs everywhere, any boards.
+fn boards_of(status: &StatusView, views: &[InstanceView]) -> Vec<NodeId> {
+    let mut up: Vec<_> = status.nodes.iter().filter(|it| it.state == "up").collect();
+    if views.first().is_none_or(InstanceView::is_everywhere) {
+        up.sort_by_key(|it| (!it.me, it.node));
+    } else {
+        let roles =
+            views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref(), it.fill.as_ref()]);
+        let names: Vec<&String> = roles.flatten().collect();
+        up.retain(|it| names.contains(&&it.name));
+        up.sort_by_key(|it| names.iter().position(|name| **name == it.name));
+    }
+    up.iter().take(BOARDS_MAX).map(|it| it.node).collect()
+}
+
+/// The signed revision as JSON.
+fn sealed(revision: &Revision, Operator { key, credential, .. }: &Operator) -> Result<Vec<u8>> {
+    let failed = |error: serde_json::Error| Error::Failed(error.to_string());
+    let body = serde_json::to_string(revision).map_err(failed)?;
+    let json = serde_json::to_vec(&Sealed::new(body, key, credential.clone())).map_err(failed)?;
+    match json.len() <= REVISION_BYTES_MAX {
+        true => Ok(json),
+        false => {
+            Err(Error::Failed(format!("they have more than {} MiB", REVISION_BYTES_MAX >> 20)))
+        }
+    }
+}
+
+fn silent() -> Error {
+    Error::refused("unreachable", "no board of the service answers".to_owned())
+}

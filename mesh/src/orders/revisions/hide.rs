@@ -1,0 +1,314 @@
+//! Hides the secrets in the texts of a revision. Each line stays one line, so a diff can show that a secret has changed.
+//!
+//! Declared secrets and the values in files of variables are always hidden. Elsewhere, a secret is recognised by its name or by
+//! its form.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::{FileKind, Revision, WrittenFile};
+
+pub(super) const HIDDEN: &str = "<hidden>";
+/// A name with one of these words in it names a secret.
+const WORDS: [&str; 10] =
+    ["auth", "content", "creds", "dsn", "key", "pass", "pin", "psk", "pw", "salt"];
+/// The same, also inside a longer word.
+const STEMS: [&str; 10] = [
+    "apikey",
+    "authkey",
+    "credential",
+    "passphrase",
+    "passw",
+    "privatekey",
+    "pwd",
+    "requirepass",
+    "secret",
+    "token",
+];
+/// A name that ends so tells where a secret is.
+const PLACES: [&str; 3] = ["file", "path", "dir"];
+/// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
+const VALUE_CHARS_MIN: usize = 4;
+/// A word of so many letters and digits counts as a key.
+const RANDOM_CHARS_MIN: usize = 20;
+
+/// Hides the secrets of one revision.
+pub struct Hider {
+    /// The names of the declared secrets.
+    names: BTreeSet<String>,
+    /// The lines of all secrets, longest first.
+    values: Vec<String>,
+}
+
+#[derive(Deserialize, Default)]
+struct Declared {
+    #[serde(default)]
+    secrets: BTreeMap<String, Spanned<toml::Value>>,
+}
+
+impl Hider {
+    /// Finds the secrets of a revision.
+    pub fn of(revision: &Revision) -> Self {
+        let (files, spec) = (&revision.written.files, &revision.spec);
+        let services = files.iter().filter(|file| file.kind == FileKind::Service);
+        let names = services.flat_map(|file| declared(&file.text).secrets.into_keys()).collect();
+        let hider = Self { names, values: Vec::new() };
+        let all = spec.containers().unwrap_or_default();
+        let of_containers = all.containers.iter().flat_map(|it| &it.env).map(|(k, v)| (&**k, &**v));
+        let env = spec.env.iter().map(|(name, value)| (&**name, &**value)).chain(of_containers);
+        let env: Vec<(&str, &str)> = env.collect();
+        let is_secret = |name: &str| is_secret_name(name) || hider.names.contains(name);
+        let secret = env.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
+        let logins = all.logins.values().map(|(_, password)| &**password);
+        let lines = secret.chain(logins).flat_map(str::lines).map(str::trim);
+        let lines = lines.filter(|line| line.len() >= VALUE_CHARS_MIN && !is_harmless(line));
+        let mut values: Vec<String> = lines.map(str::to_owned).collect();
+        values.sort_by_key(|value| usize::MAX - value.len());
+        Self { values, ..hider }
+    }
+
+    /// The text of a file.
+    pub fn file(&self, file: &WrittenFile) -> String {
+        let text = match file.kind {
+            FileKind::Service => without_declared(&file.text),
+            _ => file.text.clone(),
+        };
+        // The indentation of the key whose value may go on in the next lines.
+        let mut open: Option<usize> = None;
+        let lines = text.split_inclusive('\n').map(|whole| {
+            let line = whole.trim_end_matches(['\r', '\n']);
+            let depth = line.len() - line.trim_start().len();
+            let shown = match file.kind {
+                _ if line.trim().is_empty() => line.to_owned(),
+                FileKind::Secret => HIDDEN.to_owned(),
+                FileKind::Variables => self.variable(line),
+                FileKind::Service => self.line(line),
+                _ if open.is_some_and(|key| depth > key) => format!("{}{HIDDEN}", &line[..depth]),
+                _ => {
+                    open = self.opens_block(line).then_some(depth);
+                    self.line(line)
+                }
+            };
+            shown + &whole[line.len()..]
+        });
+        lines.collect()
+    }
+
+    /// One line of a compose file, an option, or a setting.
+    pub fn line(&self, line: &str) -> String {
+        let line = match self.value_start(line).filter(|at| !is_harmless(&line[*at..])) {
+            Some(at) => format!("{}{HIDDEN}", &line[..at]),
+            None => line.to_owned(),
+        };
+        // A password such as `postgres` must not hide the name of an image.
+        let is_image = line.trim_start().starts_with("image");
+        let values = self.values.iter().filter(|_| !is_image);
+        let line = values.fold(without_logins(&line), |line, value| without_word(&line, value));
+        without_keys(&line)
+    }
+
+    /// A line of a file of variables. A line that has no name may go on a quoted value.
+    fn variable(&self, line: &str) -> String {
+        let is_name = |text: &str| {
+            let name = text.trim_start_matches(['#', ' ']).trim_start_matches("export ").trim();
+            !name.is_empty() && name.chars().all(is_in_name) && !is_random(name)
+        };
+        match line.split_once('=') {
+            Some((name, _)) if is_name(name) => format!("{name}={HIDDEN}"),
+            _ if line.trim_start().starts_with('#') => self.line(line),
+            _ => HIDDEN.to_owned(),
+        }
+    }
+
+    /// Whether the value of a secret name goes on in the lines below.
+    fn opens_block(&self, line: &str) -> bool {
+        let is_list = line.trim_start().starts_with("secrets:");
+        self.value_start(line).is_some_and(|at| {
+            // Without a value, a name in lower case is mostly that of a container or a volume.
+            let is_variable = !line[..at].contains(|c: char| c.is_ascii_lowercase());
+            !is_list && (is_variable || !line[at..].trim().is_empty())
+        })
+    }
+
+    /// Where the value of the first secret name begins.
+    fn value_start(&self, line: &str) -> Option<usize> {
+        let mut end = 0;
+        while let Some(skipped) = line[end..].find(is_in_name) {
+            let start = end + skipped;
+            end =
+                line[start..].find(|c| !is_in_name(c)).map_or(line.len(), |length| start + length);
+            let (name, rest) = (&line[start..end], line[end..].trim_start_matches(['"', '\'']));
+            let is_list = name == "secrets" || name.ends_with(".secrets");
+            if is_list || !(is_secret_name(name) || self.names.contains(name)) {
+                continue;
+            }
+            let value = match rest.trim_start().split_at_checked(1) {
+                Some(("=", value)) => value,
+                // Not `./keys:/keys`, but `${KEY:-default}`.
+                Some((":", value)) if value.is_empty() || value.starts_with([' ', '"', '-']) => {
+                    value
+                }
+                _ if name.starts_with("--") => rest.trim_start_matches(','),
+                _ => continue,
+            };
+            return Some(line.len() - value.trim_start().len());
+        }
+        None
+    }
+}
+
+impl std::fmt::Debug for Hider {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Hider")
+    }
+}
+
+fn declared(text: &str) -> Declared {
+    toml::from_str(text).unwrap_or_default()
+}
+
+/// A service file without the texts of its `secrets`.
+fn without_declared(text: &str) -> String {
+    let secrets = declared(text).secrets.into_values().filter(|it| it.get_ref().is_str());
+    let mut spans: Vec<_> = secrets.map(|it| it.span()).collect();
+    spans.sort_by_key(|span| usize::MAX - span.start);
+    spans.into_iter().fold(text.to_owned(), |mut text, span| {
+        let lines = text[span.clone()].split('\n').count();
+        text.replace_range(span, &vec![HIDDEN; lines].join("\n"));
+        text
+    })
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.')
+}
+
+fn is_secret_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let words: Vec<&str> = name.split(['_', '-', '.']).collect();
+    let is_secret =
+        |word: &&str| WORDS.contains(word) || STEMS.iter().any(|stem| word.contains(stem));
+    words.iter().any(is_secret) && words.last().is_none_or(|last| !PLACES.contains(last))
+}
+
+/// Whether a value only says where a secret is, or is a switch.
+fn is_harmless(value: &str) -> bool {
+    let value = value.trim().trim_matches(['"', '\'']);
+    let name = value.strip_prefix('$').map(|it| it.trim_start_matches('{').trim_end_matches('}'));
+    let is_variable = name.is_some_and(|it| {
+        it.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
+    });
+    let is_place = ["{ file", "{file", "{ env", "{env"].iter().any(|it| value.starts_with(it));
+    is_variable || is_place || ["", "true", "false", "|", "|-", ">", ">-"].contains(&value)
+}
+
+/// Hides the password in `scheme://user:password@host`.
+fn without_logins(line: &str) -> String {
+    let hide = |(index, part): (usize, &str)| {
+        let address = part.split([' ', '"']).next().unwrap_or(part);
+        let login = address.rfind('@').and_then(|at| Some((address[..at].find(':')?, at)));
+        match login.filter(|(colon, at)| index > 0 && !is_harmless(&part[colon + 1..*at])) {
+            Some((colon, at)) => format!("{}{HIDDEN}{}", &part[..=colon], &part[at..]),
+            None => part.to_owned(),
+        }
+    };
+    line.split("://").enumerate().map(hide).collect::<Vec<_>>().join("://")
+}
+
+/// Hides a value where it is not a part of a longer name or path. `-pVALUE` is how MySQL takes a password.
+fn without_word(line: &str, value: &str) -> String {
+    let (mut shown, mut done) = (String::new(), 0);
+    for (at, _) in line.match_indices(value) {
+        let (before, after) = (&line[..at], &line[at + value.len()..]);
+        let joins = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '/');
+        let is_key = after.trim_end() == ":";
+        if before.ends_with("-p")
+            || !(before.ends_with(joins) || after.starts_with(joins) || is_key)
+        {
+            shown.extend([&line[done..at], HIDDEN]);
+            done = at + value.len();
+        }
+    }
+    shown + &line[done..]
+}
+
+/// Hides words that look like keys, and hashes of passwords.
+fn without_keys(line: &str) -> String {
+    let is_gap = |c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '=' | ':' | ',' | '/');
+    let (mut shown, mut is_hash) = (String::new(), false);
+    for piece in line.split_inclusive(is_gap) {
+        let word = piece.trim_end_matches(is_gap);
+        let gap = &piece[word.len()..];
+        let name = word.trim_start_matches('$');
+        let begins_hash = word != name
+            && ["2a$", "2b$", "2y$", "apr1$", "argon2"].iter().any(|it| name.starts_with(it));
+        match is_hash || begins_hash || is_random(word) && !shown.ends_with("sha256:") {
+            true if is_hash && shown.ends_with(HIDDEN) => {}
+            true => shown.push_str(HIDDEN),
+            false => shown.push_str(word),
+        }
+        is_hash = (is_hash || begins_hash) && matches!(gap, "/" | "=" | ",");
+        shown.push_str(if is_hash { "" } else { gap });
+    }
+    shown
+}
+
+fn is_random(word: &str) -> bool {
+    let runs = word.split(|c: char| !c.is_ascii_alphanumeric() && c != '+');
+    runs.filter(|run| run.len() >= RANDOM_CHARS_MIN).any(|run| {
+        run.contains(|c: char| c.is_ascii_digit())
+            && run.contains(|c: char| c.is_ascii_alphabetic())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(kind: FileKind, text: &str) -> String {
+        let names = declared(text).secrets.into_keys().collect();
+        let hider = Hider { names, values: vec!["tulip".to_owned()] };
+        let shown = hider.file(&WrittenFile { path: "f".into(), kind, text: text.to_owned() });
+        assert_eq!(shown.lines().count(), text.lines().count(), "{shown}");
+        shown
+    }
+
+    #[test]
+    fn passwords_are_hidden_wherever_people_write_them() {
+        for text in [
+            "      POSTGRES_PASSWORD: aster",
+            "      - 'DB_PASS=aster'",
+            "      # old: API_KEY=aster",
+            "      - TOKEN=${TOKEN:-aster}",
+            "      URL: ${PASSWORD:-aster}",
+            "      DATABASE_URL: postgres://shop:aster@db/shop",
+            "    command: redis-server --requirepass aster",
+            r#"    command: ["serve", "--password", "aster"]"#,
+            "    test: mysqladmin ping -ptulip",
+            "    command: serve tulip",
+            "      - traefik.http.middlewares.a.basicauth.users=me:$$apr1$$x/aster",
+            "      LICENCE: aster0123456789abcdef01",
+            "secrets:\n  one:\n    content: |\n      aster\n      aster\n",
+            "      SECRET:\n        aster\n",
+            "      SECRET: \"one\n        aster\"\n",
+        ] {
+            let shown = shown(FileKind::Compose, text);
+            assert!(!shown.contains("aster") && !shown.contains("tulip"), "{shown}");
+        }
+        let file = "[secrets]\nA = \"\"\"\naster\n\"\"\"\nB = 'aster'\nC = { file = \"c\" }\n";
+        assert!(!shown(FileKind::Service, file).contains("aster"));
+        let variables = "A=aster\nexport B='one\naster'\n# C=aster\n";
+        let hidden = "A=<hidden>\nexport B=<hidden>\n<hidden>\n# C=<hidden>\n";
+        assert_eq!(shown(FileKind::Variables, variables), hidden);
+    }
+
+    #[test]
+    fn the_rest_of_a_file_is_shown_as_it_was_written() {
+        let text = "services:\r\n  auth:\r\n    image: tulip@sha256:0123456789abcdef0123456789abcdef\r\n    secrets:\r\n      - db\r\n    \
+                    environment:\r\n      PASSWORD: ${DB_PASSWORD}\r\n      PASSWORD_FILE: /run/secrets/db\r\n      LEVEL: débug\r\n    \
+                    volumes:\r\n      - ./key:/srv/tulip\r\n";
+        assert_eq!(shown(FileKind::Compose, text), text);
+    }
+}

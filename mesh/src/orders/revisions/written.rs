@@ -1,0 +1,131 @@
+//! What a user has written for an order: files, variables and options.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+use hedgerow_compose::{Compose, Files};
+use serde::{Deserialize, Serialize};
+
+/// The variables that describe the computer, and not the service.
+const OF_THE_COMPUTER: [&str; 2] = ["HOME", "PWD"];
+
+/// The sources of a [`Revision`](super::Revision). Paths begin in the folder of the first file.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Written {
+    /// The files that were read, the first one first.
+    pub files: Vec<WrittenFile>,
+    /// The variables of the shell that the files use.
+    pub variables: BTreeMap<String, String>,
+    /// The mounted file or folder with which each volume begins.
+    pub imports: BTreeMap<String, PathBuf>,
+    /// The options of `run`, each with its value: `--keep=disk`.
+    pub options: Vec<String>,
+    /// Whether the service file has `secrets`.
+    pub has_secrets: bool,
+    /// The names of the images that came from no registry.
+    pub local_images: BTreeSet<String>,
+}
+
+/// A file of a [`Revision`](super::Revision).
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WrittenFile {
+    /// Its path.
+    pub path: PathBuf,
+    /// What it is.
+    pub kind: FileKind,
+    /// Its content.
+    pub text: String,
+}
+
+/// What a [`WrittenFile`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum FileKind {
+    /// A service file.
+    Service,
+    /// A compose file that was given to `run`, or that `run` has found.
+    Compose,
+    /// A compose file that another one names.
+    Included,
+    /// Lines such as `NAME=value`.
+    Variables,
+    /// A secret. A kind of a later release counts as one.
+    #[serde(other)]
+    Secret,
+}
+
+impl Written {
+    pub(in crate::orders) fn add_file(&mut self, path: &Path, kind: FileKind, text: String) {
+        // JSON has only texts.
+        self.files.push(WrittenFile {
+            path: path.to_string_lossy().into_owned().into(),
+            kind,
+            text,
+        });
+    }
+
+    /// `variables` are those of the shell that the project has asked for.
+    pub(in crate::orders) fn add_project(
+        &mut self,
+        (files, compose): (&Files, &Compose),
+        variables: BTreeMap<String, String>,
+    ) {
+        let given: Vec<PathBuf> = files.paths().iter().map(|path| plain(path)).collect();
+        let folder = given[0].parent().unwrap_or(&given[0]);
+        let mut sources: Vec<_> = compose.sources.iter().collect();
+        sources
+            .sort_by_key(|it| given.iter().position(|path| *path == it.path).unwrap_or(usize::MAX));
+        for source in sources {
+            let kind = match (source.is_env, given.contains(&source.path)) {
+                (true, _) => FileKind::Variables,
+                (false, true) => FileKind::Compose,
+                (false, false) => FileKind::Included,
+            };
+            self.add_file(&relative(&source.path, folder), kind, source.text.clone());
+        }
+        let imports =
+            compose.imports.iter().map(|it| (it.volume.clone(), relative(&it.path, folder)));
+        self.imports = imports.filter(|(_, path)| path.to_str().is_some()).collect();
+        self.variables = variables;
+        self.variables.retain(|name, _| !OF_THE_COMPUTER.contains(&&**name));
+    }
+}
+
+impl std::fmt::Debug for Written {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(&self.files).finish()
+    }
+}
+
+impl std::fmt::Debug for WrittenFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.path.fmt(f)
+    }
+}
+
+/// The absolute path without `.` and `..`, as the reader of compose files makes it.
+fn plain(path: &Path) -> PathBuf {
+    let whole = std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
+    whole.components().fold(PathBuf::new(), |mut plain, part| {
+        match part {
+            Component::ParentDir => drop(plain.pop()),
+            part => plain.push(part),
+        }
+        plain
+    })
+}
+
+/// The way from `folder` to `path`. A path that lies neither in the folder nor beside it stays absolute.
+fn relative(path: &Path, folder: &Path) -> PathBuf {
+    let above = folder.parent().filter(|above| above.parent().is_some());
+    let beside = || Some(Path::new("..").join(path.strip_prefix(above?).ok()?));
+    path.strip_prefix(folder)
+        .map(Path::to_owned)
+        .ok()
+        .or_else(beside)
+        .unwrap_or_else(|| path.to_owned())
+}

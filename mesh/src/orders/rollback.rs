@@ -1,0 +1,198 @@
+//! `rollback` and `pull`: orders that begin with a revision, and not with files.
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_images::is_path;
+
+use super::revisions::{Derived, History};
+use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images};
+
+/// What `pull` has done.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Pulled {
+    /// The new digest of each image that has changed.
+    pub images: BTreeMap<String, String>,
+    /// None: no image has changed.
+    pub started: Option<Started>,
+}
+
+impl Orders {
+    /// Orders a revision again, and waits until the service runs.
+    ///
+    /// # Errors
+    /// As for [`Orders::run`].
+    pub async fn run_revision(&self, revision: &Revision) -> Result<Started> {
+        self.run(&Run::of_revision(revision.clone(), "restore".to_owned())).await
+    }
+
+    /// Orders the revision with this number again, or the one that ran before the present one. The data of the service and the
+    /// number of its instances stay. Returns the number of that revision.
+    ///
+    /// # Errors
+    /// There is no such revision. Or as for [`Orders::run`].
+    pub async fn rollback(
+        &self,
+        service: &str,
+        number: Option<u32>,
+        set_aside: bool,
+    ) -> Result<(u32, Started)> {
+        let history = self.known_history(service).await?;
+        let advice = format!("`{} history {service}` lists the revisions", self.program);
+        let refused = |why: String| Error::refused("no-revision", format!("{why}: {advice}"));
+        let mut revision = match number {
+            Some(number) => Revision::numbered(&history.revisions, number)
+                .ok_or_else(|| refused(format!("{service} has no revision {number}")))?,
+            None => Revision::before_present(&history.revisions).ok_or_else(|| {
+                refused(format!("the mesh knows no earlier version of {service}"))
+            })?,
+        }
+        .clone();
+        self.check_signed(&history, &revision, number.is_some())?;
+        self.keep_count(&mut revision.spec).await?;
+        self.find_packers(&mut revision.spec).await?;
+        let number = revision.number;
+        let run = Run { set_aside, ..Run::of_revision(revision, format!("rollback to {number}")) };
+        Ok((number, self.run(&run).await?))
+    }
+
+    /// Asks the registries for newer images with the same tags. If there are some, the service gets them: through a trial, or
+    /// one instance after the other.
+    ///
+    /// # Errors
+    /// The service is stopped, or a registry does not answer. Then nothing has changed. Or as for [`Orders::run`].
+    pub async fn pull(&self, service: &str) -> Result<Pulled> {
+        let history = self.known_history(service).await?;
+        let mut revision = history.require_present(service)?.clone();
+        self.check_signed(&history, &revision, false)?;
+        let Some(mut all) = revision.spec.containers() else {
+            return Err(Error::refused(
+                "no-images",
+                format!("{service} is a process, and has no image"),
+            ));
+        };
+        let views = self.instances_of(service).await?;
+        if !views.is_empty() && views.iter().all(|it| matches!(it.state, "stopped" | "stopping")) {
+            let message =
+                format!("{service} is stopped, so nothing can try a new image: start it first");
+            return Err(Error::refused("stopped", message));
+        }
+        let (mut newest, mut changed) = (BTreeMap::<String, String>::new(), BTreeMap::new());
+        for image in all.containers.iter_mut().map(|container| &mut container.image) {
+            if is_path(&image.name) || revision.written.local_images.contains(&image.name) {
+                let note = format!(
+                    "{} comes from no registry, so it stays. `run` reads it again.",
+                    image.name
+                );
+                self.report(Progress::Note(&note));
+                continue;
+            }
+            if !newest.contains_key(&image.name) {
+                let digest = images::newest(self, image, &mut all.logins).await?;
+                newest.insert(image.name.clone(), digest);
+            }
+            if image.digest != newest[&image.name] {
+                image.digest.clone_from(&newest[&image.name]);
+                changed.insert(image.name.clone(), image.digest.clone());
+            }
+        }
+        if changed.is_empty() {
+            return Ok(Pulled { images: changed, started: None });
+        }
+        revision.spec.later.containers = Text::capped(&all.to_json()?);
+        self.keep_count(&mut revision.spec).await?;
+        self.find_packers(&mut revision.spec).await?;
+        let mut tried = revision.spec.clone();
+        tried.later.update_by_move = true;
+        if !revision.is_everywhere && tried.check().is_ok() {
+            revision.spec = tried;
+        }
+        if let [only] = &views[..]
+            && !(revision.spec.later.update_by_move && only.standby.is_some())
+        {
+            self.report(Progress::Note(&format!(
+                "No standby can try the new images of {service}. If they fail, `{} rollback {service}` goes back.",
+                self.program
+            )));
+        }
+        let started = self.run(&Run::of_revision(revision, "pull".to_owned())).await?;
+        Ok(Pulled { images: changed, started: Some(started) })
+    }
+
+    /// An operator signs only what an operator has signed before (rule `revisions-are-signed`).
+    fn check_signed(&self, history: &History, revision: &Revision, is_chosen: bool) -> Result<()> {
+        let (Revision { service, number, .. }, program) = (revision, &self.program);
+        let message = if revision.is_present && history.derived == Some(Derived::FromBoard) {
+            format!(
+                "the mesh has no signed revision of {service} yet: give its file to `{program} run` once"
+            )
+        } else if revision.is_revoked && !is_chosen {
+            format!(
+                "a revoked operator has ordered revision {number} of {service}. Read it with `{program} show {service} \
+                 {number}`. If it is right, order it with `{program} rollback {service} {number}`"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::refused("untrusted-revision", message))
+    }
+
+    /// `scale` makes no revision, so the count of a revision may be outdated.
+    async fn keep_count(&self, spec: &mut ServiceSpec) -> Result<()> {
+        let views = self.instances_of(&spec.name).await?;
+        let live =
+            views.iter().filter(|it| !matches!(it.state, "stopped" | "stopping" | "removing"));
+        let Some(last) = live.map(|it| it.ordinal).max() else { return Ok(()) };
+        let mut counted = spec.clone();
+        counted.later.placement.count = if last == 0 { 0 } else { last + 1 };
+        counted.later.update_by_move &= last == 0;
+        if counted.check().is_ok() {
+            *spec = counted;
+        }
+        Ok(())
+    }
+
+    /// Boards fetch the archive of an import only from its packer. If that board is gone, a board of the service takes its place.
+    async fn find_packers(&self, spec: &mut ServiceSpec) -> Result<()> {
+        let Some(mut all) = spec.containers() else { return Ok(()) };
+        let nodes = self.board.status().await?.nodes;
+        let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");
+        let mut lost: Vec<_> =
+            all.seeds.values_mut().filter(|it| !it.packer.is_none_or(is_up)).collect();
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let digests = lost.iter().map(|seed| seed.digest.clone()).collect();
+        let holders = self.holders(&spec.name, digests).await.unwrap_or_default();
+        for seed in &mut lost {
+            let holder = holders.iter().find(|(digest, _)| *digest == seed.digest);
+            seed.packer = holder.map(|(_, board)| *board).or(seed.packer);
+        }
+        spec.later.containers = Text::capped(&all.to_json()?);
+        Ok(())
+    }
+}
+
+impl Run {
+    fn of_revision(revision: Revision, cause: String) -> Self {
+        Self::new(Source::Revision(Box::new(Revision { cause, ..revision })))
+    }
+}
+
+impl Revision {
+    /// The revision with this number. Two operators may have given the same number at the same time: then it is the later one.
+    pub fn numbered(all: &[Self], number: u32) -> Option<&Self> {
+        all.iter().rfind(|it| it.number == number)
+    }
+
+    /// The revision that ran before the present one, and that differs from it in more than its files. If none is present, the
+    /// last one.
+    pub fn before_present(all: &[Self]) -> Option<&Self> {
+        let Some(present) = all.iter().find(|it| it.is_present) else { return all.last() };
+        let before = |it: &&Self| Self::numbered(all, it.previous.filter(|n| *n < it.number)?);
+        std::iter::successors(Some(present), before)
+            .find(|it| !it.spec.is_same_version(&present.spec))
+    }
+}
