@@ -196,7 +196,9 @@ impl Node {
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
         let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
-        let services = Services::start(&settings, options, data, identity, stores, places, board)?;
+        #[cfg_attr(not(feature = "net"), expect(unused_mut, reason = "there are no states"))]
+        let mut services =
+            Services::start(&settings, options, data, identity, stores, places, board)?;
         let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
         let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
         let tunnels = planner.tunnels.clone();

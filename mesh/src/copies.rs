@@ -15,11 +15,14 @@
 
 pub(crate) mod aside;
 pub(crate) mod capture;
+pub(crate) mod earlier;
 pub(crate) mod efforts;
 pub(crate) mod emptied;
 pub(crate) mod folder;
+pub(crate) mod lent;
 pub(crate) mod snapshots;
 pub(crate) mod store_worker;
+pub(crate) mod uploads;
 
 pub(crate) mod fetch;
 pub(crate) mod messages;
@@ -50,7 +53,7 @@ use self::fetch::{FetchError, Fetcher, Job};
 use self::folder::left::Superseded;
 use self::messages::WireError;
 use self::serve::Server;
-use self::store_worker::{StoreWorker, StoreWorkers};
+use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers};
 
 /// After this time, the processes of a service that was removed have ended.
 const ENDED_AFTER: Duration = Duration::from_secs(10);
@@ -149,6 +152,21 @@ impl Copies {
     /// From now on, exactly these boards may fetch this instance's states here.
     pub(crate) fn serve(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
         self.server.allow(instance, to);
+    }
+
+    /// The queue of an instance's store, if there is one.
+    pub(crate) fn store(&self, instance: &Instance) -> Option<Queue> {
+        self.store_workers.known(instance)
+    }
+
+    /// The same for a state that comes in another way than by [`Copies::fetch`].
+    pub(crate) fn store_for(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
+        self.store_workers.of(instance)
+    }
+
+    /// The way on which the node is told about such a state.
+    pub(crate) fn inputs(&self) -> mpsc::Sender<Input> {
+        self.inputs.clone()
     }
 
     /// The efforts with which this board packs deltas.

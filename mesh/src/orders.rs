@@ -35,6 +35,7 @@ mod revisions;
 mod rollback;
 mod run;
 mod secrets;
+mod states;
 mod syntax;
 mod trial;
 
@@ -48,6 +49,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::{DataTask, Task};
 use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
@@ -66,6 +68,7 @@ pub use self::revisions::{FileKind, Hider, Revision, Written, WrittenFile};
 pub use self::rollback::Pulled;
 pub use self::run::{ImageService, Run, Source, Started};
 #[doc(hidden)]
+pub use self::states::{GivenState, OpenPart, Part, Restored, StateAt, StateReader};
 pub use self::syntax::nearest;
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
@@ -157,6 +160,7 @@ pub enum Progress<'a> {
 }
 
 /// Gives orders as the operator of one data folder.
+#[derive(Clone)]
 pub struct Orders {
     home: PathBuf,
     board: Arc<dyn Board>,
@@ -164,6 +168,8 @@ pub struct Orders {
     progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
     /// If this is set, nothing is changed or stored, and what would happen is noted here.
     preview: Option<Arc<Mutex<Preview>>>,
+    /// The states with which an order to run a service lets its new instances begin, by ordinal.
+    given: Vec<(u16, CheckpointId)>,
 }
 
 /// An open step. Dropping it ends the step.
@@ -182,6 +188,7 @@ impl Orders {
             program: "hedgerow".to_owned(),
             progress: Arc::new(progress),
             preview: None,
+            given: Vec::new(),
         }
     }
 

@@ -222,11 +222,11 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TIME|STATE")]
         at: At,
     },
-    /// Write a state of a service to a tar archive. Needs no running board, only the store of this one.
+    /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {
         /// The service.
         name: ShortName,
-        /// A time or a state, as for `restore` [default: the newest state].
+        /// A time or a state, as for `restore` [default: the present state].
         #[arg(long, value_name = "TIME|STATE")]
         at: Option<At>,
         /// The archive, or `-` for standard output.

@@ -171,6 +171,18 @@ impl Store {
         self.folder.blobs.open(&Digest::parse(digest).ok()?).ok()
     }
 
+    /// The manifests, the configuration and the layers of an image for this board. None: not all of them are here.
+    #[must_use]
+    pub fn parts_of(&self, digest: &str) -> Option<Vec<Packed>> {
+        let Recipe { small, layers, .. } = self.folder.recipe(&Digest::parse(digest).ok()?)?;
+        let all = small.into_iter().chain(layers.into_iter().map(|(part, _)| part.digest));
+        let with_size = |digest: Digest| {
+            let bytes = self.folder.blobs.open(&digest).ok()?.metadata().ok()?.len();
+            Some(Packed { digest: digest.to_string(), bytes })
+        };
+        all.map(with_size).collect()
+    }
+
     /// The number of bytes that are here of a part that is being fetched now. None: nobody fetches it.
     #[must_use]
     pub fn arriving(&self, digest: &str) -> Option<u64> {

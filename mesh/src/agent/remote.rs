@@ -16,11 +16,17 @@ mod ask;
 mod channel;
 #[cfg(feature = "net")]
 mod logs;
+#[cfg(feature = "containers")]
+pub(crate) mod parts;
+#[cfg(feature = "net")]
+pub(crate) mod pipe;
 #[cfg(feature = "net")]
 mod revisions;
 #[cfg(feature = "net")]
 mod service;
 mod session;
+#[cfg(feature = "net")]
+pub(crate) mod states;
 mod tasks;
 
 use hedgerow_core::base::id::NodeId;

@@ -5,10 +5,12 @@
 mod client;
 mod data;
 mod findings;
+mod given;
 #[cfg(feature = "orders")]
 mod orders;
 mod revisions;
 mod settings;
+mod states;
 mod sweep;
 
 use std::io;
@@ -66,6 +68,7 @@ pub(super) struct Services {
     updates: Updates,
     sweeper: Sweeper,
     duties: Duties,
+    given: given::Given,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     metering: Metering,
     /// The memory of other programs at the start, if this board tells it.
@@ -127,6 +130,7 @@ impl Services {
             updates,
             sweeper,
             duties: Duties::default(),
+            given: given::Given::default(),
             looks,
             metering,
             other_memory,
@@ -150,14 +154,17 @@ impl Services {
             updates: self.updates.handle.clone(),
             looks: self.looks.0.clone(),
             wishes: Wishes::default(),
+            waiting: given::Waiting::default(),
             name_conflicts: self.name_conflicts.clone(),
         }
     }
 
-    /// Starts the work that goes through the node: revisions, and releases that become orders. Call this before the driver runs.
-    pub(super) fn connect(&self, client: super::Client) {
+    /// Starts the work that goes through the node: revisions, given states, and releases that become orders. Call this
+    /// before the driver runs.
+    pub(super) fn connect(&mut self, client: super::Client) {
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
+        self.given.start(client.clone());
         self.duties.start(client);
     }
 
@@ -180,7 +187,9 @@ impl Services {
     pub(super) fn on_news(&self, news: News, node: &Node, swarm: &Swarm) -> (Option<Input>, bool) {
         match news {
             News::Input(input) => {
-                if let Input::Fetched { instance, id, result: Ok(_), .. } = &input {
+                if let Input::Fetched { instance, id, result: Ok(_), .. } = &input
+                    && !id.is_given()
+                {
                     self.workloads.on_fetched(instance, id.epoch, swarm);
                 }
                 (Some(input), false)
@@ -289,10 +298,11 @@ impl Services {
         }
     }
 
-    /// Sets the data of removed services aside, and fetches revisions. Called after each round of inputs.
+    /// Sets the data of removed services aside, and fetches revisions and given states. Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.sweeper.watch(node);
         self.duties.watch(node);
+        self.given.watch(node);
     }
 
     /// Removes the images that no service needs, and sets aside what had to wait. Called now and then.

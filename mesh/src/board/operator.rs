@@ -88,8 +88,24 @@ impl Operator {
         nonce: [u8; 16],
         action: Action,
     ) -> Result<SignedOrder, CodecError> {
+        SignedOrder::seal_at(pace, &self.order(nonce, action), &self.key, self.credential.clone())
+    }
+
+    /// The same, with the states with which new instances begin.
+    #[cfg(feature = "orders")]
+    pub(crate) fn sign_with(
+        &self,
+        states: &[(u16, hedgerow_core::state::table::CheckpointId)],
+        nonce: [u8; 16],
+        action: Action,
+    ) -> Result<SignedOrder, CodecError> {
+        let order = self.order(nonce, action);
+        SignedOrder::seal_with_states(states, &order, &self.key, self.credential.clone())
+    }
+
+    fn order(&self, nonce: [u8; 16], action: Action) -> Order {
         let issued = unix_now();
-        let order = Order {
+        Order {
             mesh: self.mesh,
             cell: CellId::default(),
             operator: self.key.public(),
@@ -97,8 +113,7 @@ impl Operator {
             issued,
             expires: issued + VALID_SECONDS,
             action,
-        };
-        SignedOrder::seal_at(pace, &order, &self.key, self.credential.clone())
+        }
     }
 }
 

@@ -275,7 +275,7 @@ fn by_snapshot(
     Ok(capture)
 }
 
-fn page_bytes() -> u32 {
+pub(super) fn page_bytes() -> u32 {
     u32::try_from(rustix::param::page_size()).unwrap_or(4096)
 }
 
@@ -307,7 +307,7 @@ pub(super) fn state_bytes(manifest: &SealedManifest) -> u64 {
 }
 
 /// The clock that file times come from.
-fn wall_ns() -> i64 {
+pub(super) fn wall_ns() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -168,6 +168,10 @@ pub(crate) fn begin(
                 make(service, above)?;
             }
             put_in_place(worker, id, &link, folder)?;
+            if id.is_given() {
+                // The state may have the epochs of another mesh.
+                worker.since = Some(epoch);
+            }
         }
         (Begin::Empty { anew }, begun, _) => {
             if anew && !begun && mark.is_some() && !is_empty(folder) {
@@ -183,6 +187,16 @@ pub(crate) fn begin(
         left::note_since(StateFolder::find(service, state)?.path(), epoch);
     }
     finish(service, state, epoch)
+}
+
+/// Lets the folder of a stopped service count after a reboot, as its next start would. Then it can be captured.
+pub(crate) fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
+    let service = worker.service.clone();
+    let mark = Mark::read(&service).ok().flatten();
+    if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
+        // The capture tells if the folder is not there.
+        let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
+    }
 }
 
 /// Marks a folder that is ready for `epoch`.

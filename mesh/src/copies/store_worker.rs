@@ -32,6 +32,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::capture::Tracked;
 use super::emptied::Weight;
+use super::lent::Pins;
 use super::snapshots::{LongFill, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
@@ -121,6 +122,8 @@ pub(crate) struct StoreWorker {
     pub(super) weight: Option<(CheckpointId, Weight)>,
     /// A transfer did not fit its ancestor, so whole states are fetched until one is stored.
     pub(super) without_ancestor: bool,
+    /// The states that stay although the node does not need them.
+    pub(super) pins: Pins,
     /// When the node was last told that the disk is nearly full.
     told_full: Option<Instant>,
     tells: Tells,
@@ -209,6 +212,7 @@ impl StoreWorkers {
             index: Index::default(),
             weight: None,
             without_ancestor: false,
+            pins: Pins::default(),
             told_full: None,
             tells: self.tells.clone(),
         }
@@ -323,7 +327,7 @@ impl StoreWorker {
     }
 
     /// When the complete states came here by the clock of that time, unix seconds, rounded up; oldest state first.
-    fn dates(&mut self) -> Vec<(CheckpointId, u64)> {
+    pub(super) fn dates(&mut self) -> Vec<(CheckpointId, u64)> {
         let states = self.complete().unwrap_or_default().into_iter();
         let Some(store) = &self.store else { return Vec::new() };
         let date = |id: CheckpointId| {
@@ -354,7 +358,7 @@ impl StoreWorker {
     pub(super) fn keep(&mut self, states: &[CheckpointId]) -> Result<(), StoreWorkerError> {
         if !states.is_empty() {
             let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
-            let pinned: Vec<CkptId> = kept.map(ckpt).collect();
+            let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
             self.store()?.save_room(full);
             let report = match self.store()?.gc(STATES, &pinned) {

@@ -107,6 +107,8 @@ impl Orders {
             let mut all = self.board.instances().await?;
             all.retain(|it| it.service() == goal.service);
             let patience = goal.patience + if all.len() > 1 { TURN_WAIT } else { Duration::ZERO };
+            // A given state may have to come from another board.
+            let patience = if self.given.is_empty() { patience } else { patience + IMAGES_WAIT };
             all.retain(|it| it.ordinal < goal.count);
             let next = goal.next(&all);
             // A service that ends at once does not count as running.

@@ -61,7 +61,13 @@ impl Orders {
     }
 
     pub(super) async fn order_at(&self, pace: Pace, action: Action) -> Result<()> {
-        let signed = self.operator().await?.sign_at(pace, random_nonce(), action);
+        let (operator, nonce) = (self.operator().await?, random_nonce());
+        let signed = match action {
+            Action::Run(_) if !self.given.is_empty() => {
+                operator.sign_with(&self.given, nonce, action)
+            }
+            _ => operator.sign_at(pace, nonce, action),
+        };
         let signed =
             signed.map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
         // An order may have been open for long when its master changes.

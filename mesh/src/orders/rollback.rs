@@ -176,7 +176,7 @@ impl Orders {
 }
 
 impl Run {
-    fn of_revision(revision: Revision, cause: String) -> Self {
+    pub(super) fn of_revision(revision: Revision, cause: String) -> Self {
         Self::new(Source::Revision(Box::new(Revision { cause, ..revision })))
     }
 }

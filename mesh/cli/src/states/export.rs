@@ -1,6 +1,6 @@
-//! `export`: writes a state from this board's store to an archive.
+//! `export`: writes a state to an archive.
 //!
-//! It reads the store beside the daemon, so it also works when none runs.
+//! The state comes through the mesh. If that gives none, it comes from the store of this board, which needs no daemon and no key.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -11,13 +11,15 @@ use std::time::UNIX_EPOCH;
 
 use hedgerow::control::schema::Status;
 use hedgerow::net::Home;
+use hedgerow::orders::{Error, StateAt, StateReader};
 use hedgerow_core::interface::io::StateView;
+use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::store::StoreError;
-use hedgerow_replication::{CkptId, Store};
+use hedgerow_replication::{CkptId, SealedManifest, Store};
 use hedgerow_sys::beneath::Folder;
 use serde::Serialize;
 
-use super::restore::{choose as choose_anywhere, none_so_old};
+use super::restore::{choose as choose_anywhere, id_of, none_so_old};
 use super::{At, archive, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -33,17 +35,17 @@ struct Exported {
     object: String,
     /// The state.
     state: String,
-    /// When the state came to this board by the board's clock, unix seconds.
+    /// When the state came to its board by that board's clock, unix seconds.
     at: Option<u64>,
     /// The archive.
     file: PathBuf,
 }
 
-/// Writes a state of a service to the archive `file`, or to standard output for `-`. Without `wanted`, it is the newest
+/// Writes a state of a service to the archive `file`, or to standard output for `-`. Without `wanted`, it is the present
 /// state.
 ///
 /// # Errors
-/// This board does not have such a state, or the archive cannot be written.
+/// No board gives such a state, or the archive cannot be written.
 pub(crate) async fn export(
     context: &Context,
     name: &ShortName,
@@ -51,6 +53,76 @@ pub(crate) async fn export(
     file: PathBuf,
 ) -> Outcome {
     let name = &instances::shown(context, name).await;
+    let (ckpt, at) = match from_mesh(context, name, wanted).await {
+        Ok(reader) => {
+            if let Some(doubt) = reader.doubt() {
+                let board = reader.board();
+                context
+                    .note(&format!("This state from {board} may lack the newest writes: {doubt}."));
+            }
+            let (named, to) = ((reader.manifest().ckpt, reader.at()), file.clone());
+            let written = reader.read_all(move |state, chunks| write(state, chunks, &to)).await;
+            written.map_err(Error::Refused)??;
+            named
+        }
+        Err(failure) => match from_store(context, name, wanted, &file).await {
+            // Without a daemon or a key, the store of this board is the only way.
+            Err(local) if local.exit == Exit::NotFound && !is_locked_out(&failure) => {
+                return Err(failure);
+            }
+            written => written?,
+        },
+    };
+    if file == Path::new("-") {
+        return Ok(());
+    }
+    let object = name.to_string();
+    let done = Exported { done: "exported", object, state: ckpt.to_string(), at, file };
+    context.show(&done, |done| {
+        let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
+        let (object, file) = (&done.object, done.file.display());
+        text::wrap(&format!("State {} of {object}{of}, is in {file}.", done.state), 2)
+    })
+}
+
+async fn from_mesh(
+    context: &Context,
+    name: &ShortName,
+    wanted: Option<At>,
+) -> Outcome<StateReader> {
+    let at = match wanted {
+        None => StateAt::Present,
+        Some(At::State(id)) => StateAt::Named(id),
+        Some(At::Time(time)) => {
+            let found = choose_anywhere(&ask(context, name).await?, time);
+            StateAt::Named(id_of(&found.map_err(|oldest| none_so_old(context, name, oldest))?)?)
+        }
+    };
+    let reader = match context.orders().read_state(&name.to_string(), at).await {
+        Err(error) if matches!(error.code(), "no-such-state" | "not-found") => {
+            return Err(Failure::new(Exit::NotFound, error.code(), error.to_string()));
+        }
+        read => read?,
+    };
+    reader.ok_or_else(|| {
+        let message = format!("{name} has no state: it has no state folder, or it has never run");
+        Failure::new(Exit::NotFound, "no-such-state", message)
+    })
+}
+
+/// Whether the mesh gives this command no state at all.
+fn is_locked_out(failure: &Failure) -> bool {
+    failure.exit == Exit::NoDaemon
+        || matches!(&*failure.code, "no-operator" | "remote-off" | "refused")
+}
+
+/// Writes a state from the store of this board. Returns its name, and when it came here.
+async fn from_store(
+    context: &Context,
+    name: &ShortName,
+    wanted: Option<At>,
+    file: &Path,
+) -> Outcome<(CkptId, Option<u64>)> {
     let place = Home::at(&context.home).store_of(&name.to_string());
     let store = match Store::open_to_read(&place) {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -69,23 +141,19 @@ pub(crate) async fn export(
         has_newest(context, name).await?;
     }
     let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
-    let chunks = store.chunks(&shelf);
+    write(&state, &store.chunks(&shelf), file).map(|()| (ckpt, at))
+}
+
+fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Path) -> Outcome {
     if file == Path::new("-") {
         let out = BufWriter::new(io::stdout().lock());
-        return archive::write(&state, &chunks, out).map_err(|error| match error.kind() {
+        return archive::write(state, chunks, out).map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::reader_gone(),
             _ => folder::fault("write", Path::new("standard output"), &error),
         });
     }
-    into_file(&file, |out| archive::write(&state, &chunks, out))
-        .map_err(|error| folder::fault("write", &file, &error))?;
-    let object = name.to_string();
-    let done = Exported { done: "exported", object, state: ckpt.to_string(), at, file };
-    context.show(&done, |done| {
-        let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-        let (object, file) = (&done.object, done.file.display());
-        text::wrap(&format!("State {} of {object}{of}, is in {file}.", done.state), 2)
-    })
+    into_file(file, |out| archive::write(state, chunks, out))
+        .map_err(|error| folder::fault("write", file, &error))
 }
 
 /// Refuses on a board that has no part in the service any more: its newest state is an old one. Without a daemon,

@@ -56,6 +56,12 @@ pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> 
             (id_of(&found)?, Some(found))
         }
     };
+    if id.is_given() && found.is_none() {
+        // The master would accept the order, and the service would wait for an upload.
+        let list = context.command(&format!("states {name}"));
+        let message = format!("no board has the state 0.{} of {name}. `{list}` lists them", id.seq);
+        return Err(Failure::new(Exit::NotFound, "no-such-state", message));
+    }
     match found.as_ref().map(|found| (&*found.role, &found.board)) {
         Some(("standby", board)) => {
             context.orders().move_to_standby(&name.to_name()).await?;
@@ -123,7 +129,7 @@ pub(super) fn none_so_old(context: &Context, name: &ShortName, oldest: Option<u6
     Failure::new(Exit::NotFound, "no-such-state", message)
 }
 
-fn id_of(state: &StateView) -> Outcome<CheckpointId> {
+pub(super) fn id_of(state: &StateView) -> Outcome<CheckpointId> {
     let parts = state.state.split_once('.');
     let id = parts.and_then(|(epoch, seq)| {
         Some(CheckpointId { epoch: Epoch(epoch.parse().ok()?), seq: seq.parse().ok()? })

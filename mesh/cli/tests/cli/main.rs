@@ -57,6 +57,7 @@ mod set_aside;
 mod signing;
 mod snapshots;
 mod stacks;
+mod states;
 mod trials;
 mod unattended;
 mod update;

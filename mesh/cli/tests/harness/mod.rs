@@ -11,6 +11,7 @@ pub(crate) mod kills;
 pub(crate) mod loopback;
 pub(crate) mod machine;
 pub(crate) mod network;
+pub(crate) mod orders;
 pub(crate) mod publisher;
 #[path = "../../../tests/mesh/raw.rs"]
 pub(crate) mod raw;

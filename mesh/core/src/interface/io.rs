@@ -683,6 +683,9 @@ pub enum Command {
     PlanMoves,
     /// Let an instance on this board end, and start it again. Answered at once.
     Restart(Instance),
+    /// Capture the state of an instance whose active is this board, also if it has no standby or is stopped. `Done`: the store
+    /// has all that the instance had written when the command came.
+    Capture(Instance),
 }
 
 /// The answer to a [`Command`].

@@ -54,6 +54,9 @@ impl Node {
                 let begun = parts.failover.restart(&mut ctx, &instance);
                 begun.map_or_else(Reply::from, |()| Reply::Done)
             }
+            Command::Capture(instance) if self.phase == Phase::Running => {
+                return self.capture_for(now, op, &instance, out);
+            }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
                 parts.topics.publish(&mut ctx, topic, body);
@@ -69,6 +72,7 @@ impl Node {
             | Command::States(_)
             | Command::PlanMoves
             | Command::Restart(_)
+            | Command::Capture(_)
             | Command::Publish { .. }
             | Command::Revoke(_)
             | Command::Order(_) => CommandError::NotRunning.into(),

@@ -53,6 +53,9 @@ impl Node {
         let table = self.directory.newest().map(|newest| &newest.table);
         let rows = table.map_or(&[][..], |table| table.rows_of(&task.service));
         let is_allowed = match task.verb {
+            Verb::GetUpload => table
+                .and_then(|table| table.find(&task.service))
+                .is_some_and(|row| row.active == from && row.base.is_given()),
             Verb::Describe => true,
             Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
             _ => false,

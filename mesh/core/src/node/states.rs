@@ -15,7 +15,7 @@ use crate::interface::io::{Effect, Reply, StateView, StatesView};
 use crate::interface::reason::CommandError;
 use crate::service::order::Instance;
 use crate::state::holdings::Holdings;
-use crate::state::table::Row;
+use crate::state::table::{CheckpointId, Row};
 use crate::trust::record::Name;
 use crate::wire::copies::{AskStates, KeptState, States};
 
@@ -48,6 +48,42 @@ struct Question {
 }
 
 impl Node {
+    /// The state in this board's store from which an instance would start now.
+    pub fn newest_state(&self, instance: &Instance) -> Option<CheckpointId> {
+        self.holdings.start_of(self.directory.newest()?.table.row(instance)?)
+    }
+
+    /// The instances that cannot begin here before the state that an operator has given is in the store. The driver fetches
+    /// it, and reports [`Input::Fetched`](crate::interface::io::Input::Fetched).
+    pub fn awaited_states(&self) -> impl Iterator<Item = (&Instance, CheckpointId)> {
+        let waiting = self.failover.assignments().filter(|(_, it)| {
+            let row = &it.row;
+            let is_due = row.base.is_given() && it.is_unused() && !row.removing;
+            is_due && self.holdings.start_of(row).is_none()
+        });
+        waiting.map(|(instance, it)| (instance, it.row.base))
+    }
+
+    pub(super) fn capture_for(
+        &mut self,
+        now: Time,
+        op: OpId,
+        instance: &Instance,
+        out: &mut Effects,
+    ) {
+        let here = self.failover.assignments().find(|(it, _)| *it == instance).map(|(_, it)| it);
+        if here.is_some_and(|it| it.is_unused()) {
+            return out.push(Effect::Reply { op, reply: Reply::Done });
+        }
+        let is_at_rest = here.is_some_and(|it| {
+            // Such a service goes on from its last copy, which has its memory.
+            let has_memory = || self.specs.get(&it.row.spec)?.containers().map(|all| all.memory);
+            it.is_at_rest() && (it.row.retiring || has_memory() != Some(true))
+        });
+        let (parts, mut ctx) = self.ctx(now, out);
+        parts.copies.capture_for(&mut ctx, instance, op, is_at_rest);
+    }
+
     pub(super) fn list_states(
         &mut self,
         now: Time,
@@ -195,8 +231,8 @@ mod tests {
     use crate::node::door::tests::{meet, node, says};
     use crate::parts::call_context::samples::{at, board};
     use crate::state::directory::Announcement;
+    use crate::state::table::Table;
     use crate::state::table::samples::row;
-    use crate::state::table::{CheckpointId, Table};
     use crate::wire::Message;
 
     fn gives(node: &mut Node, ms: u64, input: Input) -> Vec<Effect> {

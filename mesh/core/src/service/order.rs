@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::address::{FLOATING_MAX, FloatingAddress};
 use super::drill::Drill;
 use super::networks::Offer;
-use super::placement::Need;
+use super::placement::{COUNT_MAX, Need};
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError};
@@ -231,6 +231,27 @@ impl SignedOrder {
             Pace::Graceful => Self::seal(order, key, credential),
             Pace::Fast => Ok(Self { order: Signed::seal_with(order, &pace, key)?, credential }),
         }
+    }
+
+    /// Signs an order to run a service whose new instances begin with [given](CheckpointId::given) states: for each one its
+    /// ordinal, and its state. The order is refused while a board of the mesh is below wire version 4.
+    ///
+    /// # Errors
+    /// As for [`SignedOrder::seal`].
+    pub fn seal_with_states(
+        states: &[(u16, CheckpointId)],
+        order: &Order,
+        key: &Keypair,
+        credential: Credential,
+    ) -> Result<Self, CodecError> {
+        Ok(Self { order: Signed::seal_with(order, &(Pace::Graceful, states), key)?, credential })
+    }
+
+    /// The states of [`SignedOrder::seal_with_states`]. The signature is not checked.
+    pub(crate) fn given_states(&self) -> Vec<(u16, CheckpointId)> {
+        type States = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
+        let (_, states): (Pace, States) = self.order.peek_later().unwrap_or_default();
+        states.into_iter().filter(|(_, state)| state.is_given()).collect()
     }
 
     /// The board that this order forgets, and its incarnation. The signature is not checked.

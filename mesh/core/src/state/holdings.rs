@@ -115,7 +115,7 @@ impl Holdings {
     pub fn start_of(&self, row: &Row) -> Option<CheckpointId> {
         let may = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || id.epoch == row.previous;
-            *id >= row.base && (follows || *id == row.base)
+            *id >= row.base && (follows && !id.is_given() || *id == row.base)
         };
         self.own(&row.instance()).rev().find(may)
     }
@@ -126,7 +126,7 @@ impl Holdings {
     pub fn take_from(&self, row: &Row) -> Option<CheckpointId> {
         let may = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || (row.lost && id.epoch == row.previous);
-            *id >= row.base && (follows || *id == row.base)
+            *id >= row.base && (follows && !id.is_given() || *id == row.base)
         };
         // The default value names no state.
         self.own(&row.instance()).rev().find(may).filter(|id| *id != CheckpointId::default())

@@ -85,6 +85,18 @@ pub struct CheckpointId {
     pub seq: u64,
 }
 
+impl CheckpointId {
+    /// The name of a state that an operator has given to the mesh. `number` is not 0.
+    pub fn given(number: u64) -> Self {
+        Self { epoch: Epoch(0), seq: number }
+    }
+
+    /// Whether no board has captured this state: an operator has given it.
+    pub fn is_given(self) -> bool {
+        self.epoch == Epoch(0) && self.seq != 0
+    }
+}
+
 /// Which board runs each service, and which boards are voters.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(into = "Compact", try_from = "Compact")]

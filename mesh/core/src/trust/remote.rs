@@ -79,6 +79,10 @@ pub enum Verb {
     PutState,
     /// Send a part of one of its images, or the archive of one of its imports.
     GetPart,
+    /// Take such a part.
+    PutPart,
+    /// Send the state that it has taken, to the board on which the service shall begin with it.
+    GetUpload,
 }
 
 impl ServiceTask {
@@ -157,6 +161,7 @@ impl Access {
                 // These belong to orders, which the setting does not limit.
                 Verb::Describe | Verb::Restart | Verb::PutState => true,
                 Verb::GetRevisions | Verb::PutRevision => true,
+                Verb::PutPart | Verb::GetUpload => true,
             },
             Task::Control => self != Self::Off,
         }

@@ -29,9 +29,13 @@ pub(super) async fn run(
         Verb::GetRevisions => super::revisions::get(task, client, channel).await,
         Verb::PutRevision => super::revisions::put(task, client, channel).await,
 
-        Verb::GetState => unknown(),
-        Verb::PutState => unknown(),
-        Verb::GetPart => unknown(),
+        Verb::GetState => super::states::get(&task, client, channel).await,
+        Verb::PutState => super::states::put(&task, client, channel).await,
+        Verb::GetUpload => super::states::get_upload(&task, client, channel).await,
+        #[cfg(feature = "containers")]
+        Verb::GetPart => super::parts::get(&task, client, channel).await,
+        #[cfg(feature = "containers")]
+        Verb::PutPart => super::parts::put(&task, client, channel).await,
 
         _ => unknown(),
     }

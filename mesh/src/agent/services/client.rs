@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hedgerow_core::interface::io::{Command, Reply};
@@ -26,6 +26,7 @@ pub(in crate::agent) struct Handle {
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
     pub(super) wishes: super::Wishes,
+    pub(super) waiting: super::given::Waiting,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 
@@ -82,12 +83,16 @@ impl Client {
         self.with_images(move |images| images.pull(&image, &logins, &swarm, &progress)).await
     }
 
+    pub(in crate::agent) fn images(&self) -> Result<Arc<Images>, String> {
+        let images = self.services.images.as_ref().ok_or(NO_CONTAINERS)?;
+        images.upgrade().ok_or_else(|| Gone.to_string())
+    }
+
     pub(super) async fn with_images<T: Send + 'static, E: ToString>(
         &self,
         work: impl FnOnce(&Images) -> Result<T, E> + Send + 'static,
     ) -> Result<T, String> {
-        let images = self.services.images.as_ref().ok_or(NO_CONTAINERS)?;
-        let images = images.upgrade().ok_or_else(|| Gone.to_string())?;
+        let images = self.images()?;
         // A runtime that stops would wait for a blocking task, and a download can take an hour.
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());

@@ -118,6 +118,7 @@ impl Client {
             let late = runs.then(|| home.late_containers(&view.instance)).into_iter().flatten();
             known.chain(late).chain(self.services.firewall.fault_of(&view.instance))
         };
+        let known = known.chain(self.services.waiting.of(&view.instance));
         let known = known.chain(self.services.name_conflicts.of(&view.instance));
         let known = known.chain(view.update.as_ref().map(update)).chain(self.unmet_wish(view));
         known.chain(folder).chain(emptied).chain(address).chain(closed).collect()

@@ -230,6 +230,8 @@ pub(super) fn before_replacing(
     let Ok(stored) = worker.store()?.manifest(STATES, ckpt(id)) else { return Ok(()) };
     let since = stored.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
     let since = since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok());
+    // No folder of this mesh is an older version of a state that an operator has given.
+    let since = if id.is_given() { Some(epoch.0) } else { since };
     let why = match mark.filter(|mark| mark.state == state) {
         Some(mark) if (Epoch(since.unwrap_or(0))..=epoch).contains(&mark.epoch) => return Ok(()),
         Some(_) => "the files that the service had here before it was removed or recovered",

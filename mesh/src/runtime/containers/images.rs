@@ -1,5 +1,6 @@
 //! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
 
+mod lent;
 pub(super) mod seeds;
 
 use std::fs::File;

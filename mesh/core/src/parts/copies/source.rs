@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use super::{Copies, Notice};
 use crate::base::bounded::List;
-use crate::base::id::NodeId;
+use crate::base::id::{NodeId, OpId};
 use crate::base::machine::Time;
-use crate::interface::io::{Capture, CommitOutcome, Effect, Event};
+use crate::interface::io::{Capture, CommitOutcome, Effect, Event, Reply};
+use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, Replicate};
@@ -20,6 +21,8 @@ use crate::wire::copies::{Offer, Stored, Unstorable};
 const INCARNATION_SHIFT: u32 = 32;
 /// Commits of one instance that wait at the same time. Its shim allows 16 connections.
 pub const COMMITS_MAX: usize = 64;
+/// Commands that wait for a capture of one instance at the same time.
+const READERS_MAX: usize = 16;
 /// An offer without an answer is repeated after this time.
 pub(super) const OFFER_AGAIN: Duration = Duration::from_millis(500);
 /// A board whose disk takes no state gets the next offer after this time.
@@ -67,6 +70,8 @@ pub struct Source {
     /// When each target was last asked for a state, or confirmed one. An idle service forgets this after a while.
     asked: BTreeMap<NodeId, Time>,
     commits: Vec<Waiting>,
+    /// The commands that wait for a capture, each with the number of that capture once it has begun.
+    readers: Vec<(OpId, Option<u64>)>,
     /// True if the next capture is the last one before a handover. The service then stays frozen.
     closing: bool,
     /// True after that capture. Another one would let the service go on.
@@ -117,6 +122,7 @@ impl Source {
             offered: BTreeMap::new(),
             asked: BTreeMap::new(),
             commits: Vec::new(),
+            readers: Vec::new(),
             closing: false,
             closed: false,
             by_hand: false,
@@ -165,6 +171,9 @@ impl Source {
         if !self.hosting.began_is_durable || self.closed {
             return false;
         }
+        if self.has_new_reader() {
+            return true;
+        }
         let asked = self.closing || self.commits.iter().any(|commit| commit.part_of.is_none());
         // A base of an earlier epoch does not count: the service has changed since.
         let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
@@ -174,6 +183,23 @@ impl Source {
         });
         let worth_it = !self.hosting.targets.is_empty() && (taken || asked);
         (self.hosting.runs || self.closing) && (worth_it || self.by_hand)
+    }
+
+    fn has_new_reader(&self) -> bool {
+        self.readers.iter().any(|(_, capture)| capture.is_none())
+    }
+
+    /// Answers the commands whose capture `has_ended`.
+    fn answer_readers(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        has_ended: impl Fn(Option<u64>) -> bool,
+        failure: Option<&str>,
+    ) {
+        for (op, _) in self.readers.extract_if(.., |(_, capture)| has_ended(*capture)) {
+            let refusal = failure.map(|why| CommandError::Refused(why.to_owned()));
+            ctx.out.push(Effect::Reply { op, reply: refusal.map_or(Reply::Done, Reply::from) });
+        }
     }
 
     /// Whether the next capture waits for the standby's successor, which holds `confirmed`. If the standby
@@ -211,7 +237,7 @@ impl Source {
         self.stretched = Some(least).filter(|least| *least > self.every());
         // Somebody who waits has set an earlier time.
         let waits = self.commits.iter().any(|commit| commit.part_of.is_none());
-        if !waits && !self.closing && !self.by_hand {
+        if !waits && !self.closing && !self.by_hand && !self.has_new_reader() {
             self.next_at = self.next_at.max(since + least);
         }
     }
@@ -272,7 +298,7 @@ impl Copies {
                 // Commits of the former epoch get an answer. A capture that still runs is taken over, since
                 // only one runs at a time.
                 self.end(ctx, &instance, CommitOutcome::Unknown);
-                let before = self.sources.remove(&instance).and_then(|s| s.capturing);
+                let before = self.take_source(ctx, &instance).and_then(|s| s.capturing);
                 source.capturing = before.or_else(|| self.left_over.remove(&instance));
                 self.sources.insert(instance.clone(), source);
             }
@@ -314,10 +340,16 @@ impl Copies {
     /// This board is no longer the active of the instance.
     pub(crate) fn on_not_hosting(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         self.end(ctx, instance, CommitOutcome::Unknown);
-        if let Some(source) = self.sources.remove(instance) {
+        if let Some(source) = self.take_source(ctx, instance) {
             self.left_over.extend(source.capturing.map(|capturing| (instance.clone(), capturing)));
             ctx.out.push(Effect::Serve { instance: instance.clone(), to: List::new() });
         }
+    }
+
+    fn take_source(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) -> Option<Source> {
+        let mut source = self.sources.remove(instance)?;
+        source.answer_readers(ctx, |_| true, Some("it has moved or ended meanwhile"));
+        Some(source)
     }
 
     /// With `closing`, the next state is the last one before a handover, and the service stays frozen after
@@ -342,6 +374,27 @@ impl Copies {
             (source.next_at, source.by_hand) = (ctx.now, true);
         }
         self.proceed(ctx, instance);
+    }
+
+    /// The command `op` wants a state with all that the instance has written (rule `read-is-fresh`).
+    pub(crate) fn capture_for(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        op: OpId,
+        is_at_rest: bool,
+    ) {
+        let reply = match self.sources.get_mut(instance) {
+            Some(source) if source.closed => Reply::Done,
+            Some(source) if source.readers.len() >= READERS_MAX => CommandError::Busy.into(),
+            Some(source) if source.hosting.runs || is_at_rest => {
+                source.readers.push((op, None));
+                source.next_at = ctx.now;
+                return self.proceed(ctx, instance);
+            }
+            _ => CommandError::Refused("it is starting, stopping or on trial".to_owned()).into(),
+        };
+        ctx.out.push(Effect::Reply { op, reply });
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
@@ -401,6 +454,12 @@ impl Copies {
         let Some(capturing) = source.capturing.take_if(|capturing| capturing.id == id) else {
             return;
         };
+        if id.epoch == source.hosting.epoch {
+            // No capture follows the last one before a handover.
+            let is_last = capturing.last && source.closing && result.is_ok();
+            let failure = result.as_ref().err().map(String::as_str);
+            source.answer_readers(ctx, |capture| is_last || capture == Some(id.seq), failure);
+        }
         match result {
             // A state of a former epoch is no capture of this one.
             _ if id.epoch != source.hosting.epoch => {}
@@ -545,6 +604,9 @@ impl Copies {
             source.next_at = ctx.now + source.every();
             for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
                 commit.part_of = Some(id.seq);
+            }
+            for (_, capture) in &mut source.readers {
+                capture.get_or_insert(id.seq);
             }
             ctx.out.push(Effect::Capture { instance: instance.clone(), id, freeze: last, unless });
         }

@@ -312,6 +312,8 @@ impl Failover {
                 Begin::GoOn { after_power_cut }
             }
             (true, Some(id)) => Begin::From(id),
+            // The driver fetches it (rule `given-state-or-no-start`).
+            (true, None) if assignment.row.base.is_given() => return,
             // Only the very first epoch may begin with nothing.
             (true, None) if assignment.row.is_first() => {
                 Begin::Empty { anew: !assignment.row.released }

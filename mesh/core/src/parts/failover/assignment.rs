@@ -231,13 +231,18 @@ impl Assignment {
 
     /// Whether the instance has not begun under this epoch here: the state that it would begin with is the
     /// only one.
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.began != Some(self.row.epoch)
     }
 
     /// Whether the state that this epoch began with, or was to begin with, is the only one that is left.
     pub(super) fn has_base_only(&self) -> bool {
         self.only_base_state_left || self.is_unused()
+    }
+
+    /// Whether the instance has run here under this epoch, and nothing writes to its folder now.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        !self.has_base_only() && !self.has_shim() && !self.lost && !self.trial.is_pending()
     }
 
     /// Whether the instance failed to begin under this epoch.

@@ -79,8 +79,11 @@ fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
 }
 
 /// An order that some board of the mesh could not read is refused.
-fn all_can_read(ctx: &CallContext<'_>, order: &Order) -> Answer {
+fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> Answer {
     let (service, wire) = match &order.action {
+        // An older master would let the service begin empty.
+        Action::Run(spec) if !signed.given_states().is_empty() => (&spec.name, WIRE_PLACES),
+        Action::Restore { service, at } if at.is_given() => (service, WIRE_PLACES),
         Action::Run(spec) => (&spec.name, spec.wire_version()),
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
         Action::Start(service) => (service, WIRE_STARTS),
@@ -241,7 +244,7 @@ impl Failover {
             Ok(order) => order,
             Err(error) => return tell(ctx, asker, Err(CommandError::Refused(error.to_string()))),
         };
-        if let Err(refusal) = all_can_read(ctx, &order) {
+        if let Err(refusal) = all_can_read(ctx, &order, &signed) {
             return tell(ctx, asker, Err(refusal));
         }
         if snapshot.reign.is_some() {

@@ -75,7 +75,7 @@ impl Failover {
             }
             Action::Checkpoint(_) => self.notices.push(Notice::Checkpoint(instance)),
             Action::Restore { service, at } => {
-                if !ctx.holdings.own(&instance).any(|id| id == *at) {
+                if !at.is_given() && !ctx.holdings.own(&instance).any(|id| id == *at) {
                     return lacks(service, Some(*at));
                 }
                 if let Some(assignment) = self.assignments.get_mut(&instance) {

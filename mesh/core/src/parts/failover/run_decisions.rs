@@ -11,7 +11,7 @@ use crate::base::id::{Epoch, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::policy::placement::{NoRoom, Placer, Spare, keeps_memory};
-use crate::service::order::Instance;
+use crate::service::order::{Instance, SignedOrder};
 use crate::service::placement::{Need, PlacementError};
 use crate::service::spec::ServiceSpec;
 use crate::state::change::{ChangeOf, RowChange};
@@ -38,6 +38,8 @@ struct Wanted<'a> {
     spec: &'a ServiceSpec,
     order: SpecHash,
     count: u16,
+    /// The states with which new instances begin, by ordinal.
+    given: &'a [(u16, CheckpointId)],
 }
 
 pub(super) fn decide_run(
@@ -66,7 +68,9 @@ pub(super) fn decide_run(
         ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec)) && !revoked
     };
     let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
-    resize(ctx, basis, Wanted { spec, order, count: spec.later.placement.instances() })
+    let given = ctx.specs.order(&hash).map(SignedOrder::given_states).unwrap_or_default();
+    let count = spec.later.placement.instances();
+    resize(ctx, basis, Wanted { spec, order, count, given: &given })
 }
 
 pub(super) fn decide_scale(
@@ -110,7 +114,7 @@ pub(super) fn decide_scale(
     {
         return Err(refused(&PlacementError::ReplicasWithData));
     }
-    resize(ctx, basis, Wanted { spec: &spec, order, count })
+    resize(ctx, basis, Wanted { spec: &spec, order, count, given: &[] })
 }
 
 /// Starts the stopped instances that `name` means. An instance that runs stays as it is.
@@ -137,7 +141,12 @@ pub(super) fn decide_start(
             }
             let spec = ctx.specs.get(&row.spec).ok_or(CommandError::Busy)?;
             check_ways(ctx, table, spec)?;
-            check_stay(ctx, &basis, row, Wanted { spec, order: row.spec, count: row.ordinal + 1 })?;
+            check_stay(
+                ctx,
+                &basis,
+                row,
+                Wanted { spec, order: row.spec, count: row.ordinal + 1, given: &[] },
+            )?;
             basis.pending.push(started.clone());
         }
         if row.retiring || changes.is_empty() {
@@ -191,6 +200,9 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
             return Ok(None);
         };
         let mut row = first_row(instance, active, wanted.order, version);
+        if let Some((_, state)) = wanted.given.iter().find(|(of, _)| *of == ordinal) {
+            row.base = *state;
+        }
         // Instances with a fixed port need all their boards before any board stands by.
         if wanted.spec.ports.iter().all(|port| port.port == 0) {
             give_standby(ctx, &basis, &mut row, wanted.spec);

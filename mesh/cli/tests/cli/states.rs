@@ -1,0 +1,126 @@
+//! States travel from a board to a command.
+
+mod given;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+
+use hedgerow::orders::{GivenState, Orders, StateAt, StateReader};
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::chunk::{ChunkSink as _, MemChunks};
+use rustix::process::Signal;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::harness::board::{Board, until};
+use crate::harness::orders::orders;
+
+/// The tests write its files. It tells with which ones it has begun.
+const NOTES: &str = r#"
+name = "notes"
+command = ["/bin/sh", "-c", "echo \"[$(cat state/word)]\" >> starts; exec sleep 600"]
+state = "state"
+replicate = { every = "1h" }
+"#;
+
+fn run(board: &Board, text: &str, options: &[&str]) {
+    let file = board.home.join("service.toml");
+    fs::write(&file, text).unwrap();
+    board.json(&[&["run", file.to_str().unwrap()], options].concat());
+}
+
+fn state(board: &Board, instance: &str, file: &str) -> PathBuf {
+    board.home.join("services").join(instance).join("state").join(file)
+}
+
+fn exported_word(board: &Board) -> String {
+    let archive = board.home.join("notes.tar");
+    board.json(&["export", "notes", archive.to_str().unwrap()]);
+    let unpacked = Command::new("tar").arg("-xOf").arg(archive).arg("word").output().unwrap();
+    String::from_utf8(unpacked.stdout).unwrap()
+}
+
+/// Bytes that do not compress.
+fn noise(seed: &str, bytes: usize) -> Vec<u8> {
+    (0..bytes / 32).flat_map(|at| ChunkId::of(format!("{seed} {at}").as_bytes()).0).collect()
+}
+
+async fn present(orders: &Orders, instance: &str) -> StateReader {
+    orders.read_state(instance, StateAt::Present).await.unwrap().unwrap()
+}
+
+async fn saved(mut reader: StateReader, ordinal: u16) -> GivenState {
+    let ids: Vec<ChunkId> = reader.manifest().chunks().map(|(id, _)| id).collect();
+    let mut chunks = MemChunks::default();
+    let take = |id, bytes: Vec<u8>| chunks.put(id, &bytes).map_err(std::io::Error::other);
+    reader.read_chunks(&ids, take).await.unwrap();
+    GivenState::new(ordinal, reader.manifest().clone(), Arc::new(chunks))
+}
+
+#[test]
+fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_stop() {
+    let (founder, on_guest) = (Board::founder(), ["--constraint", "node.hostname == guest"]);
+    let guest = Board::guest(&founder, "guest");
+    run(&founder, NOTES, &on_guest);
+    for word in ["first", "second"] {
+        fs::write(state(&guest, "notes", "word"), word).unwrap();
+        assert_eq!(exported_word(&founder), word);
+    }
+    assert!(!founder.home.join("copies/notes.0").exists());
+    let states = founder.states("notes")["states"].clone();
+    assert!(states.as_array().unwrap().iter().all(|it| it["pinned"] == false), "{states}");
+
+    founder.json(&["stop", "notes"]);
+    fs::write(state(&guest, "notes", "word"), "at the stop").unwrap();
+    assert_eq!(exported_word(&founder), "at the stop");
+
+    let mark = guest.home.join("services/notes/.hedgerow-epoch");
+    fs::write(&mark, fs::read_to_string(&mark).unwrap().replace(" in boot ", " in boot 0"))
+        .unwrap();
+    fs::write(state(&guest, "notes", "word"), "before a reboot").unwrap();
+    assert_eq!(exported_word(&founder), "before a reboot");
+    founder.ask(&["restore", "notes", "--at", "0.7"]).failure(4, "no-such-state");
+}
+
+#[test]
+fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies() {
+    let founder = Board::founder();
+    let mut guest = Board::guest(&founder, "guest");
+    run(&founder, NOTES, &[]);
+    let notes = || founder.ps()[0].clone();
+    until("it is protected", || notes()["ready"] == true);
+    if notes()["active"] == "founder" {
+        founder.json(&["failover", "notes"]);
+    }
+    until("the guest runs it", || {
+        let it: Value = notes();
+        it["active"] == "guest" && it["state"] == "running" && it["ready"] == true
+    });
+    let (runtime, orders) = (Runtime::new().unwrap(), orders(&founder));
+    let write = |seed: &str| fs::write(state(&guest, "notes", "large"), noise(seed, 1 << 20));
+    write("old").unwrap();
+    let old = runtime.block_on(present(&orders, "notes"));
+    assert_eq!((old.board(), old.doubt()), ("guest", None));
+    let name = old.manifest().ckpt.to_string();
+    let mut round = 0;
+    until("the node has given the state up", || {
+        round += 1;
+        write(&round.to_string()).unwrap();
+        drop(runtime.block_on(present(&orders, "notes")));
+        round > 6 && !founder.states("notes").to_string().contains(&format!("\"{name}\""))
+    });
+    let old = runtime.block_on(saved(old, 0));
+    assert!(old.chunks.read_chunk(&ChunkId::of(&noise("old", 16 << 10))).is_ok());
+
+    let mut cut = runtime.block_on(present(&orders, "notes"));
+    guest.signal(Signal::KILL);
+    guest.ends();
+    let ids: Vec<ChunkId> = cut.manifest().chunks().map(|(id, _)| id).collect();
+    let error = runtime.block_on(cut.read_chunks(&ids, |_, _| Ok(()))).unwrap_err();
+    assert!(error.message.contains("from guest"), "{error:?}");
+    let copy = runtime.block_on(present(&orders, "notes"));
+    assert_eq!(copy.board(), "founder");
+    runtime.block_on(saved(copy, 0));
+}

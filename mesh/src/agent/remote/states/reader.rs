@@ -1,0 +1,134 @@
+//! The side that reads a state of a board.
+
+use std::io;
+
+use hedgerow_core::interface::io::ReplyError;
+use hedgerow_core::words::plain::clean;
+use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_replication::{ChunkId, SealedManifest};
+use tokio::sync::oneshot;
+
+use super::super::Channel;
+use super::super::pipe::{Pipe, Result, failed};
+use super::Head;
+use super::chunks::{self, Arriving, Wanted};
+
+/// A state that a board keeps until this is dropped.
+#[derive(Debug)]
+pub struct StateReader {
+    channel: Channel,
+    manifest: SealedManifest,
+    head: Head,
+    board: String,
+}
+
+impl StateReader {
+    /// Takes the answer of `board` to a task that asks for a state. None: the instance has no state.
+    pub(crate) async fn open(channel: Channel, board: &str) -> Result<Option<Self>> {
+        let pipe = Pipe::of_asker(&channel);
+        let Some(mut head) = pipe.expect_json::<Option<Head>>().await? else { return Ok(None) };
+        head.doubt = head.doubt.as_deref().map(clean);
+        let manifest = chunks::manifest(pipe).await?;
+        Ok(Some(Self { channel, manifest, head, board: board.to_owned() }))
+    }
+
+    /// Everything about the state but its content. `manifest().ckpt` is its name, and `manifest().chunks()` lists its chunks.
+    pub fn manifest(&self) -> &SealedManifest {
+        &self.manifest
+    }
+
+    /// When the state came to its board, by the clock of that board, unix seconds.
+    pub fn at(&self) -> Option<u64> {
+        self.head.at
+    }
+
+    /// The name of the board that sends it.
+    pub fn board(&self) -> &str {
+        &self.board
+    }
+
+    /// Why the state may lack the newest writes, for users. For example, it comes from the standby.
+    pub fn doubt(&self) -> Option<&str> {
+        self.head.doubt.as_deref()
+    }
+
+    /// Gives `take` these chunks of the state, verified and in this order. Pass all that you lack in one call: they come in a
+    /// pipeline. `take` may block. After an error the reader is of no use.
+    ///
+    /// # Errors
+    /// `take` fails, a chunk is damaged, or the board is gone or silent.
+    pub async fn read_chunks(
+        &mut self,
+        ids: &[ChunkId],
+        mut take: impl FnMut(ChunkId, Vec<u8>) -> io::Result<()> + Send,
+    ) -> std::result::Result<(), ReplyError> {
+        let wanted = self.with_lengths(ids)?;
+        let (to, mut batches) = chunks::queue();
+        let taken = async move {
+            while let Some(batch) = batches.recv().await {
+                batch.into_iter().try_for_each(|(id, bytes)| take(id, bytes)).map_err(failed)?;
+            }
+            Ok(())
+        };
+        let fetched = async {
+            let fetched = chunks::fetch(Pipe::of_asker(&self.channel), &wanted, to).await;
+            fetched.map_err(|error| self.named(error))
+        };
+        tokio::try_join!(fetched, taken).map(drop)
+    }
+
+    /// Runs `work` on a thread of its own. It must read the chunks in the order of `manifest().chunks()`, as a restore does.
+    ///
+    /// # Errors
+    /// A chunk is damaged, or the board is gone or silent. `work` has then missed a chunk, and has ended.
+    pub async fn read_all<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&SealedManifest, &dyn ChunkSource) -> T + Send + 'static,
+    ) -> std::result::Result<T, ReplyError> {
+        let (wanted, state): (Vec<Wanted>, _) =
+            (self.manifest.chunks().collect(), self.manifest.clone());
+        self.feed(&wanted, |arriving| on_thread(move || work(&state, &arriving))).await?
+    }
+
+    /// Gets these chunks for `work`. Returns when that has ended, also after an error.
+    pub(crate) async fn feed<F: Future>(
+        &self,
+        wanted: &[Wanted],
+        work: impl FnOnce(Arriving) -> F,
+    ) -> Result<F::Output> {
+        let (to, batches) = chunks::queue();
+        let fetched = chunks::fetch(Pipe::of_asker(&self.channel), wanted, to);
+        let (fetched, done) = tokio::join!(fetched, work(Arriving::new(batches)));
+        fetched.map(|()| done).map_err(|error| self.named(error))
+    }
+
+    fn with_lengths(&self, ids: &[ChunkId]) -> Result<Vec<Wanted>> {
+        let mut all: Vec<Wanted> = self.manifest.chunks().collect();
+        all.sort_unstable();
+        let find = |id: &ChunkId| match all.binary_search_by_key(id, |(id, _)| *id) {
+            Ok(place) => Ok(all[place]),
+            Err(_) => Err(failed(format!("the chunk {id:.12} is no part of the state"))),
+        };
+        ids.iter().map(find).collect()
+    }
+
+    fn named(&self, ReplyError { code, message }: ReplyError) -> ReplyError {
+        ReplyError {
+            code,
+            message: format!("cannot read the state from {}: {message}", self.board),
+        }
+    }
+}
+
+/// Starts long work that blocks. A runtime that stops would wait for a blocking task.
+pub(crate) fn on_thread<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
+    work: W,
+) -> impl Future<Output = Result<T>> + use<T, W> {
+    let (done, result) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("hedgerow-states".to_owned());
+    let started = thread.spawn(move || drop(done.send(work())));
+    async move {
+        started.map_err(failed)?;
+        result.await.map_err(failed)
+    }
+}

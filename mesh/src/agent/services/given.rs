@@ -1,0 +1,192 @@
+//! Brings a state that an operator has given into the store of the board that shall begin with it, and removes the uploads that
+//! have served.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::interface::io::{Input, ReplyError, Transferred};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+
+use super::states::{row_of, with_names};
+use crate::agent::Client;
+use crate::agent::error::Gone;
+use crate::agent::remote::pipe::{NO_STATE, failed};
+use crate::agent::remote::states::chunks::distinct;
+use crate::agent::remote::states::{StateReader, Which, on_thread};
+use crate::copies::lent::Pin;
+use crate::copies::store_worker::Queue;
+use crate::copies::uploads::{Upload, Uploads, check_name};
+
+/// The time until the boards are asked again. It doubles after each round: at first, they may not know the row yet.
+const ASK_AGAIN_MIN: Duration = Duration::from_millis(100);
+const ASK_AGAIN_MAX: Duration = Duration::from_secs(10);
+const TIDY_EVERY: Duration = Duration::from_secs(10);
+
+/// Why instances of this board wait for their states, for users.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Waiting(Arc<Mutex<BTreeMap<String, String>>>);
+
+/// The driver's part. Its tasks end with it.
+#[derive(Default)]
+pub(super) struct Given {
+    client: Option<Client>,
+    fetching: BTreeMap<(Instance, CheckpointId), AbortHandle>,
+    tasks: JoinSet<()>,
+}
+
+impl Given {
+    pub(super) fn start(&mut self, client: Client) {
+        self.client = Some(client.clone());
+        self.tasks.spawn(async move {
+            while tidy(&client).await.is_ok() {
+                sleep(TIDY_EVERY).await;
+            }
+        });
+    }
+
+    /// Begins to fetch the states that the node waits for. Call it after each round of inputs.
+    pub(super) fn watch(&mut self, node: &Node) {
+        let Some(client) = &self.client else { return };
+        for (instance, id) in node.awaited_states() {
+            while self.tasks.try_join_next().is_some() {}
+            self.fetching.retain(|_, task| !task.is_finished());
+            self.fetching.entry((instance.clone(), id)).or_insert_with(|| {
+                let (client, instance) = (client.clone(), instance.clone());
+                self.tasks.spawn(async move {
+                    // An error means that the node has stopped.
+                    let _ = bring(&client, &instance, id).await;
+                    client.services.waiting.set(&instance, None);
+                })
+            });
+        }
+    }
+}
+
+impl Waiting {
+    pub(super) fn of(&self, instance: &str) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(instance).cloned()
+    }
+
+    fn set(&self, instance: &Instance, why: Option<String>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match why {
+            Some(why) => all.insert(instance.to_string(), why),
+            None => all.remove(&instance.to_string()),
+        };
+    }
+}
+
+/// Tries until the node does not wait for the state.
+async fn bring(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
+    let (mut pause, mut stored) = (ASK_AGAIN_MIN, None::<(Queue, Pin)>);
+    loop {
+        let of = instance.clone();
+        let awaits = client.look(move |_, node| node.awaited_states().any(|it| it == (&of, id)));
+        if !awaits.await? {
+            break;
+        }
+        // The state may have been found damaged since.
+        match fetch(client, instance, id).await {
+            Ok(fetched) => stored = Some(fetched),
+            Err(ReplyError { message, .. }) => {
+                let why = format!("it waits for the state from which it is restored: {message}");
+                client.services.waiting.set(instance, Some(why));
+            }
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(ASK_AGAIN_MAX);
+    }
+    if let Some((queue, pin)) = stored {
+        // Removals that the node has ordered before it knew the state come first.
+        let _ = queue.run(move |_| drop(pin)).await;
+    }
+    Ok(())
+}
+
+/// Asks this board for the upload, and then each other one.
+async fn fetch(
+    client: &Client,
+    instance: &Instance,
+    id: CheckpointId,
+) -> Result<(Queue, Pin), ReplyError> {
+    let of = instance.clone();
+    let found = client.look(move |services, node| {
+        let others = node.members().iter().map(|(id, _)| *id).filter(|id| *id != node.id());
+        let boards = with_names(node, [node.id()].into_iter().chain(others));
+        (boards, services.copies.store_for(&of), services.copies.inputs())
+    });
+    let (boards, queue, inputs) = found.await.map_err(failed)?;
+    let (queue, name, which) = (queue.map_err(failed)?, instance.to_string(), Which::default());
+    let mut failure = failed("no board that is up has it. Start that board, or restore it again");
+    for (from, board) in boards {
+        let taken = match client.open_state((from, &board), &name, Verb::GetUpload, &which).await {
+            Ok(Some(reader)) => take(&queue, &reader, id).await,
+            Err(error) if error.code != NO_STATE && error.code != "refused" => Err(error),
+            Ok(None) | Err(_) => continue,
+        };
+        match taken {
+            Ok((pin, cost)) => {
+                let instance = instance.clone();
+                let fetched = Input::Fetched { instance, id, from, result: Ok(cost) };
+                return inputs.send(fetched).await.map(|()| (queue, pin)).map_err(failed);
+            }
+            Err(error) => failure = failed(format!("{board}: {}", error.message)),
+        }
+    }
+    Err(failure)
+}
+
+async fn take(
+    queue: &Queue,
+    reader: &StateReader,
+    id: CheckpointId,
+) -> Result<(Pin, Transferred), ReplyError> {
+    let state = reader.manifest().clone();
+    let of = state.clone();
+    let lacking =
+        queue.run(move |worker| check_name(&of, id).and_then(|()| worker.lacking(distinct(&of))));
+    let wanted = lacking.await.map_err(failed)?.map_err(failed)?;
+    let wire_bytes = wanted.iter().map(|(_, length)| u64::from(*length)).sum();
+    let state_bytes = state.files().map(|(_, body)| body.size).sum();
+    let stored = reader.feed(&wanted, |arriving| {
+        queue.run(move |worker| worker.take_given(&state, std::iter::from_fn(|| arriving.next())))
+    });
+    let pin = stored.await?.map_err(failed)?.map_err(failed)?;
+    Ok((pin, Transferred { wire_bytes, state_bytes, full: true }))
+}
+
+/// Removes the uploads with which a service runs, and the old ones for which none waits.
+async fn tidy(client: &Client) -> Result<(), Gone> {
+    let uploads = Uploads::at(&client.home);
+    let listed = uploads.clone();
+    let mut all = tokio::task::spawn_blocking(move || listed.list()).await.unwrap_or_default();
+    if all.is_empty() {
+        return Ok(());
+    }
+    let spent = client.look(move |_, node| {
+        all.retain(|upload| is_spent(node, upload));
+        all
+    });
+    let spent = spent.await?;
+    // The next look tries again.
+    let _ = on_thread(move || spent.iter().for_each(|upload| uploads.remove(upload))).await;
+    Ok(())
+}
+
+fn is_spent(node: &Node, upload: &Upload) -> bool {
+    let directory = node.directory();
+    let instance = directory.instance_named(&Name::capped(&upload.instance));
+    match row_of(node, &instance).filter(|row| row.base == upload.id) {
+        Some(row) => {
+            directory.serving(&instance).is_some_and(|it| it.epoch == row.epoch && it.runs)
+        }
+        None => upload.is_old && directory.newest().is_some(),
+    }
+}

@@ -1,0 +1,195 @@
+//! Lends the states of this board to remote tasks, and reads those of other boards as a member.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, ReplyError};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Commit;
+use hedgerow_core::state::table::{CheckpointId, Row};
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::agent::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
+use crate::agent::remote::states::{StateReader, Which, on_thread};
+use crate::agent::remote::{Asker, Channel, service_task};
+use crate::agent::{AskError, Client};
+use crate::copies::earlier::Earlier;
+use crate::copies::folder::adopt_after_reboot;
+use crate::copies::lent::Lent;
+
+/// How often a capture is tried. It fails while the service is being started.
+const CAPTURES_MAX: u32 = 10;
+const CAPTURE_AGAIN: Duration = Duration::from_millis(500);
+
+type Result<T> = std::result::Result<T, ReplyError>;
+
+impl Client {
+    /// A state in the store of this board, and why it may lack the newest writes. `wanted` is none for the present state. None:
+    /// the instance has no state.
+    pub(in crate::agent) async fn lend_state(
+        &self,
+        name: &Name,
+        wanted: Option<CheckpointId>,
+    ) -> Result<Option<(Lent, Option<String>)>> {
+        let name = name.clone();
+        let found = self.look(move |_, node| {
+            let instance = node.directory().instance_named(&name);
+            let has_state = node.ordered(&instance).is_none_or(|(spec, _)| spec.state.is_some());
+            let row = row_of(node, &instance).filter(|row| row.active == node.id());
+            (has_state, row.map(Row::is_first), instance)
+        });
+        let (has_state, is_first_here, instance) = found.await.map_err(failed)?;
+        let doubt = match (wanted, is_first_here) {
+            _ if !has_state => return Ok(None),
+            (Some(_), _) => None,
+            (None, Some(_)) => self.capture(&instance).await.err(),
+            (None, None) => Some("the board that runs the service has not sent it".to_owned()),
+        };
+        let (answer, lent) = oneshot::channel();
+        let of = instance.clone();
+        // The job must come before the next removal of old states.
+        let asked = self.look(move |services, node| {
+            let wanted = wanted.or(node.newest_state(&of));
+            // The other states of an active may be those that an operator has just replaced.
+            if wanted.is_none() && is_first_here.is_some() {
+                return drop(answer.send(Ok(None)));
+            }
+            let Some(queue) = services.copies.store(&of) else {
+                return drop(answer.send(Ok(None)));
+            };
+            queue.clone().put(move |worker| drop(answer.send(worker.lend(wanted, queue))));
+        });
+        asked.await.map_err(failed)?;
+        let lent = lent.await.map_err(|_| failed("the disk does not keep up"))?.map_err(failed)?;
+        match (lent, doubt) {
+            (Some(lent), doubt) => Ok(Some((lent, doubt))),
+            (None, None) if wanted.is_none() && is_first_here == Some(true) => Ok(None),
+            (None, Some(why)) if is_first_here.is_some() => Err(failed(why)),
+            (None, _) => Err(error(NO_STATE, format!("it has no such state of {instance}"))),
+        }
+    }
+
+    /// Brings all that an instance of this board has written into its store. The error says why that failed.
+    async fn capture(&self, instance: &Instance) -> std::result::Result<(), String> {
+        let of = instance.clone();
+        let adopt = self.look(move |services, node| {
+            let (spec, epoch) = node.ordered(&of)?;
+            // For the others, the next start would not take the folder as it is.
+            let keeps_memory = spec.containers().is_some_and(|all| all.memory);
+            let is_plain = spec.replicate.commit == Commit::Async && !keeps_memory;
+            let queue = services.copies.store(&of).filter(|_| is_plain)?;
+            row_of(node, &of)?.retiring.then(|| queue.put(move |it| adopt_after_reboot(it, epoch)))
+        });
+        adopt.await.map_err(|gone| gone.to_string())?;
+        let mut tries = 1;
+        loop {
+            match self.answer(Command::Capture(instance.clone())).await {
+                Ok(_) => return Ok(()),
+                Err(AskError::Refused(_)) if tries < CAPTURES_MAX => tries += 1,
+                Err(why) => return Err(format!("its present files cannot be copied: {why}")),
+            }
+            sleep(CAPTURE_AGAIN).await;
+        }
+    }
+
+    /// The state that the row of an instance names.
+    pub(in crate::agent) async fn base_of(&self, name: &Name) -> Result<Option<CheckpointId>> {
+        let name = name.clone();
+        let base = self.look(move |_, node| {
+            row_of(node, &node.directory().instance_named(&name)).map(|row| row.base)
+        });
+        base.await.map_err(failed)
+    }
+
+    /// The containers of a service, if this board can read its order.
+    #[cfg(feature = "containers")]
+    pub(in crate::agent) async fn containers_of(
+        &self,
+        service: &Name,
+    ) -> Result<Option<hedgerow_core::service::containers::Containers>> {
+        let service = service.clone();
+        let spec = self.look(move |services, node| {
+            let instance = node.directory().instance_named(&service);
+            let ordered = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
+            ordered.or_else(|| services.workloads.everywhere.spec(&service))
+        });
+        Ok(spec.await.map_err(failed)?.and_then(|spec| spec.containers()))
+    }
+
+    /// Replaces the folder `into`, in one step, with the present state of an instance such as `db` or `db.2`, or with one of its
+    /// volumes. The folder above it must exist. This board asks the active, else the standby, in its own name. Content that
+    /// `into` has already is not sent. Returns why the copy may lack the newest writes.
+    ///
+    /// # Errors
+    /// No board gives the state, or the disk is full. The folder is unchanged then.
+    #[allow(dead_code)]
+    pub(crate) async fn copy_state(
+        &self,
+        instance: &str,
+        volume: Option<&str>,
+        into: PathBuf,
+    ) -> Result<Option<String>> {
+        let which = Which { state: None, volume: volume.map(str::to_owned) };
+        let name = Name::capped(instance);
+        let boards = self.look(move |_, node| {
+            let row = row_of(node, &node.directory().instance_named(&name));
+            let boards = row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten();
+            with_names(node, boards)
+        });
+        let mut first = None;
+        for (board, name) in boards.await.map_err(failed)? {
+            match self.open_state((board, &name), instance, Verb::GetState, &which).await {
+                Ok(Some(reader)) => return put_into(reader, into).await,
+                Ok(None) => return Err(error(NO_STATE, format!("{instance} has no state yet"))),
+                Err(why) if why.code == NO_VOLUME => return Err(why),
+                Err(why) => drop(first.get_or_insert((name, why))),
+            }
+        }
+        Err(match first {
+            Some((board, why)) => error(&why.code, format!("{board}: {}", why.message)),
+            None => error(NO_STATE, format!("no board that is up has a state of {instance}")),
+        })
+    }
+
+    /// Asks a board for a state, as a member.
+    pub(super) async fn open_state(
+        &self,
+        (board, name): (NodeId, &str),
+        instance: &str,
+        verb: Verb,
+        which: &Which,
+    ) -> Result<Option<StateReader>> {
+        let stream = self.open_remote(board).await.map_err(|why| error("unreachable", why))?;
+        let channel = Channel::new(stream);
+        channel.begin(board, Asker::Member, service_task(instance, verb, which)?).await?;
+        StateReader::open(channel, name).await
+    }
+}
+
+async fn put_into(reader: StateReader, into: PathBuf) -> Result<Option<String>> {
+    let earlier = on_thread(move || Earlier::in_folder(into)).await?;
+    let state = reader.manifest().clone();
+    let wanted: Vec<_> = state.chunks().filter(|(id, _)| !earlier.has(id)).collect();
+    let put =
+        reader.feed(&wanted, |arriving| on_thread(move || earlier.replace(&state, &arriving)));
+    put.await??.map_err(failed)?;
+    Ok(reader.doubt().map(str::to_owned))
+}
+
+pub(super) fn row_of<'a>(node: &'a Node, instance: &Instance) -> Option<&'a Row> {
+    node.directory().newest()?.table.row(instance)
+}
+
+/// Those of these boards that are up, with their names.
+pub(super) fn with_names(
+    node: &Node,
+    boards: impl Iterator<Item = NodeId>,
+) -> Vec<(NodeId, String)> {
+    let up = boards.filter(|board| node.members().is_up(board));
+    up.map(|board| (board, node.name_of(&board))).collect()
+}

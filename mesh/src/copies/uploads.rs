@@ -1,0 +1,246 @@
+//! States that an operator gives to the mesh, until the board that needs them has them.
+//!
+//! An upload is a store of its own with one state, in the folder `INSTANCE~NUMBER`. The node does not know it. Its name is
+//! [given](CheckpointId::given), and the number comes from the hash of its manifest. So the row that names it names its content.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::chunk::ChunkSink as _;
+use hedgerow_replication::manifest::{Manifest, ManifestError};
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::vfs::OsVfs;
+use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
+use hedgerow_sys::files::sync_folder;
+
+use super::lent::Pin;
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less, named};
+
+/// The folder in the data folder. Its name hides it from services.
+const FOLDER: &str = ".hedgerow-uploads";
+/// An upload that no row names is removed after this time.
+const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
+/// The disk must have room for a state so many times: as an upload, in the store of its service, and as files.
+const ROOM_TIMES: u64 = 3;
+
+/// Why a given state is not stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UploadError {
+    #[error("the name of the state does not fit its content")]
+    Misnamed,
+    #[error("the disk has less than {0} MB free, which the state needs on its way")]
+    NoRoom(u64),
+    #[error("{}: {source}; check the disk", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    StoreWorker(#[from] StoreWorkerError),
+}
+
+/// The uploads of one board. All methods block.
+#[derive(Clone, Debug)]
+pub(crate) struct Uploads(PathBuf);
+
+/// The folder of an upload that is not complete. Dropping it removes the folder.
+#[derive(Debug)]
+pub(crate) struct NewUpload(Option<PathBuf>);
+
+/// A complete upload.
+#[derive(Debug)]
+pub(crate) struct Opened {
+    pub(crate) store: Store,
+    pub(crate) manifest: SealedManifest,
+}
+
+/// An upload on the disk.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    pub(crate) instance: String,
+    pub(crate) id: CheckpointId,
+    /// Whether its order would have come by now.
+    pub(crate) is_old: bool,
+}
+
+/// The same files under a new, given name.
+#[cfg(any(test, feature = "orders"))]
+pub(crate) fn as_given(state: &SealedManifest) -> Result<SealedManifest, ManifestError> {
+    let mut given = Manifest::clone(state);
+    // Each upload has a name of its own, so the table tells whether this one was used.
+    given.ancestor = Some(hedgerow_replication::ManifestHash(*hedgerow_sys::random_seed()));
+    given.ckpt = name_of(&given)?;
+    given.seal()
+}
+
+fn name_of(state: &Manifest) -> Result<CkptId, ManifestError> {
+    let mut nameless = state.clone();
+    nameless.ckpt = CkptId::default();
+    let hash = nameless.seal()?.hash().0;
+    let number = u64::from_le_bytes(std::array::from_fn(|index| hash[index]));
+    Ok(ckpt(CheckpointId::given((number >> 1).max(1))))
+}
+
+/// Rule `given-state-or-no-start`.
+pub(crate) fn check_name(state: &SealedManifest, id: CheckpointId) -> Result<(), UploadError> {
+    let fits = state.ckpt == ckpt(id) && name_of(state) == Ok(ckpt(id));
+    fits.then_some(()).ok_or(UploadError::Misnamed)
+}
+
+impl Uploads {
+    pub(crate) fn at(home: &Path) -> Self {
+        Self(home.join(FOLDER))
+    }
+
+    /// Makes the folder for a state. Earlier uploads for this instance are removed, except for the one that its row `names`.
+    pub(crate) fn begin(
+        &self,
+        instance: &str,
+        state: &SealedManifest,
+        names: Option<CheckpointId>,
+    ) -> Result<NewUpload, UploadError> {
+        let id = named(state.ckpt);
+        check_name(state, id)?;
+        let earlier = self.list().into_iter().filter(|it| it.instance == instance);
+        earlier.filter(|it| Some(it.id) != names).for_each(|it| self.remove(&it));
+        let path = self.path(instance, id);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
+        let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));
+        let new = NewUpload(Some(path.clone()));
+        made.map_err(|source| UploadError::Io { path, source })?;
+        let bytes = state.chunks().map(|(_, length)| u64::from(length)).sum::<u64>() * ROOM_TIMES;
+        match has_less(&self.0, bytes) {
+            true => Err(UploadError::NoRoom(bytes.div_ceil(1_000_000))),
+            false => Ok(new),
+        }
+    }
+
+    /// None: there is no such upload.
+    pub(crate) fn open(
+        &self,
+        instance: &str,
+        id: CheckpointId,
+    ) -> Result<Option<Opened>, UploadError> {
+        let path = self.path(instance, id);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let store = Store::open_to_read(&path)?;
+        Ok(Some(Opened { manifest: store.manifest(STATES, ckpt(id))?, store }))
+    }
+
+    pub(crate) fn list(&self) -> Vec<Upload> {
+        let found = fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            let (instance, number) = name.split_once('~')?;
+            // The clock may have been set back.
+            let age = entry.metadata().ok()?.modified().ok()?.elapsed();
+            let is_old = age.unwrap_or_else(|ahead| ahead.duration()) > KEPT_FOR;
+            let id = CheckpointId::given(number.parse().ok()?);
+            Some(Upload { instance: instance.to_owned(), id, is_old })
+        });
+        found.collect()
+    }
+
+    pub(crate) fn remove(&self, upload: &Upload) {
+        drop(NewUpload(Some(self.path(&upload.instance, upload.id))));
+    }
+
+    fn path(&self, instance: &str, id: CheckpointId) -> PathBuf {
+        self.0.join(format!("{instance}~{}", id.seq))
+    }
+}
+
+impl NewUpload {
+    /// Makes the state durable, if `chunks` has all of it.
+    pub(crate) fn store(
+        mut self,
+        state: &SealedManifest,
+        chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
+    ) -> Result<(), UploadError> {
+        let path = self.0.clone().unwrap_or_default();
+        let disk = OsVfs::new(&path).map_err(|source| UploadError::Io { path, source })?;
+        put(&mut Store::open(Arc::new(disk), StoreConfig::default())?, state, chunks)?;
+        self.0 = None;
+        Ok(())
+    }
+}
+
+impl Drop for NewUpload {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.0.as_ref().map(fs::remove_dir_all)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "an upload cannot be removed");
+        }
+    }
+}
+
+impl StoreWorker {
+    /// Those of these chunks that the store lacks.
+    pub(crate) fn lacking(
+        &mut self,
+        mut chunks: Vec<(ChunkId, u32)>,
+    ) -> Result<Vec<(ChunkId, u32)>, UploadError> {
+        let draft = self.store()?.begin(STATES)?;
+        chunks.retain(|(id, _)| !draft.holds(id));
+        Ok(chunks)
+    }
+
+    /// Stores a given state. It needs the pin until the node knows it.
+    pub(crate) fn take_given(
+        &mut self,
+        state: &SealedManifest,
+        chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
+    ) -> Result<Pin, UploadError> {
+        put(self.store()?, state, chunks)?;
+        Ok(self.pins.add(named(state.ckpt)))
+    }
+}
+
+fn put(
+    store: &mut Store,
+    state: &SealedManifest,
+    mut chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
+) -> Result<(), StoreError> {
+    let mut draft = store.begin(STATES)?;
+    chunks.try_for_each(|(id, bytes)| draft.put(id, &bytes))?;
+    draft.commit(state).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::Layer;
+    use hedgerow_replication::chunk::MemChunks;
+    use hedgerow_replication::manifest::{ManifestBuilder, Meta};
+    use hedgerow_replication::path::RelPath;
+
+    use super::*;
+
+    #[test]
+    fn only_a_whole_state_that_fits_its_name_is_kept() {
+        let home = tempfile::tempdir().unwrap();
+        let uploads = Uploads::at(home.path());
+        let mut state = ManifestBuilder::new(CkptId::default(), Layer::Instance, 4096);
+        let path = RelPath::new("file").unwrap();
+        state.file(path, Meta::default(), b"text", &mut MemChunks::default()).unwrap();
+        let state = as_given(&state.seal().unwrap()).unwrap();
+
+        let mut forged = Manifest::clone(&state);
+        forged.root.mode = 0o777;
+        let refused = uploads.begin("web", &forged.seal().unwrap(), None);
+        assert!(matches!(refused, Err(UploadError::Misnamed)));
+
+        let cut_off = uploads.begin("web", &state, None).unwrap().store(&state, [].into_iter());
+        assert!(cut_off.is_err() && uploads.list().is_empty());
+
+        let chunks = [(ChunkId::of(b"text"), b"text".to_vec())].into_iter();
+        uploads.begin("web", &state, None).unwrap().store(&state, chunks).unwrap();
+        let opened = uploads.open("web", named(state.ckpt)).unwrap().unwrap();
+        assert_eq!(opened.manifest.hash(), state.hash());
+    }
+}

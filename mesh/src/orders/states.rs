@@ -1,0 +1,202 @@
+//! Reads states, and the parts of images and imports, from the boards that have them. [`restore`] brings them back.
+
+mod restore;
+
+use std::io::Write;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{InstanceView, NodeView, ReplyError};
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::remote::Verb;
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+
+pub use self::restore::{GivenState, OpenPart, Restored};
+use super::{Channel, Error, Orders, Result};
+pub use crate::agent::remote::parts::Part;
+use crate::agent::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
+pub use crate::agent::remote::states::StateReader;
+use crate::agent::remote::{parts, service_task, states};
+
+/// The most boards that are asked for one state or part.
+const BOARDS_MAX: usize = 32;
+
+/// Which state of an instance is read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum StateAt {
+    /// What the service has written until now.
+    Present,
+    /// The state of this name.
+    Named(CheckpointId),
+}
+
+/// The boards that are up.
+struct Boards {
+    /// Those that run some instances or stand by for them, the first active first.
+    own: Vec<NodeView>,
+    /// The others, with the board behind the API first.
+    others: Vec<NodeView>,
+}
+
+/// The first failure that says more than "not here".
+#[derive(Default)]
+struct Failures(Option<ReplyError>);
+
+impl Orders {
+    /// Opens a state of an instance such as `web` or `web.2`. It comes from the active, else from the standby or another board.
+    /// None: the instance has no state folder, or it has never run.
+    ///
+    /// # Errors
+    /// There is no such instance or state, no board that has it answers, or this folder has no operator's key.
+    pub async fn read_state(&self, instance: &str, at: StateAt) -> Result<Option<StateReader>> {
+        let Some(view) = self.instances_of(instance).await?.into_iter().next() else {
+            return Err(refused("not-found", format!("there is no service `{instance}`")));
+        };
+        if view.is_everywhere() {
+            return Ok(None);
+        }
+        let (name, mut failures) = (&view.instance, Failures::default());
+        let Boards { own, others } = self.boards_for(std::slice::from_ref(&view)).await?;
+        let state = if let StateAt::Named(id) = at { Some(id) } else { None };
+        let which = states::Which { state, volume: None };
+        let mut newest = None::<StateReader>;
+        for board in own.iter().chain(&others).take(BOARDS_MAX) {
+            let opened = match self.task_for(board.node, name, Verb::GetState, &which).await? {
+                Ok(channel) => StateReader::open(channel, &board.name).await,
+                Err(error) => Err(error),
+            };
+            let is_newer = |it: &StateReader| {
+                newest.as_ref().is_none_or(|old| old.manifest().ckpt < it.manifest().ckpt)
+            };
+            match opened {
+                Ok(opened) if state.is_some() || own.contains(board) => return Ok(opened),
+                Ok(opened) => newest = opened.filter(is_newer).or(newest),
+                Err(error) => failures.add(board, error),
+            }
+        }
+        let what = if state.is_some() { "such a state" } else { "a state" };
+        let missing = format!("no board that is up has {what} of {name}");
+        newest.map(Some).ok_or_else(|| failures.or(NO_STATE, missing))
+    }
+
+    /// The parts of an image of a service, as far as its boards have them: an index has only the manifests for their processors.
+    /// The archives of imports are parts too: `Containers::seeds` has their digests and sizes.
+    ///
+    /// # Errors
+    /// The order of the service names no image with this digest, or no board has all of it (code `no-such-part`).
+    pub async fn image_parts(&self, service: &str, digest: &str) -> Result<Vec<Part>> {
+        let which = parts::Which { digest: digest.to_owned(), is_list: true };
+        let (mut all, mut failures) = (Vec::new(), Failures::default());
+        for board in self.boards_with_parts(service).await? {
+            let listed = match self.task_for(board.node, service, Verb::GetPart, &which).await? {
+                Ok(channel) => Pipe::of_asker(&channel).expect_json::<Vec<Part>>().await,
+                Err(error) => Err(error),
+            };
+            listed.map_or_else(|error| failures.add(&board, error), |parts| all.extend(parts));
+        }
+        all.sort_unstable();
+        all.dedup();
+        let missing = format!("no board of {service} that is up has the whole image {digest}");
+        if all.is_empty() { Err(failures.or(NO_PART, missing)) } else { Ok(all) }
+    }
+
+    /// Writes a part of an image of a service, or the archive of one of its imports, to `out`, which may block. The digest is
+    /// checked at the end: after an error, throw away what was written. Returns the number of bytes.
+    ///
+    /// # Errors
+    /// The order of the service does not name the part, no board has it (code `no-such-part`), or the board is gone or silent.
+    pub async fn read_part(
+        &self,
+        service: &str,
+        digest: &str,
+        out: &mut (dyn Write + Send),
+    ) -> Result<u64> {
+        let which = parts::Which { digest: digest.to_owned(), is_list: false };
+        let mut failures = Failures::default();
+        for board in self.boards_with_parts(service).await? {
+            let opened = match self.task_for(board.node, service, Verb::GetPart, &which).await? {
+                Ok(it) => Pipe::of_asker(&it).expect_json().await.map(|bytes| (bytes, it)),
+                Err(error) => Err(error),
+            };
+            match opened {
+                Ok((bytes, channel)) => {
+                    let copied = copy_part(&channel, (digest, bytes), out).await;
+                    return copied.map_err(|error| Error::Refused(of_board(&board, error)));
+                }
+                Err(error) => failures.add(&board, error),
+            }
+        }
+        Err(failures.or(NO_PART, format!("no board of {service} that is up has the part {digest}")))
+    }
+
+    /// Gives a board a task about a service. The inner error is about that board, and another one may do.
+    async fn task_for(
+        &self,
+        board: NodeId,
+        name: &str,
+        verb: Verb,
+        details: &impl Serialize,
+    ) -> Result<pipe::Result<Channel>> {
+        let task = service_task(name, verb, details).map_err(Error::Refused)?;
+        match self.begin(board, task).await {
+            Err(Error::Refused(error)) => Ok(Err(error)),
+            begun => begun.map(Ok),
+        }
+    }
+
+    async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
+        let mut up = self.board.status().await?.nodes;
+        up.retain(|it| matches!(it.state, "up" | "suspect"));
+        let roles = views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref()]).flatten();
+        let place = |board: &NodeView| roles.clone().position(|name| *name == board.name);
+        up.sort_by_key(|it| (place(it), !it.me));
+        let (own, others) = up.into_iter().partition(|it| place(it).is_some());
+        Ok(Boards { own, others })
+    }
+
+    async fn boards_with_parts(&self, service: &str) -> Result<Vec<NodeView>> {
+        let views = self.instances_of(service).await?;
+        let Boards { mut own, others } = self.boards_for(&views).await?;
+        if views.iter().all(InstanceView::is_everywhere) {
+            own.extend(others);
+        }
+        own.truncate(BOARDS_MAX);
+        Ok(own)
+    }
+}
+
+impl Failures {
+    fn add(&mut self, board: &NodeView, error: ReplyError) {
+        if ![NO_STATE, NO_PART].contains(&&*error.code) {
+            self.0.get_or_insert_with(|| of_board(board, error));
+        }
+    }
+
+    fn or(self, code: &str, missing: String) -> Error {
+        self.0.map_or_else(|| refused(code, missing), Error::Refused)
+    }
+}
+
+async fn copy_part(
+    channel: &Channel,
+    (digest, bytes): (&str, u64),
+    out: &mut (dyn Write + Send),
+) -> pipe::Result<u64> {
+    let (mut left, mut sum) = (bytes, Sha256::new());
+    while left > 0 {
+        let piece = parts::next_piece(Pipe::of_asker(channel), &mut left).await?;
+        sum.update(&piece);
+        out.write_all(&piece).map_err(pipe::failed)?;
+    }
+    let found = format!("sha256:{}", data_encoding::HEXLOWER.encode(&sum.finalize()));
+    (found == digest).then_some(bytes).ok_or_else(|| pipe::failed(format!("{digest} is damaged")))
+}
+
+fn of_board(board: &NodeView, ReplyError { code, message }: ReplyError) -> ReplyError {
+    ReplyError { code, message: format!("{}: {message}", board.name) }
+}
+
+fn refused(code: &str, message: String) -> Error {
+    Error::Refused(ReplyError { code: code.to_owned(), message })
+}
