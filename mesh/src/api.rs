@@ -5,6 +5,8 @@
 //! that holds the lock of the folder replaces an old socket. Connections, headers, bodies and waiting times are
 //! limited, so that a faulty program on the board cannot stop the node.
 //!
+//! The same API is served through the mesh to [clients](crate::agent::remote::clients), apart from the routes that mean this computer.
+//!
 //! This module moves requests and bytes. `routes` handles their content, and [`schema`] has the answers. The commands of
 //! the `hedgerow` program are clients of this socket, so they also work beside a program that embeds a board.
 
@@ -27,16 +29,19 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 pub use self::short_path::ShortPath;
 use crate::agent::Client as NodeClient;
+use crate::agent::remote::Stream;
 use crate::board::home::Home;
 
 /// The most connections at once. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 64;
+/// The most connections of all clients at once. Further ones wait in their sessions.
+const CLIENT_CONNECTIONS_MAX: usize = 256;
 /// The longest time from the connection, or from the last answer, to the end of the next request's header.
 const HEADER_WAIT: Duration = Duration::from_secs(10);
 /// The longest request line with header, bytes.
@@ -68,9 +73,12 @@ impl Control {
         let (stop, stopped) = watch::channel(false);
         let routers = Routers {
             for_services: routes::router(node.clone(), stopped.clone(), true),
-            for_others: routes::router(node, stopped.clone(), false),
+            for_others: routes::router(node.clone(), stopped.clone(), false),
         };
-        let task = tokio::spawn(accept(listener, routers, stopped));
+        let clients = accept_clients(home.clone(), node, stopped.clone());
+        let task = tokio::spawn(async {
+            tokio::join!(clients, accept(listener, routers, stopped));
+        });
         Ok(Self { socket, stop, task })
     }
 
@@ -168,8 +176,29 @@ async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiv
     while connections.join_next().await.is_some() {}
 }
 
+async fn accept_clients(home: Home, node: NodeClient, stopped: watch::Receiver<bool>) {
+    let (control, mut streams) = mpsc::channel(1);
+    node.serve_clients(control).await;
+    let router = routes::clients::router(home, node, stopped.clone());
+    let free = Arc::new(Semaphore::new(CLIENT_CONNECTIONS_MAX));
+    let (mut connections, mut told) = (JoinSet::new(), stopped.clone());
+    let work = async {
+        while let Ok(permit) = free.clone().acquire_owned().await
+            && let Some(stream) = streams.recv().await
+        {
+            connections.spawn(serve(stream, router.clone(), stopped.clone(), permit));
+            while connections.try_join_next().is_some() {}
+        }
+    };
+    // Clients repeat their open requests on another board.
+    tokio::select! {
+        () = work => {}
+        () = told_to_stop(&mut told) => {}
+    }
+}
+
 async fn serve(
-    stream: UnixStream,
+    stream: impl Stream,
     router: Router,
     mut stopped: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,

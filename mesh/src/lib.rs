@@ -71,6 +71,9 @@ mod agent;
 mod api;
 #[cfg(feature = "membership")]
 mod board;
+#[cfg(feature = "orders")]
+#[doc(hidden)]
+pub mod client;
 mod compat;
 #[cfg(feature = "net")]
 mod copies;

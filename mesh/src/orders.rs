@@ -45,12 +45,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::{DataTask, Task};
+use hedgerow_core::trust::secrets::SecretsKey;
 use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
 
@@ -130,6 +131,16 @@ pub trait Board: Debug + Send + Sync {
 
     /// Opens a stream for one remote command to a member, which may be this board.
     fn remote(&self, target: NodeId) -> Answer<'_, Channel>;
+
+    /// Whether the data folder is that of a client, and the board is its gateway on another computer.
+    fn is_gateway(&self) -> bool {
+        false
+    }
+
+    /// A gateway derives the key for the secrets with this id. The answer also names the gateway.
+    fn secrets_key(&self, _service: String, _id: Digest16) -> Answer<'_, (NodeId, SecretsKey)> {
+        Box::pin(async { Err(Error::UpdateFirst { cannot: "serve clients" }) })
+    }
 }
 
 /// What happens during an order. At most one step is open at a time.

@@ -14,7 +14,7 @@ use crate::names::{ClassName, Label, Lifetime, PresetName, ShortName};
 use crate::states::At;
 
 /// The heading in `--help` of the options that every command has.
-const GLOBAL: &str = "Options of every command";
+pub(crate) const GLOBAL: &str = "Options of every command";
 
 /// Keeps services running on small computers without a central server.
 ///
@@ -28,6 +28,8 @@ pub(crate) struct Args {
     /// Default: /var/lib/hedgerow for root, else hedgerow in $XDG_DATA_HOME or ~/.local/share.
     #[arg(long, global = true, help_heading = GLOBAL, env = "HEDGEROW_HOME", value_name = "DIR")]
     pub(crate) home: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) choice: crate::meshes::Choice,
     /// How to print: for people, or for programs.
     #[arg(short, long, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,
@@ -75,12 +77,18 @@ pub(crate) enum Command {
         /// that it does not appear in the list of processes.
         #[arg(value_name = "TICKET")]
         ticket: String,
+        /// Join as a client: this computer gives orders, and is no board. Needs a ticket of an operator.
+        #[arg(long, conflicts_with = "up")]
+        client: bool,
         /// Start the board at once, as `up` does.
         #[arg(long)]
         up: bool,
         #[command(flatten)]
         flags: UpArgs,
     },
+    /// List, choose and remove the meshes of which this computer is a client.
+    #[command(subcommand)]
+    Mesh(crate::meshes::MeshCommand),
     /// Run this board in the foreground until it is stopped or leaves.
     Up(UpArgs),
     /// Show the mesh as this board sees it.
@@ -93,6 +101,7 @@ pub(crate) enum Command {
     /// Look at this board: what it can do for Hedgerow, what is missing, and the command that fixes it.
     ///
     /// It works before `init` and while the board runs. It changes nothing and sends nothing to other computers.
+    /// On a client, it looks at the keys and at the way to the mesh.
     Doctor {
         /// The same as `--output json`.
         #[arg(long)]
@@ -477,7 +486,7 @@ pub(crate) struct RevokeArgs {
 pub(crate) enum RoleArg {
     /// Join as a board.
     Member,
-    /// Join as a board, and give orders there.
+    /// Give orders, as a board or as a client.
     Operator,
 }
 

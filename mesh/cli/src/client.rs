@@ -1,16 +1,22 @@
-//! The client side of `/v1`: one request for each connection to the daemon's unix socket.
+//! The client side of `/v1`: one request for each connection to the daemon's unix socket, or for each stream to the gateway of a client.
 //!
 //! Every answer is limited in size, and in time unless it is a stream. The most common fault is a daemon that
 //! does not run, so this fault has its own exit code and a sentence that says how to start the daemon.
 
 mod board;
+mod follow;
+mod upload;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow::client::Gateway;
 use hedgerow::control::ShortPath;
 use hedgerow::control::schema::Problem;
+use hedgerow::net::remote::Stream;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
@@ -22,6 +28,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
+use self::follow::Follow;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 
@@ -36,12 +43,18 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// The longest line of a stream, bytes.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// Connects to the daemon of one data folder.
+/// A client sends these to another board if its gateway dies, like every `GET`. Each has its effect only once.
+const REPEATABLE: [&str; 4] = ["/v1/order", "/v1/revoke", "/v1/updates", "/v1/secrets-key/"];
+
+type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// Connects to the daemon of one data folder, or to the gateway of a client.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     home: PathBuf,
     /// The command that starts the daemon, for messages.
     start: String,
+    gateway: Option<Arc<Gateway>>,
 }
 
 /// A stream of lines.
@@ -49,12 +62,18 @@ pub(crate) struct Client {
 pub(crate) struct Lines {
     body: Incoming,
     kept: Vec<u8>,
+    follow: Option<Box<Follow>>,
 }
 
 impl Client {
     /// A client that has opened no connection yet.
     pub(crate) fn new(home: PathBuf, start: String) -> Self {
-        Self { home, start }
+        Self { home, start, gateway: None }
+    }
+
+    /// The same, but through a gateway if there is one.
+    pub(crate) fn through(self, gateway: Option<Arc<Gateway>>) -> Self {
+        Self { gateway, ..self }
     }
 
     /// Asks for `path` and reads the answer.
@@ -112,8 +131,11 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Lines> {
-        let response = self.within(self.open(Method::GET, path, Vec::new())).await?;
-        Ok(Lines { body: response.into_body(), kept: Vec::new() })
+        let open = || self.open(Method::GET, path, Vec::new());
+        let response = self.within(self.again(open)).await?;
+        let goes_on = self.gateway.is_some() && path == follow::EVENTS;
+        let follow = goes_on.then(|| Box::new(Follow::new(self.clone())));
+        Ok(Lines { body: response.into_body(), kept: Vec::new(), follow })
     }
 
     /// Posts `body` to `path`, and gets a stream of lines.
@@ -122,7 +144,7 @@ impl Client {
     /// As for [`Client::get`].
     pub(crate) async fn post_for_stream(&self, path: &str, body: Vec<u8>) -> Outcome<Lines> {
         let response = self.within(self.open(Method::POST, path, body)).await?;
-        Ok(Lines { body: response.into_body(), kept: Vec::new() })
+        Ok(Lines { body: response.into_body(), kept: Vec::new(), follow: None })
     }
 
     /// Turns a connection into a stream in both directions.
@@ -131,8 +153,9 @@ impl Client {
     /// As for [`Client::get`].
     pub(crate) async fn upgrade(&self, path: &str) -> Outcome<TokioIo<Upgraded>> {
         let head =
-            Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
-        let response = self.within_time(UPGRADE_PATIENCE, self.send(head, Vec::new())).await?;
+            || Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
+        let open = || self.send(head(), full(Vec::new()));
+        let response = self.within_time(UPGRADE_PATIENCE, self.again(open)).await?;
         hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| broken(&error))
     }
 
@@ -146,10 +169,13 @@ impl Client {
         work: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
         timeout(patience, work).await.unwrap_or_else(|_| {
+            let daemon = match self.gateway {
+                Some(_) => "the gateway".to_owned(),
+                None => format!("the daemon in {}", self.home.display()),
+            };
             let message = format!(
-                "the daemon in {} took the call but has not answered for {} s: it hangs or its \
+                "{daemon} took the call but has not answered for {} s: it hangs or its \
                  board is overloaded; look at its log",
-                self.home.display(),
                 patience.as_secs()
             );
             Err(Failure::new(Exit::NoDaemon, "no-answer", message))
@@ -157,25 +183,46 @@ impl Client {
     }
 
     async fn whole(&self, method: Method, path: &str, body: Vec<u8>) -> Outcome<Bytes> {
-        read_all(self.open(method, path, body).await?).await
+        let once =
+            || async { read_all(self.open(method.clone(), path, body.clone()).await?).await };
+        match method == Method::GET || REPEATABLE.iter().any(|it| path.starts_with(it)) {
+            true => self.again(once).await,
+            false => once().await,
+        }
+    }
+
+    /// Repeats a request once if the gateway has gone meanwhile.
+    async fn again<T, F: Future<Output = Outcome<T>>>(&self, once: impl Fn() -> F) -> Outcome<T> {
+        match once().await {
+            Err(failure) if self.gateway.is_some() && failure.code == "hung-up" => {}
+            done => return done,
+        }
+        once().await
     }
 
     /// The head of the response. An error status becomes a failure.
     async fn open(&self, method: Method, path: &str, body: Vec<u8>) -> Outcome<Response<Incoming>> {
-        self.send(Request::builder().method(method).uri(path), body).await
+        self.send(Request::builder().method(method).uri(path), full(body)).await
     }
 
-    async fn send(&self, head: request::Builder, body: Vec<u8>) -> Outcome<Response<Incoming>> {
+    async fn connect(&self) -> Outcome<Box<dyn Stream>> {
+        if let Some(gateway) = &self.gateway {
+            return Ok(gateway.open().await?);
+        }
         let socket = self.home.join("api.sock");
         let short = ShortPath::of(&socket).map_err(|e| self.unreachable(&e))?;
-        let stream = UnixStream::connect(short.path()).await.map_err(|e| self.unreachable(&e))?;
+        Ok(Box::new(UnixStream::connect(short.path()).await.map_err(|e| self.unreachable(&e))?))
+    }
+
+    async fn send(&self, head: request::Builder, body: Body) -> Outcome<Response<Incoming>> {
+        let stream = self.connect().await?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
         // The task ends with the connection, and its errors also reach the request.
         tokio::spawn(connection.with_upgrades());
         let request = head
             .header("host", "hedgerow")
-            .body(Full::new(Bytes::from(body)))
+            .body(body)
             .map_err(|error| Failure::failed(format!("cannot make the request: {error}")))?;
         let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -220,6 +267,14 @@ impl Lines {
     /// # Errors
     /// The connection broke, or a line is too long.
     pub(crate) async fn next(&mut self) -> Outcome<Option<String>> {
+        let Some(mut follow) = self.follow.take() else { return self.next_here().await };
+        let line = follow.next(self).await;
+        self.follow = Some(follow);
+        line.map(Some)
+    }
+
+    /// The same on the present connection.
+    async fn next_here(&mut self) -> Outcome<Option<String>> {
         loop {
             while let Some(end) = self.kept.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.kept.drain(..=end).collect();
@@ -253,6 +308,10 @@ pub(crate) fn segment(text: &str) -> String {
         }
         path
     })
+}
+
+fn full(body: Vec<u8>) -> Body {
+    Full::new(Bytes::from(body)).map_err(|never| match never {}).boxed_unsync()
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {

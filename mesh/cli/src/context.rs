@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hedgerow::client::{Gateway, Wishes};
 use hedgerow::orders::Orders;
 use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};
@@ -14,6 +15,7 @@ use serde::Serialize;
 use crate::args::{Args, Command, Output};
 use crate::client::Client;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::meshes::{self, Meshes};
 use crate::service::progress;
 use crate::text;
 
@@ -23,8 +25,12 @@ pub(crate) const SYSTEM_HOME: &str = "/var/lib/hedgerow";
 /// The data that every command needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
-    /// The data folder.
+    /// The data folder: that of a board, or that of a client.
     pub(crate) home: PathBuf,
+    /// The meshes of this computer.
+    pub(crate) meshes: Meshes,
+    /// The way to the mesh, if `home` is the folder of a client.
+    pub(crate) gateway: Option<Arc<Gateway>>,
     /// Whether to print JSON.
     pub(crate) json: bool,
     /// How often `--verbose` was given.
@@ -58,7 +64,25 @@ impl Context {
         let from_env = env::var_os("HEDGEROW_HOME").is_some_and(|given| Path::new(&given) == home);
         let suggest_home = !from_env && default.as_ref() != Some(&home);
         let json = args.output == Output::Json;
-        Ok(Self { home, json, verbose: args.verbose, suggest_home })
+        let meshes = Meshes::new(home.clone(), args);
+        let client = meshes.client_for(&args.command)?;
+        let gateway = client.clone().map(|folder| Arc::new(Gateway::new(folder, wishes(args))));
+        let home = client.unwrap_or(home);
+        Ok(Self { home, meshes, gateway, json, verbose: args.verbose, suggest_home })
+    }
+
+    /// Whether this computer is no board, so that [`Context::client`] leads to a board elsewhere.
+    pub(crate) fn is_client(&self) -> bool {
+        self.gateway.is_some()
+    }
+
+    /// On a client, ends an answer with the board whose view it is.
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub(crate) async fn name_gateway(&self) -> Outcome {
+        let Some(gateway) = self.gateway.as_ref().filter(|_| !self.json) else { return Ok(()) };
+        print(&format!("This client looks through the board {}.", gateway.board().await?.name))
     }
 
     /// The command line that runs `what` with this data folder, for messages.
@@ -67,9 +91,13 @@ impl Context {
     }
 
     fn program(&self) -> String {
-        match self.suggest_home {
-            true => format!("hedgerow --home {}", quoted(&self.home)),
+        let program = match self.suggest_home {
+            true => format!("hedgerow --home {}", quoted(&self.meshes.base)),
             false => "hedgerow".to_owned(),
+        };
+        match self.meshes.typed() {
+            Some(name) => format!("{program} --mesh {name}"),
+            None => program,
         }
     }
 
@@ -81,7 +109,7 @@ impl Context {
 
     /// The client for the daemon of this folder.
     pub(crate) fn client(&self) -> Client {
-        Client::new(self.home.clone(), self.command("up"))
+        Client::new(self.home.clone(), self.command("up")).through(self.gateway.clone())
     }
 
     /// Prints an answer: `value` as JSON, or the text that `for_people` makes of it.
@@ -127,6 +155,12 @@ pub(crate) fn print(text: &str) -> Outcome {
 /// Prints to standard error.
 pub(crate) fn print_stderr(text: &str) {
     eprintln!("{}", text::for_terminal(text));
+}
+
+fn wishes(args: &Args) -> Wishes {
+    let mut wishes = meshes::wishes();
+    wishes.via.clone_from(&args.choice.via);
+    wishes
 }
 
 fn default_home() -> Option<PathBuf> {

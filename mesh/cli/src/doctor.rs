@@ -5,6 +5,7 @@
 //! [`CHECKS`].
 
 mod board;
+mod client;
 mod disk;
 mod network;
 mod services;
@@ -117,17 +118,16 @@ impl Found {
 /// # Errors
 /// Something that Hedgerow needs is missing.
 pub(crate) async fn doctor(context: &Context) -> Outcome {
-    let board = Board::read(context).await;
-    let lines: Vec<Line> = CHECKS
-        .iter()
-        .flat_map(|(check, look)| look(&board).into_iter().map(|found| Line { check, found }))
-        .collect();
+    let (lines, what): (Vec<Line>, _) = match &context.gateway {
+        Some(gateway) => (client::look(context, gateway).await?, "client"),
+        None => (Board::read(context).await.look(), "board"),
+    };
     context.show(&lines, |lines| for_people(lines))?;
     let missing = lines.iter().filter(|line| line.found.result == Grade::Missing);
     match missing.map(|line| line.check).collect::<Vec<_>>() {
         missing if missing.is_empty() => Ok(()),
         missing => {
-            let message = format!("this board lacks something needed: {}", missing.join(", "));
+            let message = format!("this {what} lacks something needed: {}", missing.join(", "));
             Err(Failure::new(Exit::Unfit, "unfit", message))
         }
     }
@@ -150,6 +150,13 @@ impl Board {
             settings: settings::resolve(&Home::at(&context.home), flags, None),
             containment: services::probe(),
         }
+    }
+
+    fn look(&self) -> Vec<Line> {
+        CHECKS
+            .iter()
+            .flat_map(|(check, look)| look(self).into_iter().map(|found| Line { check, found }))
+            .collect()
     }
 
     /// The data folder, or the folder in which it would be made.

@@ -49,7 +49,7 @@ const TABLE: [(Exit, &str); 11] = [
     (Exit::Ok, "done"),
     (Exit::Failed, "failed; the message says why"),
     (Exit::Usage, "the command line is wrong"),
-    (Exit::NoDaemon, "no board runs with this data folder"),
+    (Exit::NoDaemon, "no board runs with this data folder, or none answers this client"),
     (Exit::NotFound, "not found, or more than one matches"),
     (Exit::Ticket, "the ticket is damaged or for another mesh"),
     (Exit::Config, "a service file or hedgerow.toml is wrong"),
@@ -174,6 +174,19 @@ impl From<orders::Error> for Failure {
             _ => Exit::Failed,
         };
         Self::new(exit, error.code().to_owned(), with_flag(&error, flag))
+    }
+}
+
+impl From<hedgerow::client::Error> for Failure {
+    fn from(error: hedgerow::client::Error) -> Self {
+        use hedgerow::client::Error;
+        let (exit, code) = match error {
+            Error::Folder(error) => return error.into(),
+            Error::Refused { .. } => (Exit::Failed, "refused"),
+            Error::UnknownBoard(_) => (Exit::NotFound, "not-found"),
+            _ => (Exit::NoDaemon, "no-gateway"),
+        };
+        Self::new(exit, code, error.to_string())
     }
 }
 

@@ -3,6 +3,8 @@
 //! This works offline. The members decide whether the ticket is still valid, by their clocks. So this command
 //! only warns about what it can see here.
 
+pub(crate) mod client;
+
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 
 use hedgerow::net::Home;
@@ -24,8 +26,7 @@ const CLOCK_SLACK_SECONDS: u64 = 3_600;
 /// # Errors
 /// The text is no ticket, the folder belongs to another mesh, or it cannot be written.
 pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome {
-    let text = if given == "-" { read_stdin()? } else { given.to_owned() };
-    let ticket = Ticket::parse(strip_command(&text))?;
+    let ticket = read(given)?;
     let body = ticket.body();
     let home = Home::open(&context.home)?;
     let _lock = home.lock()?;
@@ -57,6 +58,11 @@ pub(crate) fn join(context: &Context, given: &str, starter: Starter) -> Outcome 
         }
         lines.join("\n")
     })
+}
+
+fn read(given: &str) -> Outcome<Ticket> {
+    let text = if given == "-" { read_stdin()? } else { given.to_owned() };
+    Ok(Ticket::parse(strip_command(&text))?)
 }
 
 /// Prepares the board in `home` to join with `ticket` at its next start. The caller holds the lock of the folder.
@@ -124,7 +130,8 @@ fn warnings(body: &TicketBody, now: u64) -> Vec<String> {
 /// Users also paste the whole line.
 fn strip_command(text: &str) -> &str {
     let text = text.trim();
-    text.strip_prefix("hedgerow join ").map_or(text, str::trim_start)
+    let text = text.strip_prefix("hedgerow join ").map_or(text, str::trim_start);
+    text.strip_prefix("--client ").map_or(text, str::trim_start)
 }
 
 /// Reads from the line with the ticket on, and skips the explanation that `ticket new` prints before it.
@@ -145,7 +152,11 @@ fn read_stdin() -> Outcome<String> {
     let mut text = String::new();
     input.read_to_string(&mut text).map_err(failed)?;
     let from = text.lines().position(is_ticket).unwrap_or_default();
-    Ok(text.lines().skip(from).collect::<Vec<_>>().join("\n"))
+    // The ticket of an operator stands there twice, for a board and for a client.
+    let mut lines = text.lines().skip(from);
+    let first = lines.next();
+    let rest = lines.take_while(|line| !is_ticket(line));
+    Ok(first.into_iter().chain(rest).collect::<Vec<_>>().join("\n"))
 }
 
 #[cfg(test)]

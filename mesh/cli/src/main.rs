@@ -25,6 +25,7 @@ mod instances;
 mod join;
 mod kv;
 mod launcher;
+mod meshes;
 mod names;
 mod output;
 #[cfg(test)]
@@ -80,6 +81,10 @@ fn main() -> ExitCode {
 
 fn run(context: &Context, command: Command) -> Outcome {
     match command {
+        Command::Join { ticket, client: true, flags, .. } => {
+            client(join::client::join(context, &ticket, &flags))
+        }
+        Command::Mesh(command) => meshes::run(context, command),
         Command::Init { flags, .. } | Command::Join { flags, .. } if launcher::is_repeated() => {
             daemon(context, flags)
         }
@@ -88,7 +93,7 @@ fn run(context: &Context, command: Command) -> Outcome {
             init::init(context, &mesh, starter)?;
             start(context, starter, flags)
         }
-        Command::Join { ticket, up: then_up, flags } => {
+        Command::Join { ticket, up: then_up, flags, .. } => {
             let starter = Starter::of(context, then_up, &flags)?;
             join::join(context, &ticket, starter)?;
             start(context, starter, flags)

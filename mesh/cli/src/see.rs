@@ -38,7 +38,8 @@ pub(crate) async fn status(context: &Context, board: Option<&str>) -> Outcome {
             text = format!("{}\n\n{line}", text.trim_end());
         }
         text
-    })
+    })?;
+    context.name_gateway().await
 }
 
 /// Lists the members.
@@ -67,7 +68,8 @@ pub(crate) async fn why(context: &Context, object: &str) -> Outcome {
         let mut lines = vec![text::wrap(&why.object, 2)];
         lines.extend(why.findings.iter().map(|finding| text::wrap(&format!("- {finding}"), 2)));
         lines.join("\n")
-    })
+    })?;
+    context.name_gateway().await
 }
 
 /// Shows the events so far, and with `follow` also new ones.
@@ -103,7 +105,7 @@ pub(crate) async fn events(context: &Context, follow: bool) -> Outcome {
 pub(crate) async fn version(context: &Context) -> Outcome {
     let daemon = match context.client().get::<Version>("/v1/version").await {
         Ok(version) => Some(version),
-        Err(failure) if failure.exit == Exit::NoDaemon => None,
+        Err(failure) if failure.exit == Exit::NoDaemon || context.is_client() => None,
         Err(failure) => return Err(failure),
     };
     let versions = Versions { program: Version::of_this(), daemon };
@@ -112,6 +114,9 @@ pub(crate) async fn version(context: &Context) -> Outcome {
         let line =
             |v: &Version| format!("{}, wire {}-{}, {}", v.version, v.wire_min, v.wire_max, v.arch);
         match &versions.daemon {
+            Some(daemon) if context.is_client() => {
+                format!("hedgerow {}\nThe gateway has {}.", line(program), line(daemon))
+            }
             Some(daemon) if daemon != program => format!(
                 "hedgerow {}\nThe running board has {}; restart it to update it.",
                 line(program),

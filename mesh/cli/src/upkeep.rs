@@ -107,6 +107,9 @@ pub(crate) async fn recover(
                 gone.push(which::board(context, board).await?.node);
             }
             let status: Status = context.client().get("/v1/status").await?;
+            if context.is_client() {
+                context.note(&format!("The gateway {} decides alone at first.", status.name));
+            }
             let action = Action::RecoverMesh {
                 dead: List::capped(gone),
                 begins: status.recoveries + 1,

@@ -30,6 +30,8 @@ pub struct Known {
     pub others: BTreeMap<String, Containers>,
     /// The data folder of this board.
     pub data_folder: Option<PathBuf>,
+    /// Whether this computer is no board, so that its disks tell nothing about those of the boards.
+    pub is_client: bool,
 }
 
 /// What happens to a mounted path. It prints as a sentence.
@@ -98,6 +100,8 @@ pub enum Reason {
     Untold,
     /// One of the [`Options`] names this path, which covers no mount. It may be a slip.
     Stray(PathBuf),
+    /// It may mean a path of this client, or one of the boards.
+    Client,
     /// Nothing speaks against a copy.
     Default,
 }
@@ -169,6 +173,7 @@ impl fmt::Display for Reason {
             Self::Stray(other) => {
                 write!(f, "an option names {}, which the file does not mount", other.display())
             }
+            Self::Client => f.write_str("this computer is no board, and `--state` takes its files"),
             Self::Default => f.write_str("that is the default, which `--local` changes"),
         }
     }
@@ -220,6 +225,7 @@ impl Rule<'_> {
                     }
                     (Some(reason), _) => (Kept::Local, reason),
                     (None, Some(stray)) => (Kept::Undecided, Reason::Stray(stray.to_owned())),
+                    (None, None) if self.known.is_client => (Kept::Undecided, Reason::Client),
                     (None, None) => (Kept::State, Reason::Default),
                 }
             });

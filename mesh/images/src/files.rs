@@ -51,6 +51,27 @@ impl Packed {
     }
 }
 
+impl Packed {
+    /// Writes the part to a file, for [`Store::take_files`](crate::Store::take_files) on another computer. The files must not
+    /// contain the folder `private`.
+    ///
+    /// # Errors
+    /// As for [`Packed::without_storing`], or the file cannot be written.
+    pub fn write(path: &Path, private: &Path, to: &fs::File) -> Result<(), ImageError> {
+        Listed::of(path, private)?.write(to, private)
+    }
+}
+
+pub(crate) fn take(folder: &Folder, mut part: fs::File) -> Result<Packed, ImageError> {
+    let temporary = folder.temporary();
+    let mut file = temporary.file()?;
+    let bytes = Room::of(&folder.path, 0)?.copy("the upload", &mut part, &mut file)?;
+    let digest = file.rewind().and_then(|()| digest::of(&mut file));
+    let digest = digest.map_err(ImageError::disk("write", &temporary.0))?;
+    folder.blobs.keep_checked(&temporary.0, &file, &digest)?;
+    Ok(Packed { digest: digest.to_string(), bytes })
+}
+
 pub(crate) fn pack(folder: &Folder, path: &Path) -> Result<Packed, ImageError> {
     let listed = Listed::of(path, &folder.path)?;
     Room::of(&folder.path, listed.entries.iter().map(|(_, meta)| meta.blocks * 512).sum())?;

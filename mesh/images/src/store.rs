@@ -139,6 +139,14 @@ impl Store {
         files::pack(&self.folder, path)
     }
 
+    /// Keeps the part that [`Packed::write`] has made on another computer.
+    ///
+    /// # Errors
+    /// It cannot be read, or has no room.
+    pub fn take_files(&self, part: File) -> Result<Packed, ImageError> {
+        files::take(&self.folder, part)
+    }
+
     /// Writes the files that this board or one of the `others` has packed into a folder.
     ///
     /// # Errors

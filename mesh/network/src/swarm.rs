@@ -7,7 +7,7 @@
 //!
 //! A stranger gets nothing. Until the driver calls [`Swarm::admit`], a connection carries only hello frames,
 //! and it is closed if that takes too long. An admission belongs to the peer, and lasts as long as any
-//! connection to it is open.
+//! connection to it is open. A stranger may instead open one stream as a [`client`]; it is never admitted then.
 //!
 //! ```text
 //!   Swarm (handle) ──dial──▶ task ── owns ── libp2p::Swarm ── Gate (behaviour) ── one Handler per
@@ -27,6 +27,7 @@
 //! peers are dialled, and when a failed dial is repeated.
 
 mod bulk;
+pub mod client;
 mod compat;
 mod frame;
 mod gate;
@@ -54,7 +55,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
 pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
-use self::peers::{Hub, Lane};
+use self::peers::{Claim, Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};
 pub use self::transport::memory::cut::Cut;
@@ -95,6 +96,8 @@ const TUNNELS_INBOUND_MAX: usize = ESTABLISHED_PER_PEER_MAX;
 const BULK_REQUESTS_MAX: usize = 8;
 /// Connections that are not admitted yet.
 const UNADMITTED_MAX: usize = 32;
+/// Clients that have proven the key of an operator. Each running command is one.
+const CLIENTS_MAX: usize = 64;
 /// Outgoing connections in their handshake. A peer behind a NAT takes three: a direct dial, a relay and a punch.
 const DIALS_MAX: usize = 128;
 /// Incoming connections that are not admitted and have a parked control substream.
@@ -191,6 +194,9 @@ pub enum SwarmEvent {
     Parts { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for messages about updates.
     Updates { peer: NodeId, stream: BulkStream },
+    /// A stranger says that it is a client. It sends no hello from here on, and is closed like any stranger unless
+    /// [`Swarm::admit_client`] follows.
+    Client { peer: NodeId, line: client::Line },
     /// A peer broke a rule; the connection is being closed.
     Misbehaved { peer: NodeId, what: String },
     /// The number of control frames to this peer that were dropped since the last such event.
@@ -264,6 +270,13 @@ impl Swarm {
     pub fn admit(&self, peer: NodeId) -> bool {
         let connected = self.hub.peer(&peer);
         connected.as_deref().map(peers::Peer::admit).is_some()
+    }
+
+    /// Lets a client keep its one stream for as long as it wants. False if it has gone, or if there are too many.
+    pub fn admit_client(&self, peer: NodeId) -> bool {
+        let peers = self.hub.peers();
+        let clients = peers.iter().filter(|it| it.standing().client == Some(Claim::Proven));
+        clients.count() < CLIENTS_MAX && self.hub.peer(&peer).is_some_and(|it| it.admit_client())
     }
 
     /// Counts a control frame of this peer that cannot be read. Too many lead to a ban.

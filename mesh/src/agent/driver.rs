@@ -361,6 +361,12 @@ impl Driver {
             SwarmEvent::Tunnel { peer, stream } => self.planner.tunnels.accept(peer, stream),
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
+            SwarmEvent::Client { peer, line } => {
+                // The node knows only boards, and would close a link that it does not need.
+                self.state.connected.remove(&peer);
+                self.input(Input::Disconnected { peer, why: "it is a client".to_owned() });
+                self.remote.serve_client(peer, line, &self.node, &self.swarm);
+            }
             SwarmEvent::Bulk { .. } | SwarmEvent::Updates { .. } | SwarmEvent::Parts { .. } => {
                 self.services.on_stream(event);
             }

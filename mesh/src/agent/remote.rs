@@ -14,6 +14,7 @@
 #[cfg(feature = "net")]
 mod ask;
 mod channel;
+pub(crate) mod clients;
 #[cfg(feature = "net")]
 mod logs;
 #[cfg(feature = "containers")]
@@ -34,6 +35,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::node::Node;
 pub use hedgerow_core::trust::remote::Access;
 use hedgerow_core::trust::remote::{Challenge, ServiceTask, SignedRequest, Task};
+use hedgerow_network::swarm::client::Line;
 use hedgerow_network::swarm::{BulkError, Swarm};
 use hedgerow_sys::clock;
 use tokio::sync::{mpsc, oneshot};
@@ -56,11 +58,17 @@ pub(crate) struct Remote {
     client: Client,
     access: Access,
     sessions: JoinSet<()>,
+    /// The way to the control API, if this board has one.
+    control: Option<mpsc::Sender<Box<dyn Stream>>>,
+    /// One for each connection of a client, so the swarm limits them.
+    clients: JoinSet<()>,
 }
 
 /// The work that needs the driver.
 pub(super) enum Call {
     Allow(Access),
+    #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "there is no control API"))]
+    ServeClients(mpsc::Sender<Box<dyn Stream>>),
     Open(NodeId, oneshot::Sender<Result<Box<dyn Stream>, String>>),
     Judge(Box<Asked>, oneshot::Sender<Result<Task, Failure>>),
 }
@@ -95,6 +103,13 @@ impl Client {
         self.call(|answer| Call::Open(target, answer)).await.map_err(|gone| gone.to_string())?
     }
 
+    /// Sends the streams of clients to `control` from here on. Each client has proven the key of an operator.
+    #[cfg(feature = "control")]
+    pub(crate) async fn serve_clients(&self, control: mpsc::Sender<Box<dyn Stream>>) {
+        // A node that has stopped has no clients.
+        let _ = self.remote.send(Call::ServeClients(control)).await;
+    }
+
     async fn call<T>(&self, call: impl FnOnce(oneshot::Sender<T>) -> Call) -> Result<T, Gone> {
         let (answer, answered) = oneshot::channel();
         self.remote.send(call(answer)).await.map_err(|_| Gone)?;
@@ -104,7 +119,21 @@ impl Client {
 
 impl Remote {
     pub(super) fn new(calls: mpsc::Receiver<Call>, client: Client) -> Self {
-        Self { calls, client, access: Access::Off, sessions: JoinSet::new() }
+        let (sessions, clients) = (JoinSet::new(), JoinSet::new());
+        Self { calls, client, access: Access::Off, sessions, control: None, clients }
+    }
+
+    /// Serves a stranger that says that it is a client.
+    pub(super) fn serve_client(&mut self, peer: NodeId, line: Line, node: &Node, swarm: &Swarm) {
+        while self.clients.try_join_next().is_some() {}
+        let visit = clients::Visit {
+            peer,
+            node: self.client.clone(),
+            swarm: swarm.clone(),
+            credential: node.members().get(&node.id()).map(|me| me.credential.clone()),
+            control: self.control.clone(),
+        };
+        self.clients.spawn(visit.serve(line));
     }
 
     /// Serves a stream that a member has opened.
@@ -119,6 +148,7 @@ impl Remote {
     pub(super) fn on_call(&mut self, call: Call, node: &Node, swarm: &Swarm, observer: &Observer) {
         match call {
             Call::Allow(access) => self.access = access,
+            Call::ServeClients(control) => self.control = Some(control),
             Call::Open(target, answer) if target == node.id() => {
                 let (near, far) = tokio::io::duplex(CHUNK_BYTES_MAX);
                 self.serve(target, far);

@@ -26,8 +26,9 @@
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
 //! | POST | `/v1/publish/{topic}` | publishes the body to every member |
 //!
-//! Errors are `{"code", "message"}` as `application/problem+json`.
+//! [`clients`] has the differences for clients. Errors are `{"code", "message"}` as `application/problem+json`.
 
+pub(super) mod clients;
 mod images;
 
 use std::sync::Arc;

@@ -52,6 +52,16 @@ pub struct Imported {
     pub digest: String,
 }
 
+/// `POST /v1/secrets-key/{service}/{id}`, for clients only.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DerivedKey {
+    /// The board that can make the key again.
+    pub origin: hedgerow_core::base::id::NodeId,
+    /// The key.
+    pub key: hedgerow_core::trust::secrets::SecretsKey,
+}
+
 /// The body of `POST /v1/pull`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pull {

@@ -155,7 +155,7 @@ impl Error {
         Self::Refused(ReplyError { code: code.to_owned(), message })
     }
 
-    pub(super) fn file(what: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(crate) fn file(what: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File { what, path: path.to_owned(), source }
     }
 }

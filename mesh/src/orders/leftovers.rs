@@ -45,7 +45,7 @@ impl Orders {
         wait: Duration,
     ) -> Result<T> {
         let answer = async {
-            if board.me {
+            if board.me && !self.board.is_gateway() {
                 return self.board.data(task).await;
             }
             self.begin(board.node, Task::Data(task)).await?.output().await.map_err(Error::Refused)

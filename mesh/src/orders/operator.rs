@@ -96,7 +96,7 @@ impl Orders {
         self.board.spread(sign_note(&Note { number, says }, &key, credential)).await
     }
 
-    fn operator_key(&self) -> Result<Keypair> {
+    pub(super) fn operator_key(&self) -> Result<Keypair> {
         // `Home::open` would create the folder.
         if !self.home.exists() {
             return Err(self.no_operator("operator.key"));
@@ -118,19 +118,7 @@ impl Orders {
             Err(HomeError::NoKey(_)) => return Err(self.no_operator(CREDENTIAL)),
             root => root?,
         };
-        let request = TicketRequest {
-            mesh_name: Name::capped(mesh_name),
-            role: Role::Operator,
-            issued: unix_now(),
-            expires: 0,
-            bootstrap: List::new(),
-        };
-        let ticket = Ticket::issue(&root, request, random_seed()).map_err(|error| {
-            Error::Failed(format!("cannot make the operator's ticket: {error}"))
-        })?;
-        TicketEntry::append(home, &ticket)
-            .map_err(|error| Error::file("write", &home.tickets(), error))?;
-        Ok(Operator::store(home, operator, &ticket)?)
+        Operator::appoint_by_root(home, &root, operator, mesh_name)
     }
 
     fn no_operator(&self, missing: &'static str) -> Error {
@@ -145,6 +133,28 @@ impl Operator {
     /// A file cannot be written.
     pub fn appoint(home: &Home, ticket: &Ticket) -> Result<()> {
         Ok(Self::store(home, &home.make_key(KeyFile::Operator)?, ticket)?)
+    }
+
+    /// Gives `operator` a credential that never expires, and notes its ticket in the log.
+    pub(crate) fn appoint_by_root(
+        home: &Home,
+        root: &Keypair,
+        operator: &Keypair,
+        mesh_name: &str,
+    ) -> Result<()> {
+        let request = TicketRequest {
+            mesh_name: Name::capped(mesh_name),
+            role: Role::Operator,
+            issued: unix_now(),
+            expires: 0,
+            bootstrap: List::new(),
+        };
+        let ticket = Ticket::issue(root, request, random_seed()).map_err(|error| {
+            Error::Failed(format!("cannot make the operator's ticket: {error}"))
+        })?;
+        TicketEntry::append(home, &ticket)
+            .map_err(|error| Error::file("write", &home.tickets(), error))?;
+        Ok(Self::store(home, operator, &ticket)?)
     }
 
     /// Whether the folder has a credential.

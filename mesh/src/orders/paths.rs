@@ -31,6 +31,7 @@ impl Orders {
     ) -> Result<Compose> {
         let mut known = Known::default();
         known.data_folder = Some(self.home.clone());
+        known.is_client = self.board.is_gateway();
         // Only the name counts here. No path of the board is measured, or has to exist.
         let all_local = Options { state: Vec::new(), local: vec!["/".into()] };
         let name = read(&all_local, &known)?.name;

@@ -7,6 +7,7 @@ use hedgerow_core::base::bounded::{OverLimit, Text};
 use hedgerow_core::service::containers::ContainersError;
 use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
 use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::secrets::TooLong;
 use serde::Deserialize;
 
 use super::syntax::read_text;
@@ -88,11 +89,27 @@ impl Secrets {
         if !has_secrets && spec.later.containers.is_empty() && !has_neighbours {
             return Ok(spec);
         }
+        if orders.board.is_gateway() {
+            return encrypt_as_client(orders, spec).await;
+        }
         // Without a running board, that is the error to show, and not a missing key.
         orders.board.wire_max().await?;
         let origin = Home::at(&orders.home).key(KeyFile::Identity)?;
         spec.encrypt(&origin).map_err(|error| Error::Secrets(error.to_string()))
     }
+}
+
+/// Boards fetch the key from the origin of the secrets, so that must be a board. The plain text stays here.
+async fn encrypt_as_client(orders: &Orders, spec: ServiceSpec) -> Result<ServiceSpec> {
+    let too_long = |error: TooLong| Error::Secrets(error.to_string());
+    let Some(id) = spec.secrets_id(&orders.operator_key()?).map_err(too_long)? else {
+        return Ok(spec);
+    };
+    let (origin, key) = orders.board.secrets_key(spec.name.to_string(), id).await?;
+    if key.id != id {
+        return Err(Error::Failed("the gateway has sent the key of other secrets".to_owned()));
+    }
+    spec.encrypt_with(origin, &key).map_err(too_long)
 }
 
 impl Secret {

@@ -40,6 +40,11 @@ impl Images {
         match *self {}
     }
 
+    #[cfg(feature = "control")]
+    pub(crate) fn take_files(&self, _: std::fs::File) -> Result<Seed, Infallible> {
+        match *self {}
+    }
+
     pub(crate) fn pull(
         &self,
         _: &Image,

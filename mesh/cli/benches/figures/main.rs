@@ -11,6 +11,7 @@ mod harness;
 mod client;
 mod floating;
 mod forwarding;
+mod gateway;
 mod large;
 mod memory;
 mod peers;
@@ -20,10 +21,11 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 12] = [
+const MEASUREMENTS: [(&str, fn()); 13] = [
     ("floating", floating::beside_keepalived),
     ("forwarding", forwarding::beside_docker),
     ("rolling", rolling::agents),
+    ("client", gateway::commands),
     ("stacks-blog", large::blog),
     ("stacks-sensors", large::sensors),
     ("image-once", large::the_registry_sends_an_image_once_for_three_boards),

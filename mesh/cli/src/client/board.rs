@@ -4,19 +4,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use hedgerow::control::schema::{Imported, Pull, Pulled, Status, Version};
+use hedgerow::control::schema::{DerivedKey, Imported, Pull, Pulled, Status, Version};
 use hedgerow::net::remote::Channel;
 use hedgerow::net::updates::Request;
 use hedgerow::orders::{Answer, Board, Error};
 use hedgerow_core::base::codec;
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, ReplyError, StatusView};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::DataTask;
+use hedgerow_core::trust::secrets::SecretsKey;
 use serde::de::DeserializeOwned;
 
-use super::Client;
+use super::{Client, PATIENCE, segment};
 use crate::exit::{Exit, Failure, Outcome};
 
 /// The longest time in which the board takes in an image or files.
@@ -30,6 +31,11 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn ask_updater(&self, request: &Request) -> Outcome<hedgerow_updates::Status> {
+        if let Request::Import { files, contents } = request
+            && self.is_gateway()
+        {
+            return self.upload_update(files, contents).await;
+        }
         let body =
             serde_json::to_vec(request).map_err(|error| Failure::failed(error.to_string()))?;
         self.ask_long("/v1/updates", body, UPDATER_WAIT).await
@@ -76,10 +82,16 @@ impl Board for Client {
     }
 
     fn import_image(&self, path: PathBuf) -> Answer<'_, String> {
+        if self.is_gateway() {
+            return async { Ok(self.upload_image(path).await?) }.boxed();
+        }
         async { Ok(self.hand_in::<Imported>("/v1/image", path).await?.digest) }.boxed()
     }
 
     fn import_files(&self, path: PathBuf) -> Answer<'_, Seed> {
+        if self.is_gateway() {
+            return async { Ok(self.upload_files(path).await?) }.boxed();
+        }
         self.hand_in("/v1/files", path).boxed()
     }
 
@@ -105,6 +117,18 @@ impl Board for Client {
     fn remote(&self, target: NodeId) -> Answer<'_, Channel> {
         async move { Ok(Channel::new(self.upgrade(&format!("/v1/remote/{target}")).await?)) }
             .boxed()
+    }
+
+    fn is_gateway(&self) -> bool {
+        self.gateway.is_some()
+    }
+
+    fn secrets_key(&self, service: String, id: Digest16) -> Answer<'_, (NodeId, SecretsKey)> {
+        Box::pin(async move {
+            let path = format!("/v1/secrets-key/{}/{id}", segment(&service));
+            let derived: DerivedKey = self.ask_long(&path, Vec::new(), PATIENCE).await?;
+            Ok((derived.origin, derived.key))
+        })
     }
 
     fn data(&self, task: DataTask) -> Answer<'_, Vec<u8>> {

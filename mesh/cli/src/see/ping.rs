@@ -42,5 +42,6 @@ pub(crate) async fn ping(context: &Context, board: &str, count: u32, pause_ms: u
     let [least, median, most] = [0, last / 2, last].map(|at| round_trip(sorted[at]));
     context.show(&all, |all| {
         format!("{count} sent, {} lost; min {least}, median {median}, max {most}", all.lost)
-    })
+    })?;
+    context.name_gateway().await
 }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use hedgerow::client::Contact;
 use hedgerow::control::schema::{InstanceView, ResolvedView, Status};
+use hedgerow_core::policy::paths::ip_in;
+use hedgerow_core::trust::ticket::host_in;
 use serde::Serialize;
 
 use crate::client::segment;
@@ -80,7 +83,35 @@ pub(crate) async fn resolve(context: &Context, name: &ShortName, port: Option<&s
         let message = format!("`{name}` has several ports; choose one with --port: {listed}");
         return Err(Failure::new(Exit::NotFound, "ambiguous-port", message));
     }
+    if let Some(gateway) = &context.gateway {
+        for_client(context, &gateway.board().await?, &mut resolved).await?;
+    }
     context.show(&resolved, |resolved| resolved.endpoints.values().cloned().collect())
+}
+
+/// An address on the loopback of the gateway is useless on another computer. A published port of the gateway takes its place.
+async fn for_client(context: &Context, gateway: &Contact, resolved: &mut ResolvedView) -> Outcome {
+    // The first address is the one at which this client has reached the board.
+    let reached = gateway.addresses.first().map_or("", |address| address);
+    let is_elsewhere = ip_in(reached).is_some_and(|ip| !ip.is_loopback());
+    let Some(host) = host_in(reached).filter(|_| is_elsewhere) else { return Ok(()) };
+    let service = &resolved.service;
+    for (name, address) in &mut resolved.endpoints {
+        if !address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback()) {
+            continue;
+        }
+        let instances = context.orders().instances_of(service).await?;
+        let mut published = instances.iter().flat_map(|it| &it.published);
+        let Some(port) = published.find_map(|it| it.strip_prefix(&format!("{name}="))) else {
+            let message = format!(
+                "only boards reach the port `{name}` of `{service}`: publish it, and this client \
+                 reaches it at {host}"
+            );
+            return Err(Failure::new(Exit::NotFound, "not-published", message));
+        };
+        *address = format!("{host}:{port}");
+    }
+    Ok(())
 }
 
 const EPOCH_WIDTH: usize = 5;

@@ -26,9 +26,10 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
     let status: Status = client.get("/v1/status").await?;
     same_mesh(&root, &status)?;
     let operator = what.operator.as_ref().map(|key| format!("operator {}", key.trim()));
+    let mut board = None;
     let (target, effect) = match what {
         RevokeArgs { node: Some(node), .. } => (
-            Revoked::Node(which_node(context, node.trim()).await?),
+            Revoked::Node(*board.insert(which_node(context, node.trim()).await?)),
             "Every member disconnects it, and it cannot come back.",
         ),
         RevokeArgs { operator: Some(key), .. } => (
@@ -47,7 +48,10 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
              that have joined with it stay.",
         ),
     };
-    if target == Revoked::Node(status.node) {
+    if let (Some(gateway), Some(board)) = (&context.gateway, board) {
+        // A stolen board would not pass its own revocation on.
+        gateway.shun(board).await?;
+    } else if target == Revoked::Node(status.node) {
         let message = "this is the board on which you run the command: use `hedgerow leave` to take \
                        it out of the mesh, or revoke it on another board with the root key";
         return Err(Failure::new(Exit::Failed, "revokes-itself", message));

@@ -87,6 +87,9 @@ pub(super) fn export(context: &Context, location: Option<&Location>, file: &Path
             append(format!("content/{id}"), &|to| io::copy(&mut File::open(&path)?, to).map(drop))?;
         }
         files
+    } else if context.is_client() {
+        let message = "a client keeps no releases: export a repository, or run this on a board";
+        return Err(Failure::new(Exit::Usage, "not-for-clients", message));
     } else {
         let folder = context.home.join(FOLDER);
         let disk =

@@ -13,6 +13,7 @@ mod api;
 mod attacks;
 mod balancing;
 mod blackout;
+mod clients;
 mod clock;
 mod containers;
 mod databases;

@@ -114,6 +114,17 @@ impl Board {
         board
     }
 
+    /// The folder of a client that has joined with a ticket of this board.
+    pub(crate) fn client(&self) -> Self {
+        let client = Self::new();
+        client.json(&["join", "--client", &self.operator_ticket()]);
+        client
+    }
+
+    pub(crate) fn operator_ticket(&self) -> String {
+        self.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap().to_owned()
+    }
+
     pub(crate) fn ticket(&self) -> String {
         self.json(&["ticket", "new"])["ticket"].as_str().unwrap().to_owned()
     }
@@ -333,7 +344,7 @@ pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Checks that every line fits the screen, except the command that joins a board.
 pub(crate) fn fits(text: &str) {
-    for line in text.lines().filter(|line| !line.starts_with("hedgerow join hedge1")) {
+    for line in text.lines().filter(|line| !line.contains(" hedge1")) {
         assert!(line.chars().count() <= 80, "{} columns: {line}", line.chars().count());
     }
 }

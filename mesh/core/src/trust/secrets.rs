@@ -7,6 +7,8 @@
 //!
 //! So the ordering board stores nothing, and an unchanged file gives an unchanged specification. Nobody can test a guessed
 //! password against the id. Each key encrypts one text only, so the nonce is fixed. The module `failover::keys` passes keys on.
+//!
+//! A client is no board, so nobody could ask it for a key. It makes the id with its own key, and gets the key from a board.
 
 use core::fmt;
 
@@ -62,21 +64,43 @@ impl ServiceSpec {
     ///
     /// # Errors
     /// They are too long.
-    pub fn encrypt(mut self, origin: &Keypair) -> Result<Self, TooLong> {
+    pub fn encrypt(self, origin: &Keypair) -> Result<Self, TooLong> {
+        let Some(id) = self.secrets_id(origin)? else { return Ok(self) };
+        let key = SecretsKey::derive(origin, &self.name, id);
+        self.encrypt_with(origin.public(), &key)
+    }
+
+    /// The id that `author` gives to the secrets. None: there is nothing to encrypt.
+    ///
+    /// # Errors
+    /// They are too long.
+    pub fn secrets_id(&self, author: &Keypair) -> Result<Option<Digest16>, TooLong> {
+        let plain = self.clone().take_plain()?;
+        Ok(plain.map(|it| Digest16::of(&keyed("hedgerow/secrets-id/1", author, &self.name, &it))))
+    }
+
+    /// As [`ServiceSpec::encrypt`], with the key that the board `origin` has derived for [this id](ServiceSpec::secrets_id). A
+    /// key for any other id would encrypt two texts with one nonce.
+    ///
+    /// # Errors
+    /// They are too long.
+    pub fn encrypt_with(mut self, origin: NodeId, key: &SecretsKey) -> Result<Self, TooLong> {
+        let Some(plain) = self.take_plain()? else { return Ok(self) };
+        let encrypted = key.cipher().encrypt(&Nonce::default(), &*plain).map_err(|_| TooLong)?;
+        let encrypted = encrypted.try_into().map_err(|_| TooLong)?;
+        self.later.secrets = Some(Secrets { origin, id: key.id, encrypted });
+        Ok(self)
+    }
+
+    fn take_plain(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
         let outline = self.containers().map(|all| all.outline().to_json()).transpose();
         let outline = Text::capped(&outline.map_err(|_| TooLong)?.unwrap_or_default());
         if self.env.is_empty() && outline == self.later.containers {
-            return Ok(self);
+            return Ok(None);
         }
         let containers = core::mem::replace(&mut self.later.containers, outline);
         let plain = Plain { env: core::mem::take(&mut self.env), containers };
-        let plain = codec::encode(&plain).map_err(|_| TooLong)?;
-        let id = Digest16::of(&keyed("hedgerow/secrets-id/1", origin, &self.name, &plain));
-        let cipher = SecretsKey::derive(origin, &self.name, id).cipher();
-        let encrypted = cipher.encrypt(&Nonce::default(), &*plain).map_err(|_| TooLong)?;
-        let encrypted = encrypted.try_into().map_err(|_| TooLong)?;
-        self.later.secrets = Some(Secrets { origin: origin.public(), id, encrypted });
-        Ok(self)
+        codec::encode(&plain).map(Some).map_err(|_| TooLong)
     }
 
     /// The specification as it was written. None: it has no secrets, or this is not their key.

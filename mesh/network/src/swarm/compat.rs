@@ -1,15 +1,14 @@
-//! A [`BulkStream`] with the traits of tokio. libp2p uses those of the crate `futures`.
+//! A [`BulkStream`], or a stream of a client, with the traits of tokio. libp2p uses those of the crate `futures`.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::{AsyncRead as _, AsyncWrite as _};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::BulkStream;
 
-struct Compat(BulkStream);
+pub(super) struct Compat<T>(pub(super) T);
 
 impl BulkStream {
     /// The same stream with the traits of tokio.
@@ -18,7 +17,7 @@ impl BulkStream {
     }
 }
 
-impl AsyncRead for Compat {
+impl<T: futures::AsyncRead + Unpin> AsyncRead for Compat<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -30,7 +29,7 @@ impl AsyncRead for Compat {
     }
 }
 
-impl AsyncWrite for Compat {
+impl<T: futures::AsyncWrite + Unpin> AsyncWrite for Compat<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -76,6 +76,8 @@ enum Denied {
     Unadmitted,
     #[error("the last connection to this peer is still closing")]
     Leaving,
+    #[error("a client has a new key for each connection")]
+    Client,
     #[error("the peer has no ed25519 key")]
     Key,
 }
@@ -130,6 +132,9 @@ impl Gate {
         if known.is_some_and(|standing| standing.leaving) {
             return Err(Denied::Leaving);
         }
+        if known.is_some_and(|standing| standing.client.is_some()) {
+            return Err(Denied::Client);
+        }
         if self.connections.len() >= ESTABLISHED_MAX {
             return Err(Denied::Established);
         }
@@ -151,7 +156,7 @@ impl Gate {
     /// were refused, strangers that hold all places could keep new peers out.
     fn make_room(&mut self) -> Result<(), Denied> {
         let unadmitted =
-            |known: &Connection| known.closing.is_none() && !known.peer.standing().admitted;
+            |known: &Connection| known.closing.is_none() && known.peer.standing().is_stranger();
         if self.connections.values().filter(|known| unadmitted(known)).count() < UNADMITTED_MAX {
             return Ok(());
         }
@@ -297,6 +302,8 @@ impl NetworkBehaviour for Gate {
             }
             // The peer was told to leave. Its frames are read, so that it can finish, but ignored.
             _ if standing.leaving => {}
+            Report::Client(line) => self.emit(SwarmEvent::Client { peer, line }),
+            Report::Hello(_) if standing.client.is_some() => {}
             Report::Hello(frame) => self.emit(SwarmEvent::Hello { peer, frame }),
             Report::Control(frames) => self.on_control(peer, frames),
             Report::Bulk(StreamKind::States, stream) => {

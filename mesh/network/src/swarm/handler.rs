@@ -27,6 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 
 use super::bulk::{BulkError, BulkStream};
+use super::client::Line;
 use super::frame::{Arrival, Inbound};
 use super::limits::Traffic;
 use super::peers::{BulkRequest, Lane, Peer, Standing};
@@ -49,6 +50,8 @@ pub(super) enum Report {
     Control(Vec<Vec<u8>>),
     /// A bulk substream of an admitted peer.
     Bulk(StreamKind, BulkStream),
+    /// The stream of a stranger that says that it is a client.
+    Client(Line),
     /// The peer broke a rule; nothing more is read from it.
     Misbehaved(String),
     /// A control frame is too long. No honest board sends one.
@@ -84,6 +87,7 @@ pub(super) struct Handler {
     parking: Option<Arc<Semaphore>>,
     hellos_read: usize,
     bulk_in: VecDeque<(StreamKind, BulkStream)>,
+    client_in: Option<Stream>,
     misbehaved: bool,
     /// `Late` or `Drained` was reported; the connection is about to be closed.
     over: bool,
@@ -112,6 +116,7 @@ impl Handler {
             parking,
             hellos_read: 0,
             bulk_in: VecDeque::new(),
+            client_in: None,
             misbehaved: false,
             over: false,
         }
@@ -121,7 +126,7 @@ impl Handler {
         if self.over {
             return Poll::Pending;
         }
-        if standing.admitted {
+        if !standing.is_stranger() {
             self.patience = None;
         }
         if standing.leaving {
@@ -157,6 +162,10 @@ impl Handler {
     }
 
     fn poll_bulk(&mut self) -> Poll<Event> {
+        if let Some(stream) = self.client_in.take() {
+            let report = Report::Client(Line::new(stream));
+            return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(report));
+        }
         if let Some((kind, stream)) = self.bulk_in.pop_front() {
             let report = Report::Bulk(kind, stream);
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(report));
@@ -235,7 +244,12 @@ impl Handler {
     /// A newer inbound substream replaces an older one: its sender no longer uses the older one.
     fn accept(&mut self, protocol: Protocol, stream: Stream) {
         match protocol {
-            _ if self.misbehaved => {}
+            _ if self.misbehaved || self.peer.standing().client.is_some() => {}
+            Protocol::Client => {
+                if self.peer.claim_client() {
+                    (self.hello_in, self.parked, self.client_in) = (None, None, Some(stream));
+                }
+            }
             Protocol::Hello => self.hello_in = Some(Inbound::new(stream, HELLO_BYTES_MAX)),
             Protocol::Control => {
                 self.parked = None;
@@ -264,7 +278,8 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = Purpose;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Offer> {
-        SubstreamProtocol::new(Offer { admitted: self.peer.standing().admitted }, ())
+        let Standing { admitted, client, .. } = self.peer.standing();
+        SubstreamProtocol::new(Offer { admitted, is_client: client.is_some() }, ())
             .with_timeout(SUBSTREAM_OPEN_TIMEOUT)
     }
 

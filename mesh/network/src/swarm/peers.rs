@@ -58,6 +58,22 @@ pub(super) struct Standing {
     pub(super) admitted: bool,
     /// `disconnect` was called: write what is queued, then close.
     pub(super) leaving: bool,
+    /// None for a member, and for a stranger that may become one.
+    pub(super) client: Option<Claim>,
+}
+
+/// How far a peer has come that says that it is a client.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Claim {
+    Unproven,
+    Proven,
+}
+
+impl Standing {
+    /// Whether the limits for strangers apply.
+    pub(super) fn is_stranger(self) -> bool {
+        !self.admitted && self.client != Some(Claim::Proven)
+    }
 }
 
 /// All connected peers.
@@ -88,6 +104,7 @@ pub(super) struct Peer {
 struct State {
     admitted: bool,
     leaving: bool,
+    client: Option<Claim>,
     carrier: Option<ConnectionId>,
     links: BTreeMap<ConnectionId, Link>,
     hello: VecDeque<Vec<u8>>,
@@ -203,11 +220,30 @@ impl Hub {
 }
 
 impl Peer {
-    /// Admits the peer on all its present and future connections, as long as one is open.
+    /// Admits the peer on all its present and future connections, as long as one is open. A client stays a client.
     pub(super) fn admit(&self) {
         let mut state = self.lock();
-        state.admitted = true;
+        state.admitted = state.client.is_none();
         self.wake_all(state);
+    }
+
+    /// Notes that a stranger says that it is a client. False if it is a member, or has said so before.
+    pub(super) fn claim_client(&self) -> bool {
+        let mut state = self.lock();
+        let is_first = !state.admitted && state.client.is_none();
+        if is_first {
+            state.client = Some(Claim::Unproven);
+        }
+        is_first
+    }
+
+    /// Ends the limits for strangers. False if the peer is no client.
+    pub(super) fn admit_client(&self) -> bool {
+        let mut state = self.lock();
+        state.client = state.client.map(|_| Claim::Proven);
+        let is_client = state.client.is_some();
+        self.wake_all(state);
+        is_client
     }
 
     /// From now on no frame is accepted. The queued frames are written, and then all connections close.
@@ -226,13 +262,12 @@ impl Peer {
                 none => *none = Some(waker.clone()),
             }
         }
-        Standing { admitted: state.admitted, leaving: state.leaving }
+        state.standing()
     }
 
     /// Whether this peer is admitted or leaving.
     pub(super) fn standing(&self) -> Standing {
-        let state = self.lock();
-        Standing { admitted: state.admitted, leaving: state.leaving }
+        self.lock().standing()
     }
 
     /// Queues a frame, and lets it leave.
@@ -423,6 +458,10 @@ impl Peer {
 }
 
 impl State {
+    fn standing(&self) -> Standing {
+        Standing { admitted: self.admitted, leaving: self.leaving, client: self.client }
+    }
+
     /// The hello frames that the carrier may still write.
     fn hellos_left(&self) -> usize {
         let link = self.carrier.and_then(|carrier| self.links.get(&carrier));

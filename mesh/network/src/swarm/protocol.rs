@@ -12,8 +12,10 @@ use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo};
 /// What a substream is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Protocol {
-    /// Introduction and admission: the only protocol that works before admission.
+    /// Introduction and admission: it works before admission.
     Hello,
+    /// The one stream of a client, which is never admitted.
+    Client,
     /// Messages of the mesh.
     Control,
     /// Many bytes.
@@ -42,6 +44,7 @@ impl AsRef<str> for Protocol {
     fn as_ref(&self) -> &str {
         match self {
             Self::Hello => "/hedgerow/hello/1",
+            Self::Client => "/hedgerow/client/1",
             Self::Control => "/hedgerow/control/1",
             Self::Bulk(StreamKind::States) => "/hedgerow/bulk/1",
             Self::Bulk(StreamKind::Remote) => "/hedgerow/remote/1",
@@ -58,6 +61,8 @@ impl AsRef<str> for Protocol {
 pub(super) struct Offer {
     /// The peer is admitted.
     pub(super) admitted: bool,
+    /// The peer has opened its stream as a client.
+    pub(super) is_client: bool,
 }
 
 impl UpgradeInfo for Offer {
@@ -67,6 +72,9 @@ impl UpgradeInfo for Offer {
     // Control is offered before admission too, since the peer may have admitted us a moment earlier. The
     // handler parks such a substream unread.
     fn protocol_info(&self) -> Self::InfoIter {
+        if self.is_client {
+            return Vec::new();
+        }
         let mut offered = vec![Protocol::Hello, Protocol::Control];
         if self.admitted {
             offered.extend(
@@ -78,6 +86,8 @@ impl UpgradeInfo for Offer {
             if cfg!(feature = "parts") {
                 offered.push(Protocol::Bulk(StreamKind::Parts));
             }
+        } else {
+            offered.push(Protocol::Client);
         }
         offered
     }

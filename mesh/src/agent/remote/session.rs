@@ -14,7 +14,7 @@ use crate::agent::Client;
 /// Why a task did not run to its end.
 #[derive(Debug)]
 pub(in crate::agent) struct Failure {
-    code: &'static str,
+    pub(super) code: &'static str,
     pub(super) message: String,
 }
 
@@ -80,7 +80,7 @@ async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<
 }
 
 /// Returns when the operator is revoked, its ticket expires, or the member loses its right.
-async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
+pub(super) async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
     loop {
         sleep(JUDGE_INTERVAL).await;
         if let Err(failure) = judge(client, asked).await {
@@ -89,7 +89,7 @@ async fn operator_ends(client: &Client, asked: &Asked) -> Failure {
     }
 }
 
-async fn judge(client: &Client, asked: &Asked) -> Result<Task, Failure> {
+pub(super) async fn judge(client: &Client, asked: &Asked) -> Result<Task, Failure> {
     client.call(|answer| Call::Judge(Box::new(asked.clone()), answer)).await.map_err(|_| Closed)?
 }
 

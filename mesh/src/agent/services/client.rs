@@ -68,6 +68,12 @@ impl Client {
         self.with_images(move |images| images.pack(&path)).await
     }
 
+    /// Keeps the files that a client has packed, as [`Client::import_files`] does.
+    #[cfg(feature = "control")]
+    pub(crate) async fn take_files(&self, part: std::fs::File) -> Result<Seed, String> {
+        self.with_images(move |images| images.take_files(part)).await
+    }
+
     /// Gets an image from other boards or its registry, so that all boards can get it from here. `progress` gets the bytes that are here,
     /// and all bytes.
     ///

@@ -102,6 +102,14 @@ impl Images {
         packed.map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
     }
 
+    /// Keeps the files that a client has packed. Blocks.
+    #[cfg(feature = "control")]
+    pub(crate) fn take_files(&self, part: File) -> Result<Seed, ImageError> {
+        let packed = self.store().and_then(|store| store.take_files(part));
+        self.put_off_tidying();
+        packed.map(|it| Seed { digest: it.digest, bytes: it.bytes, packer: Some(self.me) })
+    }
+
     /// Downloads an image, so that all boards can get it from here. `progress` gets the bytes that are here, and all bytes. Blocks.
     pub(crate) fn pull(
         &self,

@@ -1,0 +1,38 @@
+//! How long a command of a client takes on a LAN, beside the same command on a board.
+
+use std::fs;
+use std::time::Instant;
+
+use crate::client::median;
+use crate::harness::board::{Board, until};
+use crate::harness::network::Lan;
+
+const RUNS: usize = 30;
+
+pub(crate) fn commands() {
+    let Some(lan) = Lan::new(4) else { return };
+    let boards = lan.mesh("sd", &[]);
+    until("all are up", || boards.iter().all(|it| it.status().unwrap()["up"] == 3));
+    lan.go_to(3);
+    let client = boards[0].client();
+    let list = client.home.join("client.json");
+    let with_first_board = fs::read(&list).unwrap();
+    measure("on a board", &boards[1], || {});
+    measure("on the client", &client, || {});
+    // A board without power answers nothing, and refuses nothing.
+    assert!(lan.plug(0, false));
+    measure("its last gateway is dead", &client, || fs::write(&list, &with_first_board).unwrap());
+    measure("after that", &client, || {});
+}
+
+fn measure(what: &str, asker: &Board, prepare: impl Fn()) {
+    let once = |_| {
+        prepare();
+        let begun = Instant::now();
+        asker.json(&["ps"]);
+        begun.elapsed().as_secs_f64() * 1000.0
+    };
+    let times: Vec<f64> = (0..RUNS).map(once).collect();
+    let worst = times.iter().copied().fold(0.0, f64::max);
+    println!("client: {what} {:.0} / {worst:.0} ms", median(times));
+}

@@ -1,0 +1,57 @@
+//! Several meshes on one computer, which may be a board, too.
+
+use std::fs;
+
+use crate::harness::board::{Board, finish, fits};
+use crate::update::{RELEASE_0_3, released};
+
+#[test]
+fn meshes_have_names_also_beside_a_board() {
+    let (here, there) = (Board::founder(), Board::founder());
+    let (client, mesh) = (here.client(), |board: &Board| board.status().unwrap()["mesh"].clone());
+    for words in [&["up"][..], &["init", "other"], &["leave"]] {
+        client.ask(words).failure(2, "not-for-clients");
+    }
+    let printed = there.text(&["ticket", "new", "--role", "operator"]).out;
+    fits(&printed);
+    let join = |words: &[&str]| finish(client.command(words), &printed);
+    join(&["join", "--client", "-", "-o", "json"]).failure(5, "other-mesh");
+    let joined = join(&["join", "--client", "-", "--mesh", "farm"]);
+    assert!(joined.prose().contains("Its ticket expires on 20"), "{joined:?}");
+
+    client.ask(&["ps"]).failure(2, "several-meshes");
+    client.ask(&["ps", "--mesh", "barn"]).failure(4, "no-such-mesh");
+    assert_eq!(client.json(&["status", "--mesh", "home"])["mesh"], mesh(&here));
+    client.json(&["mesh", "use", "farm"]);
+    assert_eq!(client.json(&["status"])["mesh"], mesh(&there));
+    let mut by_variable = client.command(&["status", "-o", "json"]);
+    by_variable.env("HEDGEROW_MESH", "home");
+    assert_eq!(finish(by_variable, "").json()["mesh"], mesh(&here));
+    client.json(&["mesh", "rm", "farm"]);
+    assert_eq!(client.json(&["status"])["mesh"], mesh(&here));
+
+    fs::copy(there.home.join("root.key"), client.home.join("root.key")).unwrap();
+    assert_eq!(client.json(&["mesh", "ls"])[0]["root_key"], "wrong");
+    client.ask(&["doctor"]).failure(10, "unfit");
+    client.ask(&["mesh", "rm", "home"]).failure(2, "not-forced");
+
+    here.json(&["join", "--client", &there.operator_ticket(), "--mesh", "farm"]);
+    assert_eq!(here.json(&["status"])["mesh"], mesh(&here));
+    assert_eq!(here.json(&["status", "--mesh", "farm"])["mesh"], mesh(&there));
+    here.ask(&["leave", "--force", "--mesh", "farm"]).failure(2, "not-for-clients");
+}
+
+#[test]
+fn a_client_passes_over_a_board_of_0_3() {
+    let Some(program) = released(RELEASE_0_3) else { return };
+    let mut old = Board::new();
+    old.program = program;
+    old.json(&["init", "home"]);
+    old.up("old");
+    let refused = old.client().ask(&["ps"]).failure(3, "no-gateway");
+    assert!(refused.contains("serves no clients"), "{refused}");
+    let _new = Board::guest(&old, "new");
+    let client = old.client();
+    assert_eq!(client.json(&["status"])["name"], "new");
+    assert_eq!(client.text(&["exec", "old", "echo", "here"]).out, "here\n");
+}

@@ -1,0 +1,191 @@
+//! A client: a computer that has the key of an operator, and is no board.
+//!
+//! It runs no agent. Each command connects to one board, its gateway, which serves the control API on that connection. The board's
+//! side is in `agent::remote::clients`.
+//!
+//! [`Profile`] is the folder of a client. [`Gateway`] opens streams, and takes another board when the present one is gone.
+
+mod join;
+mod profile;
+mod search;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::swarm::client::Session;
+use tokio::io::AsyncReadExt as _;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+pub use self::join::{Joined, join};
+pub use self::profile::{Profile, RootKey};
+use crate::agent::remote::Stream;
+pub use crate::agent::remote::clients::Contact;
+use crate::orders;
+pub use hedgerow_images::Packed;
+
+/// A gateway that gives no sign of life for so long is gone. It gives one each second.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
+/// The time in which the end of a connection reaches the socket.
+const GOODBYE: Duration = Duration::from_millis(2);
+
+/// The way from a client to its mesh. It connects when the first stream is opened.
+pub struct Gateway {
+    home: PathBuf,
+    wishes: Wishes,
+    link: Mutex<Option<Link>>,
+}
+
+/// How a gateway is chosen.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Wishes {
+    /// Only the board with this name, or with this beginning of its id.
+    pub via: Option<String>,
+    /// Whether the client never looks for boards on the LAN.
+    pub no_mdns: bool,
+}
+
+/// The connection to one board.
+struct Link {
+    board: Contact,
+    session: Arc<Session>,
+    /// Ends when the board is silent.
+    watch: JoinHandle<()>,
+}
+
+/// Why a client has no gateway.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The folder of the client cannot be used.
+    #[error(transparent)]
+    Folder(#[from] orders::Error),
+    /// The boards do not accept the operator.
+    #[error("{board} refuses this client: {why}")]
+    Refused {
+        /// The name of the first board that has said so.
+        board: String,
+        /// Its reason.
+        why: String,
+    },
+    /// No board serves the client. Each one has a line in `tried`.
+    #[error("no board of the mesh {mesh} serves this client:{tried}")]
+    Unreachable {
+        /// The name of the mesh.
+        mesh: String,
+        /// The boards, and what happened.
+        tried: String,
+    },
+    /// The client knows no such board.
+    #[error("this client knows no board `{0}`: run `hedgerow nodes` without --via")]
+    UnknownBoard(String),
+}
+
+impl Gateway {
+    /// For the client in this folder.
+    pub fn new(home: PathBuf, wishes: Wishes) -> Self {
+        Self { home, wishes, link: Mutex::new(None) }
+    }
+
+    /// Opens a stream to the control API of the gateway.
+    ///
+    /// # Errors
+    /// No board serves this client.
+    pub async fn open(&self) -> Result<Box<dyn Stream>, Error> {
+        // If the session has ended just now, the caller sees that like an end a moment later.
+        let stream = self.link().await?.1.open().await;
+        Ok(stream.map_or_else(|| Box::new(tokio::io::duplex(1).0) as _, |it| Box::new(it) as _))
+    }
+
+    /// The board that serves this client.
+    ///
+    /// # Errors
+    /// No board does.
+    pub async fn board(&self) -> Result<Contact, Error> {
+        Ok(self.link().await?.0)
+    }
+
+    /// Never takes this board as the gateway again, because it is being revoked.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub async fn shun(&self, board: NodeId) -> Result<(), Error> {
+        self.link.lock().await.take_if(|link| link.board.node == board);
+        Ok(Profile::read(&self.home)?.shun(board)?)
+    }
+
+    /// The folder of the client.
+    pub fn home(&self) -> &Path {
+        &self.home
+    }
+
+    async fn link(&self) -> Result<(Contact, Arc<Session>), Error> {
+        let mut kept = self.link.lock().await;
+        kept.take_if(|link| link.session.is_closed() || link.watch.is_finished());
+        let link = match &mut *kept {
+            Some(link) => link,
+            None => {
+                let connect = runtime()?.spawn(connect(self.home.clone(), self.wishes.clone()));
+                kept.insert(connect.await.map_err(failed)??)
+            }
+        };
+        Ok((link.board.clone(), link.session.clone()))
+    }
+}
+
+async fn connect(home: PathBuf, wishes: Wishes) -> Result<Link, Error> {
+    let mut profile = Profile::read(&home)?;
+    let found = search::search(&profile, &profile.operator()?, &wishes).await?;
+    let before = profile.clone();
+    let board = profile.learn(&found.board, &found.welcome, wishes.via.is_none());
+    if profile != before {
+        // The command works without it, and the next one tries again.
+        let _ = profile.write();
+    }
+    let session = Arc::new(found.line.into_session());
+    Ok(Link { board, watch: tokio::spawn(watch(session.clone())), session })
+}
+
+async fn watch(session: Arc<Session>) {
+    if let Ok(Some(mut signs)) = timeout(SILENCE_MAX, session.accept()).await {
+        while let Ok(Ok(1..)) = timeout(SILENCE_MAX, signs.read(&mut [0; 64])).await {}
+    }
+    session.close();
+}
+
+/// Connections have a thread of their own. So they live on while a command waits for its user or for a pager.
+fn runtime() -> Result<&'static Runtime, Error> {
+    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
+    let build = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    RUNTIME.get_or_init(build).as_ref().map_err(failed)
+}
+
+fn failed(error: impl std::fmt::Display) -> Error {
+    orders::Error::Failed(format!("the network of this client does not start: {error}")).into()
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.session.close();
+    }
+}
+
+impl Drop for Gateway {
+    /// Without a goodbye, the board keeps a QUIC connection until its time is over.
+    fn drop(&mut self) {
+        if self.link.get_mut().take().is_some() {
+            std::thread::sleep(GOODBYE);
+        }
+    }
+}
+
+impl std::fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gateway").field("home", &self.home).finish_non_exhaustive()
+    }
+}

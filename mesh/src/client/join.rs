@@ -1,0 +1,58 @@
+//! Makes a folder that of a client.
+
+use std::fs;
+use std::path::Path;
+
+use hedgerow_core::base::id::Keypair;
+use hedgerow_core::trust::ticket::Ticket;
+use hedgerow_sys::random_seed;
+
+use super::search::search;
+use super::{Contact, Error, Profile, Wishes};
+use crate::board::home::{Home, KeyFile};
+use crate::board::operator::Operator;
+use crate::orders;
+
+/// A client that has stored its ticket.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Joined {
+    /// What it knows.
+    pub profile: Profile,
+    /// The board that has accepted the ticket, or why none has answered.
+    pub gateway: Result<Contact, Error>,
+}
+
+/// Stores the ticket of an operator, unless a board refuses it. An earlier key stays, unless it was revoked.
+///
+/// # Errors
+/// A board refuses the ticket, and nothing was changed. Or the folder cannot be written.
+pub async fn join(home: &Path, ticket: &Ticket, wishes: &Wishes) -> Result<Joined, Error> {
+    let mut profile = Profile::of_ticket(home, ticket);
+    let with = async |key: Keypair| {
+        let (credential, mesh_name) =
+            (ticket.bind_operator(&key.public()), ticket.body().mesh_name);
+        let operator = Operator { key, credential, mesh: profile.mesh(), mesh_name };
+        search(&profile, &operator, wishes).await
+    };
+    let fresh = || Keypair::from_seed(&random_seed());
+    let earlier = Home::at(home).key(KeyFile::Operator).ok();
+    let mut found = with(earlier.clone().unwrap_or_else(fresh)).await;
+    let is_revoked = earlier.is_some() && matches!(found, Err(Error::Refused { .. }));
+    if is_revoked {
+        found = with(fresh()).await;
+    }
+    let gateway = match found {
+        Ok(found) => Ok(profile.learn(&found.board, &found.welcome, true)),
+        Err(error @ Error::Unreachable { .. }) if !is_revoked => Err(error),
+        Err(error) => return Err(error),
+    };
+    let folder = Home::open(home).map_err(orders::Error::from)?;
+    if is_revoked {
+        let path = folder.key_path(KeyFile::Operator);
+        fs::remove_file(&path).map_err(|error| orders::Error::file("remove", &path, error))?;
+    }
+    Operator::appoint(&folder, ticket)?;
+    profile.write()?;
+    Ok(Joined { profile, gateway })
+}

@@ -1,0 +1,186 @@
+//! The folder of a client: the operator's key and credential, perhaps the root key, and `client.json` with the boards to dial.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{Keypair, MeshId, NodeId, PublicKey};
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::ticket::{Bootstrap, Ticket};
+use hedgerow_sys::files::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::Contact;
+use crate::agent::remote::clients::{CONTACTS_MAX, Welcome};
+use crate::board::home::{Home, HomeError, KeyFile};
+use crate::board::operator::{CREDENTIAL, CredentialError, Operator};
+use crate::orders::Error;
+
+const FILE: &str = "client.json";
+
+/// What a client knows about its mesh.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Profile {
+    /// The folder.
+    #[serde(skip)]
+    pub home: PathBuf,
+    /// The name that the founder has given to the mesh.
+    pub mesh_name: Name,
+    /// The public half of the root key.
+    pub root: PublicKey,
+    /// The boards in the order in which they are dialled. The first one was the last gateway.
+    pub boards: List<Contact, CONTACTS_MAX>,
+    /// The boards that this client has revoked.
+    #[serde(default)]
+    shunned: Vec<NodeId>,
+}
+
+/// What `root.key` in the folder of a client is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum RootKey {
+    /// There is no such file.
+    Absent,
+    /// The root key of this mesh.
+    Valid,
+    /// The file is damaged, cannot be read, or has another key.
+    Wrong,
+}
+
+impl Profile {
+    /// Whether this is the folder of a client.
+    pub fn is_in(home: &Path) -> bool {
+        home.join(FILE).exists()
+    }
+
+    /// The boards of a ticket, and then those that the folder knows already. Nothing is written.
+    pub(super) fn of_ticket(home: &Path, ticket: &Ticket) -> Self {
+        let body = ticket.body();
+        let earlier = Self::read(home).ok().filter(|it| it.root == ticket.root);
+        let (known, shunned) =
+            earlier.map(|it| (it.boards.to_vec(), it.shunned)).unwrap_or_default();
+        let contact = |first: &Bootstrap| {
+            let name = known.iter().find(|it| it.node == first.node).map(|it| it.name.clone());
+            let name = name.unwrap_or_else(|| Name::capped(&first.node.short()));
+            Contact { node: first.node, name, addresses: first.addresses.clone() }
+        };
+        let boards = body.bootstrap.iter().map(contact).chain(known.iter().cloned()).collect();
+        let (home, mesh_name) = (home.to_owned(), body.mesh_name.clone());
+        let mut profile = Self { home, mesh_name, root: ticket.root, boards: List::new(), shunned };
+        profile.set_boards(boards);
+        profile
+    }
+
+    /// Reads the folder of a client.
+    ///
+    /// # Errors
+    /// It is none, or its file is damaged.
+    pub fn read(home: &Path) -> Result<Self, Error> {
+        let path = home.join(FILE);
+        let bytes = fs::read(&path).map_err(|error| Error::file("read", &path, error))?;
+        let profile: Self = serde_json::from_slice(&bytes).map_err(|error| {
+            let why = format!("it is damaged ({error}); repeat `hedgerow join --client`");
+            Error::file("read", &path, std::io::Error::other(why))
+        })?;
+        Ok(Self { home: home.to_owned(), ..profile })
+    }
+
+    /// The mesh.
+    pub fn mesh(&self) -> MeshId {
+        MeshId::of_root(&self.root)
+    }
+
+    /// Checks `root.key`.
+    pub fn root_key(&self) -> RootKey {
+        match Home::at(&self.home).key(KeyFile::Root) {
+            Ok(key) if key.public() == self.root => RootKey::Valid,
+            Err(HomeError::NoKey(_)) => RootKey::Absent,
+            _ => RootKey::Wrong,
+        }
+    }
+
+    /// The operator of this folder. With the root key, it gets a credential that never expires.
+    ///
+    /// # Errors
+    /// The key or the credential is missing or damaged.
+    pub fn operator(&self) -> Result<Operator, Error> {
+        let home = Home::open(&self.home)?;
+        let root = home.key(KeyFile::Root).ok().filter(|key| key.public() == self.root);
+        let key = match home.key(KeyFile::Operator) {
+            Err(HomeError::NoKey(_)) if root.is_some() => home.make_key(KeyFile::Operator)?,
+            Err(HomeError::NoKey(_)) => return Err(self.lacks("operator.key")),
+            key => key?,
+        };
+        let read = Operator::read(&home, key.clone());
+        if let Some(root) = root.filter(|_| !read.as_ref().is_ok_and(|it| self.lasts(it, &key))) {
+            Operator::appoint_by_root(&home, &root, &key, &self.mesh_name)?;
+            return Ok(Operator::read(&home, key)?);
+        }
+        match read {
+            Err(CredentialError::Missing(_)) => Err(self.lacks(CREDENTIAL)),
+            read => Ok(read?),
+        }
+    }
+
+    /// Takes the list of the gateway, which was reached as `reached`. Returns the gateway under its present name.
+    pub(super) fn learn(&mut self, reached: &Contact, welcome: &Welcome, prefer: bool) -> Contact {
+        let (before, mut gateway) = (self.clone(), reached.clone());
+        let told = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
+        // A board may not know the address of its router, by which the client has reached it.
+        if let Some(told) = told(reached.node) {
+            let others = told.addresses.iter().filter(|it| !reached.addresses.contains(it));
+            gateway.name = told.name.clone();
+            gateway.addresses = List::capped(reached.addresses.iter().chain(others).cloned());
+        }
+        // A board that is cut off may not have heard of the others.
+        let untold = before.boards.iter().filter(|it| !welcome.is_whole && told(it.node).is_none());
+        let mut boards = vec![gateway.clone()];
+        boards.extend(welcome.boards.iter().chain(untold).cloned());
+        if !prefer && let Some(last) = before.boards.first() {
+            boards.sort_by_key(|it| it.node != last.node);
+        }
+        self.set_boards(boards);
+        gateway
+    }
+
+    pub(super) fn shun(&mut self, board: NodeId) -> Result<(), Error> {
+        self.shunned.retain(|it| *it != board);
+        self.shunned.push(board);
+        self.set_boards(self.boards.to_vec());
+        self.write()
+    }
+
+    /// Keeps the first entry of each board.
+    fn set_boards(&mut self, mut boards: Vec<Contact>) {
+        let mut seen = self.shunned.clone();
+        boards.retain(|it| {
+            let is_new = !seen.contains(&it.node);
+            seen.push(it.node);
+            is_new
+        });
+        self.boards = List::capped(boards);
+    }
+
+    /// Commands run at the same time, so each one has a draft of its own.
+    pub(super) fn write(&self) -> Result<(), Error> {
+        let path = self.home.join(FILE);
+        let draft = self.home.join(format!("client-{}.json", std::process::id()));
+        serde_json::to_vec_pretty(self)
+            .map_err(std::io::Error::other)
+            .and_then(|json| write_durably(&draft, &json))
+            .and_then(|()| fs::rename(&draft, &path))
+            .map_err(|error| Error::file("write", &path, error))
+    }
+
+    fn lasts(&self, operator: &Operator, key: &Keypair) -> bool {
+        let credential = &operator.credential;
+        credential.expires() == 0 && credential.verify_operator(&self.root, &key.public()).is_ok()
+    }
+
+    fn lacks(&self, file: &str) -> Error {
+        let why = "a client needs it: repeat `hedgerow join --client` with a ticket of an operator";
+        Error::file("read", &self.home.join(file), std::io::Error::other(why))
+    }
+}

@@ -1,0 +1,164 @@
+//! Finds a gateway: the last one first, then the other boards in waves, and at last the known boards on the LAN.
+//!
+//! The client dials only keys that its ticket or a gateway has named. Each board must also show that it was let into the mesh.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _};
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::codec;
+use hedgerow_core::base::signed::Signed;
+use hedgerow_core::policy::paths::ip_in;
+use hedgerow_core::trust::remote::{Request, SignedRequest, Task};
+use hedgerow_core::words::plain::clean;
+use hedgerow_network::swarm::client::{Line, dial, discover};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{Contact, Error, Profile, Wishes};
+use crate::agent::remote::clients::{Verdict, Welcome, challenge};
+use crate::board::operator::Operator;
+
+/// The last gateway is dialled alone for so long. Successive commands should see the mesh from one board.
+const HEAD_START: Duration = Duration::from_millis(120);
+/// So many further boards are dialled at once, with this pause.
+const WAVE: usize = 4;
+const WAVE_PAUSE: Duration = Duration::from_millis(250);
+/// After a board that is cut off has answered, the others get at least so long.
+const BETTER_WAIT: Duration = Duration::from_millis(150);
+/// After a refusal of the operator, the others get so long: the clock of one board may be wrong.
+const REFUSED_WAIT: Duration = Duration::from_secs(1);
+/// The client looks on the LAN after this time, and at least until the second one.
+const LAN_AFTER: Duration = Duration::from_millis(500);
+const LAN_UNTIL: Duration = Duration::from_secs(3);
+/// The most addresses from the LAN that are dialled.
+const DISCOVERED_MAX: usize = 64;
+const SEARCH_MAX: Duration = Duration::from_secs(7);
+/// The largest message of a board before the session, bytes.
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;
+/// The most boards that an error lists.
+const LISTED_MAX: usize = 8;
+
+/// A board that serves the client.
+pub(super) struct Found {
+    /// With the one address that has led there.
+    pub(super) board: Contact,
+    pub(super) line: Line,
+    pub(super) welcome: Welcome,
+}
+
+/// Why one board is not the gateway.
+struct Miss {
+    board: Contact,
+    /// Whether it does not accept the operator.
+    is_refusal: bool,
+    why: String,
+}
+
+pub(super) async fn search(
+    profile: &Profile,
+    operator: &Operator,
+    wishes: &Wishes,
+) -> Result<Found, Error> {
+    let boards = candidates(profile, wishes)?;
+    let is_local = |address: &Text<128>| ip_in(address).is_some_and(|ip| ip.is_loopback());
+    let looks = !wishes.no_mdns && !boards.iter().flat_map(|it| &it.addresses).all(is_local);
+    let on_lan = sleep(LAN_AFTER).map(|()| discover()).flatten_stream().filter_map(|(node, at)| {
+        let known = boards.iter().find(|it| it.node == node).cloned();
+        let addresses = List::capped([Text::capped(&at)]);
+        std::future::ready(known.map(|it| Contact { addresses, ..it }))
+    });
+    let mut on_lan = pin!(on_lan.take(DISCOVERED_MAX).chain(stream::pending()));
+    let (begun, mut waiting) = (Instant::now(), VecDeque::from(boards.clone()));
+    let ask = |board| ask(board, profile, operator);
+    let mut running: FuturesUnordered<_> = waiting.pop_front().into_iter().map(ask).collect();
+    let (mut next_wave, mut end) = (begun + HEAD_START, begun + SEARCH_MAX);
+    let (mut cut_off, mut misses) = (None, Vec::<Miss>::new());
+    loop {
+        let has_answer = cut_off.is_some() || misses.iter().any(|it| it.is_refusal);
+        let ends_at = match running.is_empty() && waiting.is_empty() {
+            true if looks && !has_answer => end.min(begun + LAN_UNTIL),
+            true => break,
+            false => end,
+        };
+        tokio::select! {
+            Some(result) = running.next() => {
+                let now = Instant::now();
+                next_wave = if running.is_empty() { now } else { next_wave };
+                match result {
+                    Ok(found) if found.welcome.is_whole => return Ok(found),
+                    Ok(found) => {
+                        end = end.min(now + BETTER_WAIT.max(2 * (now - begun)));
+                        cut_off.get_or_insert(found);
+                    }
+                    Err(miss) => {
+                        end = if miss.is_refusal { end.min(now + REFUSED_WAIT) } else { end };
+                        misses.push(miss);
+                    }
+                }
+            }
+            () = sleep_until(next_wave), if !waiting.is_empty() => {
+                running.extend(waiting.drain(..WAVE.min(waiting.len())).map(ask));
+                next_wave = Instant::now() + WAVE_PAUSE;
+            }
+            Some(board) = on_lan.next(), if looks => running.push(ask(board)),
+            () = sleep_until(ends_at) => break,
+        }
+    }
+    // A board that is cut off may not have heard of a revocation.
+    match misses.iter().find(|it| it.is_refusal) {
+        Some(it) => Err(Error::Refused { board: clean(&it.board.name), why: it.why.clone() }),
+        None => cut_off.ok_or_else(|| unreachable(profile, &boards, &misses)),
+    }
+}
+
+fn candidates(profile: &Profile, wishes: &Wishes) -> Result<Vec<Contact>, Error> {
+    let Some(via) = &wishes.via else { return Ok(profile.boards.to_vec()) };
+    let mut boards = profile.boards.to_vec();
+    match boards.iter().any(|it| *it.name == **via) {
+        true => boards.retain(|it| *it.name == **via),
+        false => boards.retain(|it| it.node.to_string().starts_with(via)),
+    }
+    if boards.is_empty() { Err(Error::UnknownBoard(via.clone())) } else { Ok(boards) }
+}
+
+/// Dials one board, and exchanges the proofs.
+async fn ask(board: Contact, profile: &Profile, operator: &Operator) -> Result<Found, Miss> {
+    let miss = |why: &str| Miss { board: board.clone(), is_refusal: false, why: clean(why) };
+    let addresses: Vec<String> = board.addresses.iter().map(ToString::to_string).collect();
+    let dialled = dial(board.node, &addresses).await.map_err(|error| miss(&error.to_string()))?;
+    let mut line = dialled.line;
+    let verdict = async {
+        let challenge = challenge(&line.receive(MESSAGE_BYTES_MAX).await.ok()?, &dialled.key);
+        let request = Request { target: board.node, challenge, task: Task::Control };
+        let signed = SignedRequest {
+            operator: operator.key.public(),
+            credential: operator.credential.clone(),
+            request: Signed::seal(&request, &operator.key).ok()?,
+        };
+        line.send(&codec::encode(&signed).ok()?).await.ok()?;
+        codec::decode(&line.receive(MESSAGE_BYTES_MAX).await.ok()?).ok()
+    };
+    match verdict.await.ok_or_else(|| miss("it closed the connection"))? {
+        Verdict::Refused { code, message } => {
+            Err(Miss { is_refusal: &*code == "refused", ..miss(&message) })
+        }
+        Verdict::Welcome(welcome) => {
+            let is_member = welcome.credential.verify_node(&profile.root, &board.node);
+            is_member.map_err(|_| miss("it is no board of this mesh"))?;
+            let addresses = List::capped([Text::capped(&dialled.address)]);
+            Ok(Found { board: Contact { addresses, ..board }, line, welcome: *welcome })
+        }
+    }
+}
+
+fn unreachable(profile: &Profile, boards: &[Contact], misses: &[Miss]) -> Error {
+    let line = |board: &Contact| {
+        let miss = misses.iter().rfind(|it| it.board.node == board.node);
+        format!("\n  {}: {}", clean(&board.name), miss.map_or("no answer", |it| &it.why))
+    };
+    let tried = boards.iter().take(LISTED_MAX).map(line).collect();
+    Error::Unreachable { mesh: clean(&profile.mesh_name), tried }
+}
