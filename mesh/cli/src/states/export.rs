@@ -100,7 +100,7 @@ async fn from_mesh(
     };
     let reader = match context.orders().read_state(&name.to_string(), at).await {
         Err(error) if matches!(error.code(), "no-such-state" | "not-found") => {
-            return Err(Failure::new(Exit::NotFound, error.code(), error.to_string()));
+            return Err(Failure::new(Exit::NotFound, error.code().to_owned(), error.to_string()));
         }
         read => read?,
     };
