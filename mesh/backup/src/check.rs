@@ -1,0 +1,178 @@
+//! Reads everything, and names each damaged or missing file with the backups and services that it affects.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::error::if_whole;
+use crate::inventory::{INVENTORY, Inventory};
+use crate::key::KeyFiles;
+use crate::pack::{DATA, Pack};
+use crate::repository::KEYS;
+use crate::shelf::Health;
+use crate::{Backup, Repository, Result, Shelf};
+
+/// The result of a check.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Checked {
+    /// The backups that were read.
+    pub backups: usize,
+    /// The bytes of the blobs that were read.
+    pub bytes: u64,
+    /// What is wrong.
+    pub faults: Vec<Fault>,
+}
+
+/// A file that is not as it was written.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Fault {
+    /// Its path in the repository.
+    pub file: String,
+    /// What is wrong with it.
+    pub kind: FaultKind,
+    /// What cannot be restored. Several faults in one shelf share this list.
+    pub affected: Vec<Affected>,
+}
+
+/// What is wrong with a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum FaultKind {
+    /// Its bytes have changed, or cannot be read.
+    Damaged,
+    /// It is gone.
+    Missing,
+}
+
+/// The services that cannot be restored from one backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Affected {
+    /// The short id of the backup.
+    pub backup: String,
+    /// The services.
+    pub services: Vec<String>,
+}
+
+impl Repository {
+    /// Verifies every file, and retires the damaged packs. `progress` gets the bytes that are read, and all bytes.
+    pub fn check(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Checked> {
+        let _held = self.hold();
+        let (listing, inventory) = (self.list()?, Inventory::read(self)?);
+        let mut faults = listing.faults;
+        let mut harmless = |file, kind| faults.push(Fault { file, kind, affected: Vec::new() });
+        let keys = KeyFiles::read(&self.path().join(KEYS))?;
+        keys.damaged.iter().for_each(|it| harmless(format!("{KEYS}/{it}"), FaultKind::Damaged));
+        keys.missing.iter().for_each(|it| harmless(format!("{KEYS}/{it}"), FaultKind::Missing));
+        inventory.damaged.iter().for_each(|it| harmless(it.clone(), FaultKind::Damaged));
+        if inventory.files.is_empty() && !listing.backups.is_empty() {
+            harmless(INVENTORY.to_owned(), FaultKind::Missing);
+        }
+        let mut folders: BTreeSet<_> = self.items_by_shelf(&listing.backups).into_keys().collect();
+        folders.extend(self.shelf_folders()?);
+        let (mut bytes, mut of) = (0, 0);
+        for folder in &folders {
+            let size = |it: &Pack| self.path().join(it.file()).metadata().map_or(0, |it| it.len());
+            of += Pack::list(self, folder)?.iter().map(size).sum::<u64>();
+        }
+        for folder in &folders {
+            faults.extend(self.check_folder(
+                folder,
+                &listing.backups,
+                &inventory,
+                &mut |more| {
+                    bytes += more;
+                    progress(bytes, of);
+                },
+            )?);
+        }
+        Ok(Checked { backups: listing.backups.len(), bytes, faults })
+    }
+
+    /// The same for the packs of one shelf.
+    pub fn check_shelf(&self, name: &str) -> Result<Vec<Fault>> {
+        let (folder, backups) = (self.key().shelf_folder(name), self.list()?.backups);
+        self.check_folder(&folder, &backups, &Inventory::read(self)?, &mut |_| {})
+    }
+
+    fn check_folder(
+        &self,
+        folder: &str,
+        backups: &[Backup],
+        inventory: &Inventory,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<Vec<Fault>> {
+        let mut shelf = Shelf::load(self, folder, |_| true)?;
+        let mut order: Vec<u32> = (0..).take(shelf.entries.len()).collect();
+        order.sort_unstable_by_key(|at| {
+            let entry = &shelf.entries[*at as usize];
+            (entry.pack, entry.row.offset)
+        });
+        for at in order {
+            if_whole(shelf.read_entry(at as usize))?;
+            progress(shelf.entries[at as usize].row.length.into());
+        }
+        let mut affected = Vec::new();
+        for backup in backups {
+            let mut services = BTreeSet::new();
+            for (service, item) in backup.items() {
+                if self.key().shelf_folder(&item.shelf) == folder
+                    && shelf.survey(item)? != Health::Whole
+                {
+                    services.insert(service.to_owned());
+                }
+            }
+            let (backup, services) = (backup.short_id().to_owned(), Vec::from_iter(services));
+            affected.extend((!services.is_empty()).then_some(Affected { backup, services }));
+        }
+        let damaged: BTreeSet<_> =
+            shelf.entries.iter().filter(|it| it.is_damaged).map(|it| it.pack).collect();
+        let damaged = damaged.iter().map(|at| &shelf.packs[*at as usize]).chain(&shelf.unreadable);
+        let mut files: Vec<_> = damaged.map(|it| (it.file(), FaultKind::Damaged)).collect();
+        if !affected.is_empty() {
+            let present: BTreeSet<_> =
+                shelf.packs.iter().chain(&shelf.unreadable).map(|it| &it.name).collect();
+            let gone =
+                inventory.packs.iter().filter(|it| it.contains(folder) && !present.contains(it));
+            files.extend(gone.map(|name| (name.clone(), FaultKind::Missing)));
+            if files.is_empty() {
+                files.push((format!("{DATA}/{folder}/*"), FaultKind::Missing));
+            }
+        }
+        Ok(files
+            .into_iter()
+            .map(|(file, kind)| Fault { file, kind, affected: affected.clone() })
+            .collect())
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match self.kind {
+            FaultKind::Damaged => "damaged",
+            FaultKind::Missing => "missing",
+        };
+        write!(f, "{} is {kind}. That affects ", self.file)?;
+        let mut groups: Vec<(&[String], Vec<&str>)> = Vec::new();
+        for Affected { backup, services } in &self.affected {
+            match groups.iter_mut().find(|(known, _)| known == services) {
+                Some((_, backups)) => backups.push(backup),
+                None => groups.push((services, vec![backup])),
+            }
+        }
+        let groups = groups.iter().map(|(services, backups)| {
+            let services =
+                if services.is_empty() { "all services".to_owned() } else { services.join(", ") };
+            let plural = if backups.len() == 1 { "" } else { "s" };
+            format!("{services} in the backup{plural} {}", backups.join(", "))
+        });
+        match groups.collect::<Vec<_>>().join("; ") {
+            none if none.is_empty() => f.write_str("no backup."),
+            some => write!(f, "{some}."),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The inventory: the files that should be there. It only gives missing files their names, and no data depends on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::key::{NAME_DIGITS, random_name};
+use crate::mark::Mark;
+use crate::pack::Pack;
+use crate::{Backup, Repository, Result, folder};
+
+pub(crate) const INVENTORY: &str = "inventory";
+
+/// The sum of the files in `inventory/`. There are several after runs at the same time.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    /// The services of each backup.
+    pub(crate) backups: BTreeMap<String, Vec<String>>,
+    pub(crate) packs: BTreeSet<String>,
+    /// The files that were read.
+    #[serde(skip)]
+    pub(crate) files: Vec<String>,
+    #[serde(skip)]
+    pub(crate) damaged: Vec<String>,
+}
+
+impl Inventory {
+    pub(crate) fn read(repository: &Repository) -> Result<Self> {
+        let mut all = Self::default();
+        for name in folder::hex_names(&repository.path().join(INVENTORY), NAME_DIGITS)? {
+            let file = format!("{INVENTORY}/{name}");
+            match repository.whole_document::<Self>(&file)? {
+                Some(one) => {
+                    all.backups.extend(one.backups);
+                    all.packs.extend(one.packs);
+                }
+                None if repository.path().join(&file).exists() => all.damaged.push(file.clone()),
+                None => {}
+            }
+            all.files.push(file);
+        }
+        Ok(all)
+    }
+
+    pub(crate) fn add(&mut self, backup: &Backup) {
+        let names = backup.services.iter().map(|it| it.name.clone()).collect();
+        self.backups.insert(backup.id.clone(), names);
+    }
+
+    /// Adds the packs that exist, and replaces the files that were read. Returns the size of the new file.
+    pub(crate) fn write(&mut self, repository: &Repository, mark: &Mark) -> Result<u64> {
+        for shelf in repository.shelf_folders()? {
+            self.packs.extend(Pack::list(repository, &shelf)?.into_iter().map(|it| it.name));
+        }
+        let file = format!("{INVENTORY}/{}", random_name());
+        let bytes = repository.write_document(mark, &file, self)?;
+        self.remove_files(repository)?;
+        self.files.push(file);
+        Ok(bytes)
+    }
+
+    pub(crate) fn remove_files(&mut self, repository: &Repository) -> Result<()> {
+        self.files
+            .drain(..)
+            .try_for_each(|it| folder::remove(&repository.path().join(it)).map(drop))
+    }
+}

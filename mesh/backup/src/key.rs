@@ -1,0 +1,238 @@
+//! The random key of a repository, the keys that come from it, and the files that hold it under a passphrase.
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use data_encoding::HEXLOWER;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::error::if_whole;
+use crate::{Error, Result, folder};
+
+/// The version of the format.
+const FORMAT: u32 = 1;
+/// The endings of the two equal files with a key.
+const TWINS: [&str; 2] = [".1", ".2"];
+const FILE_BYTES_MAX: usize = 4096;
+/// Each key file costs one run of Argon2.
+const KEY_FILES_MAX: usize = 16;
+/// The most that a key file may demand of Argon2.
+const MEMORY_KIB_MAX: u32 = 1 << 20;
+const PASSES_MAX: u32 = 16;
+/// The digits of the names of files and shelves.
+pub(crate) const NAME_DIGITS: usize = 32;
+
+/// The name of a blob.
+pub(crate) type BlobId = [u8; 16];
+
+/// The random key of a repository.
+pub(crate) struct MasterKey {
+    secret: Zeroizing<[u8; 32]>,
+    for_blobs: Zeroizing<[u8; 32]>,
+}
+
+/// Encrypts the pieces of one file. A file is written once, so the offset of a piece is a unique nonce.
+pub(crate) struct FileKey(LessSafeKey);
+
+/// What the folder `keys` holds.
+#[derive(Default)]
+pub(crate) struct KeyFiles {
+    /// The name without its ending, and the content.
+    whole: Vec<(String, Vec<u8>)>,
+    pub(crate) damaged: Vec<String>,
+    pub(crate) missing: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Wrapped {
+    format: u32,
+    memory_kib: u32,
+    passes: u32,
+    lanes: u32,
+    salt: String,
+    key: String,
+}
+
+impl MasterKey {
+    pub(crate) fn random() -> Self {
+        Self::new(Zeroizing::new(random()))
+    }
+
+    fn new(secret: Zeroizing<[u8; 32]>) -> Self {
+        let for_blobs = Zeroizing::new(blake3::derive_key("hedgerow backup 1 blob", &*secret));
+        Self { secret, for_blobs }
+    }
+
+    /// The name of the blob whose content has this BLAKE3 hash.
+    pub(crate) fn blob_id(&self, hash: &[u8; 32]) -> BlobId {
+        let keyed = blake3::keyed_hash(&self.for_blobs, hash);
+        *keyed.as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
+    /// The name of the folder of a shelf.
+    pub(crate) fn shelf_folder(&self, shelf: &str) -> String {
+        HEXLOWER.encode(&self.derive("hedgerow backup 1 shelf", shelf)[..NAME_DIGITS / 2])
+    }
+
+    /// The key of the file with this path in the repository. So a file cannot take the place of another one.
+    pub(crate) fn of_file(&self, path: &str) -> FileKey {
+        FileKey::new(&self.derive("hedgerow backup 1 file", path))
+    }
+
+    fn derive(&self, purpose: &str, name: &str) -> Zeroizing<[u8; 32]> {
+        let key = Zeroizing::new(blake3::derive_key(purpose, &*self.secret));
+        Zeroizing::new(blake3::keyed_hash(&key, name.as_bytes()).into())
+    }
+
+    /// Writes the two files that hold this key under a passphrase, and returns their names.
+    pub(crate) fn store(&self, keys: &Path, passphrase: &str) -> Result<[String; 2]> {
+        if passphrase.is_empty() {
+            return Err(Error::EmptyPassphrase);
+        }
+        let (salt, key) = (random_name(), String::new());
+        let mut wrapped =
+            Wrapped { format: FORMAT, memory_kib: 64 << 10, passes: 3, lanes: 4, salt, key };
+        let mut secret = Zeroizing::new(self.secret.to_vec());
+        wrapped.cipher(keys, passphrase)?.seal(0, &[], &mut secret);
+        wrapped.key = HEXLOWER.encode(&secret);
+        let bytes = serde_json::to_vec(&wrapped).expect("all fields are texts and numbers");
+        let names = TWINS.map(|ending| checksum(&bytes) + ending);
+        names.iter().try_for_each(|name| write(keys, name, &bytes))?;
+        Ok(names)
+    }
+}
+
+impl FileKey {
+    fn new(key: &[u8; 32]) -> Self {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, key).expect("the key has 32 bytes");
+        Self(LessSafeKey::new(key))
+    }
+
+    /// Encrypts in place, and appends the tag.
+    pub(crate) fn seal(&self, offset: u32, label: &[u8], bytes: &mut Vec<u8>) {
+        let sealed = self.0.seal_in_place_append_tag(nonce(offset), Aad::from(label), bytes);
+        sealed.expect("a piece is far below 256 GiB");
+    }
+
+    pub(crate) fn open<'a>(
+        &self,
+        offset: u32,
+        label: &[u8],
+        bytes: &'a mut [u8],
+    ) -> Option<&'a [u8]> {
+        self.0.open_in_place(nonce(offset), Aad::from(label), bytes).ok().map(|it| &*it)
+    }
+}
+
+impl KeyFiles {
+    /// The name of a key file is its checksum. So damage is told from a wrong passphrase.
+    pub(crate) fn read(keys: &Path) -> Result<Self> {
+        let (mut found, names) = (Self::default(), folder::names(keys)?);
+        for name in &names {
+            let stem = TWINS.iter().find_map(|ending| name.strip_suffix(ending));
+            let Some(stem) = stem.filter(|it| folder::is_hex(it, NAME_DIGITS)) else { continue };
+            let bytes = if_whole(folder::read(&keys.join(name), FILE_BYTES_MAX))?;
+            match bytes.filter(|bytes| checksum(bytes) == stem) {
+                Some(_) if found.whole.iter().any(|(known, _)| known == stem) => {}
+                Some(bytes) => found.whole.push((stem.to_owned(), bytes)),
+                None => found.damaged.push(name.clone()),
+            }
+            let twins = TWINS.iter().map(|ending| format!("{stem}{ending}"));
+            found.missing.extend(twins.filter(|twin| !names.contains(twin)));
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn unlock(&self, keys: &Path, passphrase: &str) -> Result<MasterKey> {
+        #[derive(Deserialize)]
+        struct Head {
+            format: u32,
+        }
+        let mut failure = Error::NoKey(keys.to_owned());
+        for (_, bytes) in self.whole.iter().take(KEY_FILES_MAX) {
+            if let Ok(Head { format }) = serde_json::from_slice(bytes)
+                && format > FORMAT
+            {
+                return Err(Error::Newer(format));
+            }
+            let wrapped = serde_json::from_slice::<Wrapped>(bytes).ok();
+            let is_modest =
+                |it: &Wrapped| it.memory_kib <= MEMORY_KIB_MAX && it.passes <= PASSES_MAX;
+            let Some(wrapped) = wrapped.filter(is_modest) else { continue };
+            let Ok(sealed) = HEXLOWER.decode(wrapped.key.as_bytes()) else { continue };
+            let mut sealed = Zeroizing::new(sealed);
+            let secret = wrapped.cipher(keys, passphrase)?.open(0, &[], &mut sealed);
+            if let Some(secret) = secret.and_then(|it| it.try_into().ok()) {
+                return Ok(MasterKey::new(Zeroizing::new(secret)));
+            }
+            failure = Error::WrongPassphrase(keys.parent().unwrap_or(keys).to_owned());
+        }
+        Err(failure)
+    }
+
+    /// Writes each damaged or missing file again from its twin.
+    pub(crate) fn repair(&self, keys: &Path) -> Result<()> {
+        for name in self.damaged.iter().chain(&self.missing) {
+            if let Some((_, bytes)) = self.whole.iter().find(|(stem, _)| name.starts_with(stem)) {
+                folder::remove(&keys.join(name))?;
+                write(keys, name, bytes)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Wrapped {
+    fn cipher(&self, keys: &Path, passphrase: &str) -> Result<FileKey> {
+        let mut key = Zeroizing::new([0; 32]);
+        Params::new(self.memory_kib, self.passes, self.lanes, None)
+            .map(|params| Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
+            .and_then(|it| {
+                it.hash_password_into(passphrase.as_bytes(), self.salt.as_bytes(), &mut *key)
+            })
+            .map_err(|error| Error::io("unlock", keys)(io::Error::other(error.to_string())))?;
+        Ok(FileKey::new(&key))
+    }
+}
+
+impl fmt::Debug for MasterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MasterKey")
+    }
+}
+
+impl fmt::Debug for FileKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FileKey")
+    }
+}
+
+/// A name that no file has had before.
+pub(crate) fn random_name() -> String {
+    HEXLOWER.encode(&random()[..NAME_DIGITS / 2])
+}
+
+fn random() -> [u8; 32] {
+    let random = ring::rand::generate(&ring::rand::SystemRandom::new());
+    random.expect("the operating system gives random bytes").expose()
+}
+
+fn write(keys: &Path, name: &str, bytes: &[u8]) -> Result<()> {
+    let mut file = folder::NewFile::create(keys.join(format!(".{}", random_name())))?;
+    file.write(bytes)?;
+    file.finish(&keys.join(name))
+}
+
+fn checksum(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&blake3::hash(bytes).as_bytes()[..NAME_DIGITS / 2])
+}
+
+fn nonce(offset: u32) -> Nonce {
+    let mut nonce = [0; 12];
+    nonce[..4].copy_from_slice(&offset.to_le_bytes());
+    Nonce::assume_unique_for_key(nonce)
+}

@@ -1,0 +1,42 @@
+//! Encrypted, incremental backups of services in a folder.
+//!
+//! The crate has no network, and knows nothing of a mesh: a [`Backup`] lists services, and each service lists items. The
+//! folder may be on exFAT, SMB or NFS. No file is changed or replaced, and no rule needs a lock or a clock to be right.
+//! Packs and the order of writes follow the [design of restic](https://restic.readthedocs.io/en/stable/100_references.html).
+//! `docs/guides/backup.md` has the format and its rules.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | repository | the folder with all backups |
+//! | blob | at most 1 MiB, compressed and encrypted, named by a keyed hash of its content |
+//! | pack | a file with blobs and their index |
+//! | shelf | a folder of packs. Blobs are shared within one shelf only, so only its index is in memory |
+//! | item | some bytes, such as a manifest, and the chunks that belong to them |
+//! | retired | a pack that can be read, but on which no new backup builds |
+//! | mark | the file that says that a process uses the repository |
+
+mod check;
+mod error;
+mod folder;
+mod inventory;
+mod keep;
+mod key;
+mod list;
+mod mark;
+mod pack;
+mod prune;
+mod record;
+mod repository;
+mod shelf;
+mod write;
+
+pub use self::check::{Affected, Checked, Fault, FaultKind};
+pub use self::error::Error;
+pub use self::keep::Keep;
+pub use self::prune::Pruned;
+pub use self::record::{Backup, Item, Service};
+pub use self::repository::{Listing, Repository};
+pub use self::shelf::{Content, Shelf};
+pub use self::write::{ContentWriter, Draft, ShelfWriter};
+
+type Result<T, E = Error> = std::result::Result<T, E>;

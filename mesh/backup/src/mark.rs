@@ -1,0 +1,126 @@
+//! Marks: the empty files in `running/` that say who uses the repository.
+//!
+//! A mark excludes nobody. It only keeps a prune from deleting. Anyone may remove a mark that looks dead, and that guess
+//! may be wrong: a backup looks for its mark after its last write, and fails without it.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, SystemTime};
+
+use rustix::fs::{FlockOperation, flock};
+
+use crate::folder::{self, NewFile};
+use crate::key::{NAME_DIGITS, random_name};
+use crate::{Error, Repository, Result};
+
+const RUNNING: &str = "running";
+const RENEW_EVERY: Duration = Duration::from_secs(60);
+/// A mark whose time is so far from the present counts as dead.
+const DEAD_AFTER: Duration = Duration::from_secs(30 * 60);
+const ATTEMPTS_MAX: usize = 3;
+
+/// The mark of this process: `running/RUN.COMPUTER`. Its unfinished files are `running/RUN.RANDOM.tmp`.
+#[derive(Debug)]
+pub(crate) struct Mark {
+    folder: PathBuf,
+    run: String,
+    computer: String,
+    renewer: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Mark {
+    pub(crate) fn set(repository: &Repository) -> Result<Self> {
+        let folder = repository.path().join(RUNNING);
+        folder::create(&folder)?;
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let computer = repository.key().shelf_folder(&format!("computer {host}"));
+        let mut mark = Self { folder, run: String::new(), computer, renewer: None };
+        for _ in 0..ATTEMPTS_MAX {
+            mark.run = random_name();
+            let path = mark.path();
+            let file = File::create_new(&path).map_err(Error::io("create", &path))?;
+            // Another process may take the mark for dead before it is locked. A file system may have no locks.
+            let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
+            if locked != Err(rustix::io::Errno::WOULDBLOCK) && path.exists() {
+                let (stop, stopped) = mpsc::channel();
+                let renew = move || {
+                    while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                        // At worst, this run is given up.
+                        let _ = file.set_modified(SystemTime::now());
+                    }
+                };
+                let thread =
+                    thread::Builder::new().spawn(renew).map_err(Error::io("renew", &path))?;
+                mark.renewer = Some((stop, thread));
+                return Ok(mark);
+            }
+        }
+        Err(Error::GivenUp)
+    }
+
+    pub(crate) fn new_file(&self) -> Result<NewFile> {
+        NewFile::create(self.folder.join(format!("{}.{}.tmp", self.run, random_name())))
+    }
+
+    /// Fails if another process has removed this mark.
+    pub(crate) fn confirm(&self) -> Result<()> {
+        let name = format!("{}.{}", self.run, self.computer);
+        folder::names(&self.folder)?.contains(&name).then_some(()).ok_or(Error::GivenUp)
+    }
+
+    /// Removes the marks and unfinished files of dead processes. Returns whether no other mark is left.
+    pub(crate) fn is_alone(&self) -> Result<bool> {
+        let names = folder::names(&self.folder)?;
+        let parts = names.iter().filter_map(|name| Some((name, name.split_once('.')?)));
+        let others =
+            parts.filter(|(_, (run, _))| folder::is_hex(run, NAME_DIGITS) && *run != self.run);
+        let (unfinished, marks): (Vec<_>, Vec<_>) =
+            others.partition(|(name, _)| name.ends_with(".tmp"));
+        let mut living = Vec::new();
+        for (name, (run, computer)) in marks {
+            if !self.remove_if_dead(name, computer == self.computer)? {
+                living.push(run);
+            }
+        }
+        for (name, _) in unfinished.iter().filter(|(_, (run, _))| !living.contains(run)) {
+            folder::remove(&self.folder.join(name))?;
+        }
+        Ok(living.is_empty())
+    }
+
+    /// The lock is a hint that saves the wait. It need not reach other computers.
+    fn remove_if_dead(&self, name: &str, is_of_this_computer: bool) -> Result<bool> {
+        let path = self.folder.join(name);
+        let file =
+            is_of_this_computer.then(|| File::options().write(true).open(&path).ok()).flatten();
+        let is_dead =
+            match file.as_ref().map(|it| flock(it, FlockOperation::NonBlockingLockExclusive)) {
+                Some(Ok(())) => true,
+                Some(Err(rustix::io::Errno::WOULDBLOCK)) => false,
+                _ => fs::metadata(&path).and_then(|it| it.modified()).is_ok_and(|time| {
+                    time.elapsed().unwrap_or_else(|ahead| ahead.duration()) > DEAD_AFTER
+                }),
+            };
+        if is_dead {
+            folder::remove(&path)?;
+        }
+        Ok(is_dead)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.folder.join(format!("{}.{}", self.run, self.computer))
+    }
+}
+
+impl Drop for Mark {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.renewer.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+        // A mark that stays is found dead.
+        let _ = fs::remove_file(self.path());
+    }
+}

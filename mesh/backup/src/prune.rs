@@ -1,0 +1,311 @@
+//! Removes backups, and the data that no backup needs.
+//!
+//! A pack goes in two steps. First it is retired, so that no later backup builds on it. Then the prune looks again: no other
+//! process has a mark, no backup is new, and the packs that it counts on are not retired. Only then does it delete. A backup
+//! sets its mark before it lists the packs, so one of the two always sees the other. A retired pack that stays can still be
+//! read, and the next prune goes on with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use serde::Serialize;
+
+use crate::error::if_whole;
+use crate::inventory::Inventory;
+use crate::key::BlobId;
+use crate::mark::Mark;
+use crate::pack::{PACK_BYTES, Pack, PackWriter};
+use crate::repository::BACKUPS;
+use crate::shelf::Health;
+use crate::{Backup, Error, FaultKind, Item, Keep, Repository, Result, Shelf, folder};
+
+/// A pack is written again if less than so many percent of it are needed.
+const NEEDED_PERCENT_MIN: u64 = 80;
+/// Packs below this size are merged when a shelf has more than [`SMALL_PACKS_MAX`] of them.
+const SMALL_PACK_BYTES: u64 = PACK_BYTES as u64 / 8;
+const SMALL_PACKS_MAX: usize = 16;
+/// So many bytes are copied before their old packs go. A prune needs little more free space.
+const BATCH_BYTES: u64 = 2 * PACK_BYTES as u64;
+
+/// What a prune has done.
+#[derive(Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Pruned {
+    /// The short ids of the backups that it has removed.
+    pub removed: Vec<String>,
+    /// The bytes of the files that it has removed.
+    pub removed_bytes: u64,
+    /// The bytes that it has copied into new packs.
+    pub written_bytes: u64,
+    /// Why it has left something for later.
+    pub postponed: Option<String>,
+}
+
+struct Prune<'a> {
+    repository: &'a Repository,
+    mark: &'a Mark,
+    /// The backups that the prune has taken into account.
+    known: BTreeSet<String>,
+    inventory: Inventory,
+    done: Pruned,
+}
+
+const IN_USE: &str = "another command uses these backups";
+
+impl Repository {
+    /// Removes the backups that `keep` does not keep and those with the ids in `remove`, and frees their space.
+    pub fn prune(&self, keep: Keep, remove: &[String]) -> Result<Pruned> {
+        self.prune_watched(keep, remove, &mut || {})
+    }
+
+    /// As [`Repository::prune`]. `before_retiring` lets a test act at the worst moment.
+    #[doc(hidden)]
+    pub fn prune_watched(
+        &self,
+        keep: Keep,
+        remove: &[String],
+        before_retiring: &mut dyn FnMut(),
+    ) -> Result<Pruned> {
+        let mark = Mark::set(self)?;
+        let postponed = |why: String| Ok(Pruned { postponed: Some(why), ..Pruned::default() });
+        if !mark.is_alone()? {
+            return postponed(IN_USE.to_owned());
+        }
+        let listing = self.list()?;
+        if let Some(fault) = listing.faults.iter().find(|it| it.kind == FaultKind::Damaged) {
+            let file = self.path().join(&fault.file);
+            return postponed(format!(
+                "{} is damaged. Bring back a copy of that file, or remove it",
+                file.display()
+            ));
+        }
+        let (mut going, mut kept): (Vec<_>, Vec<_>) =
+            listing.backups.into_iter().partition(|it| remove.contains(&it.id));
+        if !keep.is_all() {
+            let whole = self.whole_items(&kept)?;
+            let chosen =
+                keep.choose(&kept, |it| whole.contains(&(&it.shelf, it.content, it.chunks)));
+            let chosen: BTreeSet<_> = chosen.into_iter().map(str::to_owned).collect();
+            going.extend(kept.extract_if(.., |it| !chosen.contains(&it.id)));
+        }
+        let known = kept.iter().map(|it| it.id.clone()).collect();
+        let (inventory, done) = (Inventory::read(self)?, Pruned::default());
+        let mut prune = Prune { repository: self, mark: &mark, known, inventory, done };
+        prune.remove_backups(&going)?;
+        let needs = self.items_by_shelf(&kept);
+        for folder in self.shelf_folders()? {
+            let items = needs.get(&folder).map_or(&[][..], Vec::as_slice);
+            match prune.shelf(&folder, items, before_retiring) {
+                Ok(true) => {}
+                Ok(false) => prune.done.postponed = Some(IN_USE.to_owned()),
+                // Another shelf may have packs that go without a copy.
+                Err(Error::Full(_)) => {
+                    prune.done.postponed = Some("the disk is too full".to_owned())
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if prune.done.removed_bytes > 0 {
+            prune.write_inventory()?;
+        }
+        Ok(prune.done)
+    }
+
+    /// The items of these backups by the folder of their shelf.
+    pub(crate) fn items_by_shelf<'a>(
+        &self,
+        backups: &'a [Backup],
+    ) -> BTreeMap<String, Vec<&'a Item>> {
+        let mut shelves: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (_, item) in backups.iter().flat_map(Backup::items) {
+            shelves.entry(self.key().shelf_folder(&item.shelf)).or_default().push(item);
+        }
+        shelves
+    }
+
+    fn whole_items<'a>(
+        &self,
+        backups: &'a [Backup],
+    ) -> Result<BTreeSet<(&'a String, BlobId, Option<BlobId>)>> {
+        let mut whole = BTreeSet::new();
+        for (folder, items) in self.items_by_shelf(backups) {
+            let mut shelf = Shelf::load(self, &folder, |_| true)?;
+            for item in items {
+                if shelf.survey(item)? == Health::Whole {
+                    whole.insert((&item.shelf, item.content, item.chunks));
+                }
+            }
+        }
+        Ok(whole)
+    }
+}
+
+impl Prune<'_> {
+    fn remove_backups(&mut self, going: &[Backup]) -> Result<()> {
+        if going.is_empty() {
+            return Ok(());
+        }
+        self.inventory.backups.retain(|id, _| going.iter().all(|it| it.id != *id));
+        self.write_inventory()?;
+        let backups = self.repository.path().join(BACKUPS);
+        for backup in going {
+            self.done.removed_bytes += folder::remove(&backups.join(&backup.id))?;
+            self.done.removed.push(backup.short_id().to_owned());
+        }
+        // A backup must not come back after a power cut without its data.
+        folder::sync(&backups)
+    }
+
+    /// On a full disk, no inventory is better than a wrong one.
+    fn write_inventory(&mut self) -> Result<()> {
+        match self.inventory.write(self.repository, self.mark) {
+            Err(Error::Full(_)) => self.inventory.remove_files(self.repository),
+            written => written.map(drop),
+        }
+    }
+
+    /// Returns false if another process is in the way.
+    fn shelf(
+        &mut self,
+        folder: &str,
+        items: &[&Item],
+        before_retiring: &mut dyn FnMut(),
+    ) -> Result<bool> {
+        let mut shelf = Shelf::load(self.repository, folder, |_| true)?;
+        let mut health = Health::Whole;
+        for item in items {
+            health = health.max(shelf.survey(item)?);
+        }
+        if health == Health::Unknown {
+            self.done.postponed = Some("a backup is damaged. `backup check` names it".to_owned());
+            return Ok(true);
+        }
+        let (unused, sparse) = sort_out(&shelf);
+        let mut going: Vec<_> = unused.iter().map(|at| shelf.packs[*at].clone()).collect();
+        if health == Health::Whole {
+            going.append(&mut shelf.unreadable);
+            self.inventory.packs.retain(|name| !name.contains(folder));
+        }
+        shelf.close_packs();
+        before_retiring();
+        if !self.delete(folder, going, &[])? {
+            return Ok(false);
+        }
+        if items.is_empty() {
+            // It stays if it has a file.
+            let _ = fs::remove_dir(shelf.path());
+        }
+        self.repack(&mut shelf, &sparse)
+    }
+
+    /// Copies the needed blobs out of these packs, and deletes them.
+    fn repack(&mut self, shelf: &mut Shelf, sparse: &BTreeSet<usize>) -> Result<bool> {
+        let mut writer = PackWriter::new(self.repository, self.mark, &shelf.folder);
+        let (mut copied, mut counted_on) = (BTreeSet::new(), BTreeSet::new());
+        let (mut going, mut waiting_bytes) = (Vec::new(), 0);
+        for (place, at) in sparse.iter().enumerate() {
+            let mut is_saved = true;
+            for row in shelf.packs[*at].open(self.repository)?.index()? {
+                let copies = shelf.copies(row.id);
+                if !shelf.entries[copies.clone()].iter().any(|it| it.is_needed)
+                    || copied.contains(&row.id)
+                {
+                    continue;
+                }
+                if let Some(pack) = whole_copy(shelf, row.id, sparse)? {
+                    counted_on.insert(pack);
+                } else if let Some(content) = if_whole(shelf.read(row.id))? {
+                    writer.put(row.id, &content)?;
+                    waiting_bytes += u64::from(row.length);
+                    // Only a blob that several packs have can come again.
+                    copied.extend((copies.len() > 1).then_some(row.id));
+                } else {
+                    is_saved = false;
+                }
+            }
+            going.extend(is_saved.then(|| shelf.packs[*at].clone()));
+            if waiting_bytes >= BATCH_BYTES || place + 1 == sparse.len() {
+                writer.flush()?;
+                self.done.written_bytes += std::mem::take(&mut writer.bytes);
+                shelf.close_packs();
+                let needed: Vec<_> = counted_on.iter().chain(&writer.written).collect();
+                if !self.delete(&shelf.folder, std::mem::take(&mut going), &needed)? {
+                    return Ok(false);
+                }
+                waiting_bytes = 0;
+            }
+        }
+        Ok(true)
+    }
+
+    /// The two steps. Returns false if the packs stay retired.
+    fn delete(
+        &mut self,
+        shelf: &str,
+        mut going: Vec<Pack>,
+        counted_on: &[&String],
+    ) -> Result<bool> {
+        if going.is_empty() {
+            return Ok(true);
+        }
+        going.iter_mut().try_for_each(|pack| pack.retire(self.repository))?;
+        // The marks come first: a backup writes its file before it removes its mark.
+        if !self.mark.is_alone()?
+            || self.repository.backup_ids()?.iter().any(|id| !self.known.contains(id))
+        {
+            return Ok(false);
+        }
+        let sound = Pack::list(self.repository, shelf)?.into_iter().filter(|it| !it.is_retired);
+        let sound: BTreeSet<_> = sound.map(|it| it.name).collect();
+        if counted_on.iter().any(|name| !sound.contains(*name)) {
+            return Ok(false);
+        }
+        for pack in going {
+            self.done.removed_bytes += folder::remove(&self.repository.path().join(pack.file()))?;
+            self.inventory.packs.remove(&pack.name);
+        }
+        Ok(true)
+    }
+}
+
+/// The packs without a needed blob, and those that are worth writing again.
+fn sort_out(shelf: &Shelf) -> (Vec<usize>, BTreeSet<usize>) {
+    #[derive(Clone, Copy, Default)]
+    struct Use {
+        bytes: u64,
+        /// Of several copies, only the first one counts.
+        needed_bytes: u64,
+        is_needed: bool,
+    }
+    let (mut uses, mut last) = (vec![Use::default(); shelf.packs.len()], None);
+    for entry in &shelf.entries {
+        let (of_pack, bytes) = (&mut uses[entry.pack as usize], u64::from(entry.row.length));
+        let is_first = last.replace(entry.row.id) != Some(entry.row.id);
+        of_pack.bytes += bytes;
+        of_pack.needed_bytes += if entry.is_needed && is_first { bytes } else { 0 };
+        of_pack.is_needed |= entry.is_needed;
+    }
+    let (used, unused): (Vec<_>, Vec<_>) = (0..uses.len()).partition(|at| uses[*at].is_needed);
+    let is_small = |at: usize| uses[at].bytes < SMALL_PACK_BYTES;
+    let merges = used.iter().filter(|at| is_small(**at)).count() > SMALL_PACKS_MAX;
+    let is_sparse = |at: &usize| {
+        shelf.packs[*at].is_retired
+            || uses[*at].needed_bytes * 100 < uses[*at].bytes * NEEDED_PERCENT_MIN
+            || (merges && is_small(*at))
+    };
+    (unused, used.into_iter().filter(is_sparse).collect())
+}
+
+/// The pack that stays and has a verified copy of this blob.
+fn whole_copy(shelf: &mut Shelf, id: BlobId, going: &BTreeSet<usize>) -> Result<Option<String>> {
+    for at in shelf.copies(id) {
+        let pack = shelf.entries[at].pack as usize;
+        if !going.contains(&pack)
+            && !shelf.packs[pack].is_retired
+            && if_whole(shelf.read_entry(at))?.is_some()
+        {
+            return Ok(Some(shelf.packs[pack].name.clone()));
+        }
+    }
+    Ok(None)
+}

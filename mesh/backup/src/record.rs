@@ -1,0 +1,102 @@
+//! What the file of a backup says.
+
+use serde::{Deserialize, Serialize};
+
+use crate::key::BlobId;
+
+/// One backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Backup {
+    /// The name of its file.
+    #[serde(skip)]
+    pub id: String,
+    /// One more than the highest number before it. This orders backups, because a clock may be wrong.
+    pub number: u64,
+    /// When it began, unix seconds.
+    pub time: u64,
+    /// The id of the mesh.
+    pub mesh: String,
+    /// Whether it names every service that the mesh had.
+    pub is_whole_mesh: bool,
+    /// Its services, also those that could not be read.
+    pub services: Vec<Service>,
+    /// The keys of the mesh.
+    pub keys: Option<Item>,
+}
+
+/// A service in a backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Service {
+    /// Its name.
+    pub name: String,
+    /// Why items are lacking.
+    pub failure: Option<String>,
+    /// Whether its images are among the items.
+    pub has_images: bool,
+    /// What was read.
+    pub items: Vec<Item>,
+}
+
+/// Some bytes, and the chunks that belong to them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Item {
+    /// What it is, in the words of the caller.
+    pub name: String,
+    /// The shelf with its blobs.
+    pub shelf: String,
+    /// The size of its content.
+    pub bytes: u64,
+    /// The size of its chunks.
+    pub chunk_bytes: u64,
+    /// The list of the pieces of its content.
+    pub(crate) content: BlobId,
+    /// The list of its chunks.
+    pub(crate) chunks: Option<BlobId>,
+}
+
+/// Stands for the keys where services are named. No service has this name.
+pub(crate) const KEYS: &str = "(keys)";
+
+impl Backup {
+    /// The beginning of its id.
+    pub fn short_id(&self) -> &str {
+        short(&self.id)
+    }
+
+    /// Whether every service could be read.
+    pub fn is_complete(&self) -> bool {
+        self.services.iter().all(|it| it.failure.is_none())
+    }
+
+    /// Every item, with the name of its service.
+    pub fn items(&self) -> impl Iterator<Item = (&str, &Item)> {
+        let of_services =
+            self.services.iter().flat_map(|it| it.items.iter().map(|item| (&*it.name, item)));
+        of_services.chain(self.keys.iter().map(|item| (KEYS, item)))
+    }
+}
+
+impl Service {
+    /// A service without items.
+    pub fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    /// The item of this name.
+    pub fn item(&self, name: &str) -> Option<&Item> {
+        self.items.iter().find(|it| it.name == name)
+    }
+}
+
+impl Item {
+    pub(crate) fn lists(&self) -> impl Iterator<Item = BlobId> {
+        [self.content].into_iter().chain(self.chunks)
+    }
+}
+
+pub(crate) fn short(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

@@ -1,0 +1,239 @@
+//! Reads the blobs of one shelf. Its index is in memory: 32 bytes for each blob.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use crate::error::if_whole;
+use crate::key::BlobId;
+use crate::pack::{DATA, Pack, PackReader, Row};
+use crate::{Error, Item, Repository, Result, list};
+
+/// The most blobs that a backup leaves in one shelf: 128 GiB in chunks of 16 KiB.
+pub(crate) const SHELF_BLOBS_MAX: usize = 1 << 23;
+/// The chunks of a state that has changed often alternate between packs.
+const OPEN_PACKS_MAX: usize = 16;
+
+/// The blobs of one shelf.
+#[derive(Debug)]
+pub struct Shelf {
+    pub(crate) repository: Repository,
+    pub(crate) folder: String,
+    pub(crate) packs: Vec<Pack>,
+    /// The packs whose index is damaged.
+    pub(crate) unreadable: Vec<Pack>,
+    /// Sorted by name. Of several copies, those in retired packs come last.
+    pub(crate) entries: Vec<Entry>,
+    open: Vec<(u32, PackReader)>,
+    surveyed: BTreeMap<BlobId, Health>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Entry {
+    pub(crate) row: Row,
+    pub(crate) pack: u32,
+    /// An item that was surveyed needs this blob.
+    pub(crate) is_needed: bool,
+    pub(crate) is_damaged: bool,
+}
+
+/// Whether the blobs of an item are there.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Health {
+    Whole,
+    Lacking,
+    /// A list cannot be read, so nobody knows which blobs the item needs.
+    Unknown,
+}
+
+/// The content of an item.
+#[derive(Debug)]
+pub struct Content<S> {
+    shelf: S,
+    pages: std::vec::IntoIter<BlobId>,
+    pieces: std::vec::IntoIter<BlobId>,
+    piece: io::Cursor<Vec<u8>>,
+}
+
+impl Repository {
+    /// Reads the index of a shelf.
+    pub fn shelf(&self, name: &str) -> Result<Shelf> {
+        Shelf::load(self, &self.key().shelf_folder(name), |_| true)
+    }
+}
+
+impl Shelf {
+    pub(crate) fn load(
+        repository: &Repository,
+        folder: &str,
+        wanted: fn(&Pack) -> bool,
+    ) -> Result<Self> {
+        let mut listed = Pack::list(repository, folder)?;
+        listed.sort_by_key(|pack| pack.is_retired);
+        let (mut packs, mut unreadable, mut entries) = (Vec::new(), Vec::new(), Vec::new());
+        for found in listed.into_iter().filter(wanted) {
+            let rows = match found.open(repository).and_then(|mut it| it.index()) {
+                Err(Error::Missing(_)) => continue,
+                rows => if_whole(rows)?,
+            };
+            let Some(rows) = rows else {
+                unreadable.push(found);
+                continue;
+            };
+            // Runs at the same time, and a prune that was cut, may leave each blob twice.
+            if entries.len() + rows.len() > 4 * SHELF_BLOBS_MAX {
+                return Err(Error::TooLarge("one instance has more than 33 million chunks"));
+            }
+            let pack = u32::try_from(packs.len()).expect("a folder has fewer files");
+            let entry = |row| Entry { row, pack, is_needed: false, is_damaged: false };
+            entries.extend(rows.into_iter().map(entry));
+            packs.push(found);
+        }
+        entries.sort_unstable_by_key(|it| (u128::from_be_bytes(it.row.id), it.pack));
+        let (repository, folder) = (repository.clone(), folder.to_owned());
+        let (open, surveyed) = Default::default();
+        Ok(Self { repository, folder, packs, unreadable, entries, open, surveyed })
+    }
+
+    /// The chunk whose content has this BLAKE3 hash.
+    pub fn chunk(&mut self, hash: &[u8; 32]) -> Result<Vec<u8>> {
+        self.read(self.repository.key().blob_id(hash))
+    }
+
+    /// The whole content of an item, which may have at most `bytes_max`.
+    pub fn content(&mut self, item: &Item, bytes_max: usize) -> Result<Vec<u8>> {
+        let (mut content, mut all) = (Content::new(self, item)?, Vec::new());
+        while let Some(piece) = content.next_piece()? {
+            if all.len() + piece.len() > bytes_max {
+                return Err(Error::TooLarge("an item is longer than its kind allows"));
+            }
+            all.extend_from_slice(&piece);
+        }
+        Ok(all)
+    }
+
+    /// Reads and verifies every blob of an item. `progress` gets the size of each.
+    pub fn verify(&mut self, item: &Item, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        for list in item.lists() {
+            for page in list::names(&self.read(list)?) {
+                for id in list::names(&self.read(page)?) {
+                    progress(self.read(id)?.len() as u64);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the first copy of a blob that is whole.
+    pub(crate) fn read(&mut self, id: BlobId) -> Result<Vec<u8>> {
+        let mut failure = Error::Missing(self.path());
+        for at in self.copies(id) {
+            match self.read_entry(at) {
+                Err(error @ (Error::Damaged(_) | Error::Missing(_))) => failure = error,
+                read => return read,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Whoever finds a pack damaged retires it.
+    pub(crate) fn read_entry(&mut self, at: usize) -> Result<Vec<u8>> {
+        let Entry { row, pack, .. } = self.entries[at];
+        let place = self.open.iter().position(|(open, _)| *open == pack);
+        let mut reader = match place {
+            Some(place) => self.open.remove(place).1,
+            None => self.packs[pack as usize].open(&self.repository)?,
+        };
+        let read = reader.blob(&self.repository, row);
+        if let Err(Error::Damaged(_)) = read {
+            drop(reader);
+            self.entries[at].is_damaged = true;
+            // No backup builds on a disk that cannot be written.
+            let _ = self.packs[pack as usize].retire(&self.repository);
+            return Err(Error::Damaged(
+                self.repository.path().join(self.packs[pack as usize].file()),
+            ));
+        }
+        self.open.truncate(OPEN_PACKS_MAX - 1);
+        self.open.insert(0, (pack, reader));
+        read
+    }
+
+    /// SMB renames and removes no open file.
+    pub(crate) fn close_packs(&mut self) {
+        self.open.clear();
+    }
+
+    /// The entries of a blob.
+    pub(crate) fn copies(&self, id: BlobId) -> Range<usize> {
+        let number = u128::from_be_bytes(id);
+        let first = self.entries.partition_point(|it| u128::from_be_bytes(it.row.id) < number);
+        first..first + self.entries[first..].iter().take_while(|it| it.row.id == id).count()
+    }
+
+    /// Whether a pack that is not retired has the blob.
+    pub(crate) fn can_build_on(&self, id: BlobId) -> bool {
+        let is_sound = |it: &Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
+        self.entries[self.copies(id)].iter().any(is_sound)
+    }
+
+    /// Notes the blobs that an item needs. It reads only its lists, and the blobs that only retired packs have.
+    pub(crate) fn survey(&mut self, item: &Item) -> Result<Health> {
+        item.lists()
+            .try_fold(Health::Whole, |worst, list| Ok(worst.max(self.survey_list(list, 2)?)))
+    }
+
+    fn survey_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
+        self.copies(id).for_each(|at| self.entries[at].is_needed = true);
+        if depth == 0 {
+            let is_there = self.can_build_on(id) || if_whole(self.read(id))?.is_some();
+            return Ok(if is_there { Health::Whole } else { Health::Lacking });
+        }
+        // One blob can be a list and a page, so the depth is a part of the key.
+        let mut key = id;
+        key[0] ^= depth;
+        if let Some(health) = self.surveyed.get(&key) {
+            return Ok(*health);
+        }
+        let Some(blob) = if_whole(self.read(id))? else { return Ok(Health::Unknown) };
+        let mut health = Health::Whole;
+        for name in list::names(&blob) {
+            health = health.max(self.survey_list(name, depth - 1)?);
+        }
+        self.surveyed.insert(key, health);
+        Ok(health)
+    }
+
+    pub(crate) fn path(&self) -> PathBuf {
+        self.repository.path().join(DATA).join(&self.folder)
+    }
+}
+
+impl<S: std::borrow::BorrowMut<Shelf>> Content<S> {
+    /// Begins to read an item of this shelf.
+    pub fn new(mut shelf: S, item: &Item) -> Result<Self> {
+        let pages = list::names(&shelf.borrow_mut().read(item.content)?).into_iter();
+        Ok(Self { shelf, pages, pieces: Vec::new().into_iter(), piece: io::Cursor::default() })
+    }
+
+    fn next_piece(&mut self) -> Result<Option<Vec<u8>>> {
+        loop {
+            if let Some(id) = self.pieces.next() {
+                return self.shelf.borrow_mut().read(id).map(Some);
+            }
+            let Some(page) = self.pages.next() else { return Ok(None) };
+            self.pieces = list::names(&self.shelf.borrow_mut().read(page)?).into_iter();
+        }
+    }
+}
+
+impl<S: std::borrow::BorrowMut<Shelf>> io::Read for Content<S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.piece.position() >= self.piece.get_ref().len() as u64 {
+            let Some(piece) = self.next_piece().map_err(io::Error::other)? else { return Ok(0) };
+            self.piece = io::Cursor::new(piece);
+        }
+        self.piece.read(buffer)
+    }
+}

@@ -1,0 +1,219 @@
+//! Writes a backup: first its mark, then its packs, and last the file that names its items.
+
+use std::collections::BTreeSet;
+
+use fastcdc::v2020::FastCDC;
+
+use crate::error::if_whole;
+use crate::inventory::Inventory;
+use crate::key::{BlobId, KeyFiles, random_name};
+use crate::list::ListWriter;
+use crate::mark::Mark;
+use crate::pack::PackWriter;
+use crate::repository::{BACKUPS, KEYS};
+use crate::shelf::{Health, SHELF_BLOBS_MAX};
+use crate::{Backup, Error, Item, Listing, Repository, Result, Shelf, folder};
+
+/// Content is cut where its bytes say, so that a manifest with a new entry shares its other pieces with the old one.
+const PIECE_BYTES_MIN: usize = 4 << 10;
+const PIECE_BYTES: usize = 16 << 10;
+const PIECE_BYTES_MAX: usize = 64 << 10;
+
+/// A backup that is being written. If it is dropped, the next one reuses its packs.
+#[derive(Debug)]
+pub struct Draft {
+    repository: Repository,
+    mark: Mark,
+    earlier: Listing,
+}
+
+/// Adds items to one shelf. They are durable after [`ShelfWriter::finish`].
+#[derive(Debug)]
+pub struct ShelfWriter<'a> {
+    shelf: Shelf,
+    name: String,
+    packs: PackWriter<'a>,
+    added: BTreeSet<BlobId>,
+    /// A write has failed, so blobs that count as added are lost.
+    is_broken: bool,
+}
+
+/// Writes the content of one item.
+#[derive(Debug)]
+pub struct ContentWriter<'a, 'b> {
+    shelf: &'b mut ShelfWriter<'a>,
+    waiting: Vec<u8>,
+    pieces: ListWriter,
+    bytes: u64,
+}
+
+impl Repository {
+    /// Begins a backup, and removes the unfinished files of dead ones.
+    pub fn begin(&self) -> Result<Draft> {
+        let mark = Mark::set(self)?;
+        mark.is_alone()?;
+        let keys = self.path().join(KEYS);
+        KeyFiles::read(&keys)?.repair(&keys)?;
+        let mut inventory = Inventory::read(self)?;
+        if inventory.files.is_empty() {
+            inventory.write(self, &mark)?;
+        }
+        Ok(Draft { repository: self.clone(), earlier: self.list()?, mark })
+    }
+}
+
+impl Draft {
+    /// The backups that were there at its beginning.
+    pub fn earlier(&self) -> &Listing {
+        &self.earlier
+    }
+
+    /// Reads the index of a shelf, without its retired and unreadable packs.
+    pub fn shelf(&self, name: &str) -> Result<ShelfWriter<'_>> {
+        let folder = self.repository.key().shelf_folder(name);
+        Ok(ShelfWriter {
+            shelf: Shelf::load(&self.repository, &folder, |pack| !pack.is_retired)?,
+            name: name.to_owned(),
+            packs: PackWriter::new(&self.repository, &self.mark, &folder),
+            added: BTreeSet::new(),
+            is_broken: false,
+        })
+    }
+
+    /// Gives the backup its id and number, and makes it visible. Returns the bytes that this has written.
+    pub fn commit(self, backup: &mut Backup) -> Result<u64> {
+        let Self { repository, mark, earlier } = self;
+        let listing = repository.list()?;
+        backup.number = listing.backups.last().map_or(1, |it| it.number + 1);
+        backup.id = random_name();
+        mark.confirm()?;
+        let file = format!("{BACKUPS}/{}", backup.id);
+        let bytes = repository.write_document(&mark, &file, backup)?;
+        // A prune removes a mark before it lists the backups. So it has seen this backup, or the mark is gone.
+        mark.confirm()?;
+        let note = || {
+            let mut inventory = Inventory::read(&repository)?;
+            let present = folder::names(&repository.path().join(BACKUPS))?;
+            inventory.backups.retain(|id, _| present.contains(id));
+            let known = earlier.backups.iter().filter(|it| present.contains(&it.id));
+            known.chain([&*backup]).for_each(|it| inventory.add(it));
+            inventory.write(&repository, &mark)
+        };
+        // The backup is whole without it.
+        Ok(bytes + note().unwrap_or(0))
+    }
+}
+
+impl<'a> ShelfWriter<'a> {
+    /// Whether the chunk with this BLAKE3 hash need not be put.
+    pub fn has_chunk(&self, hash: &[u8; 32]) -> bool {
+        self.has(self.shelf.repository.key().blob_id(hash))
+    }
+
+    /// Stores a chunk, unless it is there.
+    pub fn put_chunk(&mut self, content: &[u8]) -> Result<()> {
+        self.put(content).map(drop)
+    }
+
+    /// Whether an item of an earlier backup can be a part of this one.
+    pub fn has_item(&mut self, item: &Item) -> Result<bool> {
+        let is_whole = if_whole(self.shelf.survey(item))? == Some(Health::Whole);
+        // A pack that was retired just now has made the survey read its blobs.
+        Ok(item.shelf == self.name && is_whole && self.shelf.packs.iter().all(|it| !it.is_retired))
+    }
+
+    /// Begins the content of an item.
+    pub fn content(&mut self) -> ContentWriter<'a, '_> {
+        ContentWriter { shelf: self, waiting: Vec::new(), pieces: ListWriter::default(), bytes: 0 }
+    }
+
+    /// Stores an item whose content is at hand.
+    pub fn item(&mut self, name: &str, content: &[u8]) -> Result<Item> {
+        let mut writer = self.content();
+        writer.write(content)?;
+        writer.finish(name)
+    }
+
+    /// Makes chunks a part of an item: their BLAKE3 hashes and sizes. Fails if one has not been put.
+    pub fn attach(
+        &mut self,
+        item: &mut Item,
+        chunks: impl Iterator<Item = ([u8; 32], u32)>,
+    ) -> Result<()> {
+        let mut list = ListWriter::default();
+        for (hash, bytes) in chunks {
+            let id = self.shelf.repository.key().blob_id(&hash);
+            if !self.has(id) {
+                return Err(Error::Missing(self.shelf.path()));
+            }
+            list.push(id, |page| self.put(page))?;
+            item.chunk_bytes += u64::from(bytes);
+        }
+        item.chunks = Some(list.finish(|page| self.put(page))?);
+        Ok(())
+    }
+
+    /// Makes everything durable. Returns the bytes that were written.
+    pub fn finish(mut self) -> Result<u64> {
+        if self.is_broken {
+            return Err(Error::Missing(self.shelf.path()));
+        }
+        self.packs.flush()?;
+        // A process that was killed may not have synced the names of its packs.
+        if self.packs.written.is_empty() && !self.shelf.packs.is_empty() {
+            folder::sync(&self.shelf.path())?;
+        }
+        Ok(self.packs.bytes)
+    }
+
+    fn has(&self, id: BlobId) -> bool {
+        self.shelf.can_build_on(id) || self.added.contains(&id)
+    }
+
+    fn put(&mut self, content: &[u8]) -> Result<BlobId> {
+        let id = self.shelf.repository.name_of(content);
+        if !self.has(id) {
+            if self.shelf.entries.len() + self.added.len() >= SHELF_BLOBS_MAX {
+                return Err(Error::TooLarge(
+                    "the backups of one instance have 8 million chunks. Keep fewer backups",
+                ));
+            }
+            self.packs.put(id, content).inspect_err(|_| self.is_broken = true)?;
+            self.added.insert(id);
+        }
+        Ok(id)
+    }
+}
+
+impl ContentWriter<'_, '_> {
+    /// Appends bytes.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        for some in bytes.chunks(PIECE_BYTES_MAX) {
+            self.waiting.extend_from_slice(some);
+            self.bytes += some.len() as u64;
+            self.cut(PIECE_BYTES_MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the content.
+    pub fn finish(mut self, name: &str) -> Result<Item> {
+        self.cut(1)?;
+        let content = self.pieces.finish(|page| self.shelf.put(page))?;
+        let (name, shelf) = (name.to_owned(), self.shelf.name.clone());
+        Ok(Item { name, shelf, bytes: self.bytes, chunk_bytes: 0, content, chunks: None })
+    }
+
+    /// Stores pieces while so many bytes wait.
+    fn cut(&mut self, bytes_min: usize) -> Result<()> {
+        while self.waiting.len() >= bytes_min {
+            let first =
+                FastCDC::new(&self.waiting, PIECE_BYTES_MIN, PIECE_BYTES, PIECE_BYTES_MAX).next();
+            let length = first.map_or(self.waiting.len(), |piece| piece.length);
+            let id = self.shelf.put(&self.waiting[..length])?;
+            self.pieces.push(id, |page| self.shelf.put(page))?;
+            self.waiting.drain(..length);
+        }
+        Ok(())
+    }
+}

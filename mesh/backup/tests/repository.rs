@@ -1,0 +1,374 @@
+//! Real repositories in temporary folders. `mesh/cli/tests/cli/backup.rs` kills processes and fills disks.
+
+#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use hedgerow_backup::{Backup, Draft, Error, FaultKind, Keep, Repository, Service};
+use tempfile::TempDir;
+
+const PASSPHRASE: &str = "tulip and aster";
+const CHUNK_BYTES: usize = 2048;
+
+/// Chunks with even numbers can be compressed.
+fn chunk(number: u32) -> Vec<u8> {
+    let mut bytes = format!("the harvest of row {number}").into_bytes();
+    let text = bytes.len();
+    bytes.resize(CHUNK_BYTES, 0);
+    if number % 2 == 1 {
+        blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut bytes[text..]);
+    }
+    bytes
+}
+
+fn hash(number: u32) -> [u8; 32] {
+    blake3::hash(&chunk(number)).into()
+}
+
+/// Writes a service whose content is its range, and that has those chunks. Returns the bytes written too.
+fn service(draft: &Draft, name: &str, numbers: Range<u32>) -> (Service, u64) {
+    let mut shelf = draft.shelf(name).unwrap();
+    for number in numbers.clone() {
+        if !shelf.has_chunk(&hash(number)) {
+            shelf.put_chunk(&chunk(number)).unwrap();
+        }
+    }
+    let mut item = shelf.item("state", &serde_json::to_vec(&numbers).unwrap()).unwrap();
+    shelf.attach(&mut item, numbers.map(|it| (hash(it), CHUNK_BYTES as u32))).unwrap();
+    let mut service = Service::new(name);
+    service.items.push(item);
+    (service, shelf.finish().unwrap())
+}
+
+fn commit(draft: Draft, services: Vec<Service>) -> Result<Backup, Error> {
+    let mut backup = Backup::default();
+    backup.services = services;
+    draft.commit(&mut backup).map(|_| backup)
+}
+
+fn back_up(repository: &Repository, numbers: Range<u32>) -> Backup {
+    let draft = repository.begin().unwrap();
+    let services = vec![service(&draft, "orchard", numbers).0];
+    commit(draft, services).unwrap()
+}
+
+fn is_restored(repository: &Repository, backup: &Backup) -> bool {
+    backup.items().all(|(_, item)| {
+        let mut shelf = repository.shelf(&item.shelf).unwrap();
+        let Ok(content) = shelf.content(item, 100) else { return false };
+        let mut numbers: Range<u32> = serde_json::from_slice(&content).unwrap();
+        numbers.all(|it| shelf.chunk(&hash(it)).is_ok_and(|read| read == chunk(it)))
+    })
+}
+
+#[track_caller]
+fn assert_whole(repository: &Repository, backups: usize) {
+    let listed = repository.list().unwrap().backups;
+    assert_eq!(listed.len(), backups);
+    assert!(listed.iter().all(|it| is_restored(repository, it)));
+    assert_eq!(repository.check(&mut |_, _| {}).unwrap().faults, []);
+}
+
+fn new() -> (TempDir, Repository) {
+    let folder = tempfile::tempdir().unwrap();
+    let repository = Repository::create(folder.path(), PASSPHRASE).unwrap();
+    (folder, repository)
+}
+
+fn files(folder: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
+}
+
+fn size(folder: &Path) -> u64 {
+    files(folder).iter().map(|it| it.metadata().unwrap().len()).sum()
+}
+
+fn flip(file: &Path, at: impl Fn(usize) -> usize) {
+    let mut bytes = fs::read(file).unwrap();
+    let at = at(bytes.len());
+    bytes[at] ^= 4;
+    fs::write(file, bytes).unwrap();
+}
+
+fn last(count: u32) -> Keep {
+    let mut keep = Keep::default();
+    keep.last = count;
+    keep
+}
+
+#[test]
+fn the_committed_repository_of_format_1_is_read() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/format-1");
+    if std::env::var_os("HEDGEROW_WRITE_FORMAT").is_some() && !path.exists() {
+        let repository = Repository::create(&path, PASSPHRASE).unwrap();
+        for numbers in [0..3, 2..5] {
+            back_up(&repository, numbers);
+        }
+    }
+    let copy = tempfile::tempdir().unwrap();
+    for file in files(&path) {
+        let to = copy.path().join(file.strip_prefix(&path).unwrap());
+        fs::create_dir_all(to.parent().unwrap()).unwrap();
+        fs::copy(file, to).unwrap();
+    }
+    let repository = Repository::open(copy.path(), PASSPHRASE).unwrap();
+    assert_whole(&repository, 2);
+    assert_eq!(
+        service(&repository.begin().unwrap(), "orchard", 2..5).1,
+        0,
+        "the names are the same"
+    );
+}
+
+#[test]
+fn a_second_backup_writes_only_the_changes_and_no_file_shows_anything() {
+    let (folder, repository) = new();
+    let manifest: Vec<u8> = (0..1000).flat_map(|it| chunk(2 * it + 1)).collect();
+    let longer = [&manifest[..70_000], b"a new file", &manifest[70_000..]].concat();
+    let written = [(0..2000, &manifest), (20..2020, &longer)].map(|(numbers, manifest)| {
+        let draft = repository.begin().unwrap();
+        let (service, bytes) = service(&draft, "orchard", numbers);
+        let mut shelf = draft.shelf("orchard").unwrap();
+        let item = shelf.item("manifest", manifest).unwrap();
+        let written = [bytes, shelf.finish().unwrap()];
+        commit(draft, vec![service]).unwrap();
+        assert!(repository.shelf("orchard").unwrap().content(&item, 1 << 30).unwrap() == *manifest);
+        written
+    });
+    assert!(written[0][0] < 2000 * CHUNK_BYTES as u64 * 6 / 10, "half of it is compressed");
+    assert!((0..2).all(|it| written[1][it] < written[0][it] / 20), "{written:?}");
+    assert_whole(&repository, 2);
+    let names = ["orchard", "harvest"].map(|it| it.as_bytes().to_vec());
+    for file in files(folder.path()) {
+        let bytes = [file.to_str().unwrap().as_bytes(), &fs::read(&file).unwrap()].concat();
+        for secret in names.iter().chain([&hash(21)[..8].to_vec()]) {
+            assert!(!bytes.windows(secret.len()).any(|it| it == secret), "{file:?}");
+        }
+    }
+}
+
+#[test]
+fn a_wrong_passphrase_is_told_from_a_damaged_key_and_can_be_changed() {
+    let (folder, repository) = new();
+    let (open, keys) = (|with| Repository::open(folder.path(), with), folder.path().join("keys"));
+    back_up(&repository, 0..3);
+    repository.change_passphrase("new").unwrap();
+    assert!(matches!(open(PASSPHRASE), Err(Error::WrongPassphrase(_))));
+    flip(files(&keys).first().unwrap(), |length| length - 9);
+    back_up(&open("new").unwrap(), 0..3);
+    assert_whole(&repository, 2);
+    files(&keys).iter().for_each(|file| flip(file, |length| length - 9));
+    assert!(matches!(open("new"), Err(Error::NoKey(_))));
+    fs::remove_dir_all(&keys).unwrap();
+    assert!(matches!(Repository::create(folder.path(), "new"), Err(Error::NoKey(_))));
+}
+
+#[test]
+fn only_the_last_folder_is_created_and_two_that_create_it_share_one_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let create = |path: &str| Repository::create(&folder.path().join(path), PASSPHRASE);
+    assert!(matches!(create("disk/backups"), Err(Error::NoParent(_))));
+    let both = std::thread::scope(|scope| {
+        [0, 1].map(|_| scope.spawn(|| create("backups").unwrap())).map(|it| it.join().unwrap())
+    });
+    both.iter().for_each(|repository| drop(back_up(repository, 0..3)));
+    assert_whole(&both[0], 2);
+    assert!(matches!(create(""), Err(Error::NotEmpty(_))));
+}
+
+#[test]
+fn each_damaged_or_missing_file_is_named_with_what_it_affects() {
+    let (folder, repository) = new();
+    let first = back_up(&repository, 0..10);
+    let of_first = files(folder.path());
+    let second = back_up(&repository, 5..15);
+    let original: Vec<_> =
+        files(folder.path()).into_iter().map(|it| (fs::read(&it).unwrap(), it)).collect();
+    assert_eq!(original.len(), 7, "two keys, two backups, two packs and the inventory");
+    let places: [fn(usize) -> usize; 3] =
+        [|length| length * 2 / 3, |length| length - 9, |length| length - 1];
+    for (_, file) in &original {
+        let name = file.strip_prefix(folder.path()).unwrap().to_str().unwrap();
+        let wanted = match (&name[..4], of_first.contains(file)) {
+            ("data", true) => vec![first.short_id(), second.short_id()],
+            ("back", true) => vec![first.short_id()],
+            ("data" | "back", false) => vec![second.short_id()],
+            _ => Vec::new(),
+        };
+        for place in places.map(Some).into_iter().chain([None]) {
+            place.map_or_else(|| fs::remove_file(file).unwrap(), |place| flip(file, place));
+            let faults = repository.check(&mut |_, _| {}).unwrap().faults;
+            let [fault] = &faults[..] else { panic!("{name}: {faults:?}") };
+            assert!(name.starts_with(fault.file.trim_end_matches(".retired")), "{name}: {fault}");
+            assert_eq!(fault.kind, place.map_or(FaultKind::Missing, |_| FaultKind::Damaged));
+            assert_eq!(
+                Vec::from_iter(fault.affected.iter().map(|it| &*it.backup)),
+                wanted,
+                "{fault}"
+            );
+            assert!(fault.affected.iter().all(|it| it.services == ["orchard"]), "{fault}");
+            files(folder.path()).iter().for_each(|it| fs::remove_file(it).unwrap());
+            original.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+        }
+    }
+}
+
+#[test]
+fn a_later_backup_does_not_build_on_damaged_or_missing_data_and_heals_the_earlier_one() {
+    let (folder, repository) = new();
+    let first = back_up(&repository, 0..10);
+    for fault in 0..3 {
+        let packs = files(&folder.path().join("data"));
+        let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
+        match fault {
+            0 => flip(pack, |length| length / 2),
+            1 => flip(pack, |length| length - 9),
+            _ => fs::remove_file(pack).unwrap(),
+        }
+        assert_eq!(repository.check(&mut |_, _| {}).unwrap().faults.len(), 1);
+        assert!(!is_restored(&repository, &first));
+        back_up(&repository, 0..10);
+        repository.prune(Keep::default(), &[]).unwrap();
+        assert_whole(&repository, fault + 2);
+    }
+}
+
+#[test]
+fn a_prune_frees_space_and_merges_small_packs() {
+    let (folder, repository) = new();
+    let data = folder.path().join("data");
+    for numbers in [0..400, 400..800, 700..900] {
+        back_up(&repository, numbers);
+    }
+    let before = size(&data);
+    assert_eq!(repository.prune(Keep::default(), &[]).unwrap().removed_bytes, 0);
+    assert_eq!(repository.prune(last(1), &[]).unwrap().removed.len(), 2);
+    assert!(size(&data) < before / 4, "{} of {before}", size(&data));
+    assert_whole(&repository, 1);
+    (901..917).for_each(|end| drop(back_up(&repository, 700..end)));
+    repository.prune(Keep::default(), &[]).unwrap();
+    assert_eq!(files(&data).len(), 1);
+    assert_whole(&repository, 17);
+}
+
+#[test]
+fn a_prune_keeps_the_last_good_copy_and_the_data_of_a_backup_that_it_cannot_read() {
+    let (folder, repository) = new();
+    let data = folder.path().join("data");
+    let good = back_up(&repository, 0..10);
+    let of_good = files(&data);
+    let file = folder.path().join("backups").join(&good.id);
+    flip(&file, |_| 0);
+    assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
+    flip(&file, |_| 0);
+    back_up(&repository, 10..20);
+    files(&data).difference(&of_good).for_each(|pack| fs::remove_file(pack).unwrap());
+    repository.prune(last(1), &[]).unwrap();
+    assert!(is_restored(&repository, &good));
+    assert!(file.exists());
+}
+
+#[test]
+fn a_prune_leaves_the_data_of_a_backup_whose_list_is_missing() {
+    let (folder, repository) = new();
+    let data = folder.path().join("data");
+    let first = back_up(&repository, 0..10);
+    let of_first = files(&data);
+    let second = back_up(&repository, 0..11);
+    let pack = files(&data).difference(&of_first).next().unwrap().clone();
+    let bytes = fs::read(&pack).unwrap();
+    fs::remove_file(&pack).unwrap();
+    repository.prune(Keep::default(), &[first.id]).unwrap();
+    fs::write(&pack, bytes).unwrap();
+    assert!(is_restored(&repository, &second));
+}
+
+#[test]
+fn a_backup_that_begins_at_the_worst_moment_of_a_prune_loses_nothing() {
+    for ends_at_once in [false, true] {
+        let (folder, repository) = new();
+        back_up(&repository, 0..10);
+        back_up(&repository, 10..20);
+        let mut running = None;
+        let mut begin = || {
+            let draft = repository.begin().unwrap();
+            let (service, written) = service(&draft, "orchard", 0..10);
+            assert_eq!(written, 0, "it builds on the pack that is about to go");
+            match ends_at_once {
+                true => drop(commit(draft, vec![service]).unwrap()),
+                false => running = Some((draft, service)),
+            }
+        };
+        assert!(repository.prune_watched(last(1), &[], &mut begin).unwrap().postponed.is_some());
+        running.map(|(draft, service)| commit(draft, vec![service]).unwrap());
+        assert_whole(&repository, 2);
+        assert_eq!(repository.prune(Keep::default(), &[]).unwrap().postponed, None);
+        assert!(
+            files(folder.path()).iter().all(|it| it.extension().is_none_or(|it| it != "retired"))
+        );
+        assert_whole(&repository, 2);
+    }
+}
+
+#[test]
+fn two_backups_at_once_are_whole_and_a_prune_keeps_one_verified_copy() {
+    let (folder, repository) = new();
+    let drafts = [0, 1].map(|_| repository.begin().unwrap());
+    let mut shelves = drafts.each_ref().map(|it| it.shelf("orchard").unwrap());
+    shelves
+        .iter_mut()
+        .for_each(|shelf| (0..10).for_each(|it| shelf.put_chunk(&chunk(it)).unwrap()));
+    assert!(shelves.map(|it| it.finish().unwrap()).iter().all(|written| *written > 0));
+    let twins = files(&folder.path().join("data"));
+    assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
+    for draft in drafts {
+        let services = vec![service(&draft, "orchard", 0..10).0];
+        commit(draft, services).unwrap();
+    }
+    assert_whole(&repository, 2);
+    // The prune would keep this one.
+    flip(twins.first().unwrap(), |length| length / 2);
+    (0..2).for_each(|_| drop(repository.prune(Keep::default(), &[]).unwrap()));
+    assert_whole(&repository, 2);
+    assert!(size(&folder.path().join("data")) < 7 * CHUNK_BYTES as u64);
+}
+
+#[test]
+fn a_prune_does_not_count_on_a_pack_that_another_prune_has_taken() {
+    let (folder, repository) = new();
+    let draft = repository.begin().unwrap();
+    for mut shelf in [0, 1].map(|_| draft.shelf("orchard").unwrap()) {
+        (0..10).for_each(|it| shelf.put_chunk(&chunk(it)).unwrap());
+        shelf.finish().unwrap();
+    }
+    let twins = files(&folder.path().join("data"));
+    let services = vec![service(&draft, "orchard", 0..10).0];
+    commit(draft, services).unwrap();
+    let kept = twins.first().unwrap();
+    let mut other = || fs::rename(kept, kept.with_extension("retired")).unwrap();
+    repository.prune_watched(Keep::default(), &[], &mut other).unwrap();
+    fs::remove_file(kept.with_extension("retired")).unwrap();
+    assert_whole(&repository, 1);
+}
+
+#[test]
+fn a_backup_that_another_computer_took_for_dead_fails() {
+    let (folder, repository) = new();
+    back_up(&repository, 0..10);
+    let draft = repository.begin().unwrap();
+    let services = vec![service(&draft, "orchard", 10..20).0];
+    let mark = files(&folder.path().join("running")).pop_first().unwrap();
+    let foreign = mark.with_extension("0".repeat(32));
+    fs::rename(&mark, &foreign).unwrap();
+    assert!(repository.prune(last(1), &[]).unwrap().postponed.is_some());
+    let long_ago = SystemTime::now() - Duration::from_secs(3600);
+    fs::File::options().write(true).open(&foreign).unwrap().set_modified(long_ago).unwrap();
+    assert!(repository.prune(last(1), &[]).unwrap().removed_bytes > 0);
+    assert!(matches!(commit(draft, services), Err(Error::GivenUp)));
+    assert_whole(&repository, 1);
+}
