@@ -222,15 +222,10 @@ pub(crate) enum Command {
         /// The service.
         name: ShortName,
     },
-    /// Start a service again from an older state.
-    Restore {
-        /// The service.
-        name: ShortName,
-        /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the newest state from before it. Or a state,
-        /// EPOCH.NUMBER, as `states NAME` lists them.
-        #[arg(long, value_name = "TIME|STATE")]
-        at: At,
-    },
+    /// Start a service again from an older state, or bring services back from a backup.
+    Restore(crate::backup::RestoreArgs),
+    /// Save the services with their data and secrets in a folder: encrypted, and only what has changed.
+    Backup(crate::backup::BackupArgs),
     /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {
         /// The service.

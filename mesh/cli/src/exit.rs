@@ -42,10 +42,12 @@ pub(crate) enum Exit {
     Halted = 9,
     /// `doctor` found that something needed is missing.
     Unfit = 10,
+    /// A backup or a restore lacks some services.
+    Incomplete = 11,
 }
 
 /// Code and meaning, in order, as `--help` shows them.
-const TABLE: [(Exit, &str); 11] = [
+const TABLE: [(Exit, &str); 12] = [
     (Exit::Ok, "done"),
     (Exit::Failed, "failed; the message says why"),
     (Exit::Usage, "the command line is wrong"),
@@ -57,6 +59,7 @@ const TABLE: [(Exit, &str); 11] = [
     (Exit::Listen, "cannot listen on an address"),
     (Exit::Halted, "the board stopped by itself: its disk failed, or it was revoked"),
     (Exit::Unfit, "`doctor` found that this board lacks something needed"),
+    (Exit::Incomplete, "a backup or a restore is done, but lacks some services"),
 ];
 
 /// Why a command failed.

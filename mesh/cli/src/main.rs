@@ -13,6 +13,7 @@
 //! The rules of the protocol are in the library, not here.
 
 mod args;
+mod backup;
 mod client;
 mod context;
 mod delta;
@@ -30,6 +31,7 @@ mod names;
 mod output;
 #[cfg(test)]
 mod package;
+mod passphrase;
 mod prune;
 #[cfg(test)]
 mod reference;
@@ -131,7 +133,8 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
         Command::Checkpoint { name } => client(upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),
-        Command::Restore { name, at } => client(states::restore(context, &name, at)),
+        Command::Restore(args) => client(backup::restore(context, args)),
+        Command::Backup(args) => client(backup::backup(context, args)),
         Command::Export { name, at, file } => client(states::export(context, &name, at, file)),
         Command::Delta(command) => delta::run(context, command),
         Command::Drain { board } => client(upkeep::drain(context, &board, true)),

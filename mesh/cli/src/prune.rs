@@ -17,6 +17,8 @@ use crate::{instances, text, which};
 
 /// How many boards are asked at the same time.
 const BOARDS_AT_ONCE: usize = 8;
+const UNASKED: &str =
+    "nothing was removed: add --yes to remove it without a question, or --dry-run to list it";
 
 /// The options of `prune`.
 #[derive(clap::Args, Debug)]
@@ -91,7 +93,7 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
     if !context.json {
         print(&for_people(&found))?;
     }
-    if !args.yes && !agrees(context)? {
+    if !args.yes && !agrees(context, "Remove this for good?", UNASKED)? {
         return print("Nothing was removed.");
     }
     let mut faults = Vec::new();
@@ -156,15 +158,13 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
     Ok(Pruned { done: "listed", bytes: bytes_of(&items), items, skipped, further })
 }
 
-fn agrees(context: &Context) -> Outcome<bool> {
-    let unasked = || {
-        let message = "nothing was removed: add --yes to remove it without a question, or --dry-run to list it";
-        Failure::new(Exit::Usage, "not-confirmed", message)
-    };
+/// Asks a question. If nobody can answer, it fails with the sentence `unasked`.
+pub(crate) fn agrees(context: &Context, question: &str, unasked: &str) -> Outcome<bool> {
+    let unasked = || Failure::new(Exit::Usage, "not-confirmed", unasked);
     if context.json {
         return Err(unasked());
     }
-    eprint!("Remove this for good? [y/N] ");
+    eprint!("{question} [y/N] ");
     let mut line = String::new();
     let read = io::stdin().read_line(&mut line).unwrap_or(0);
     if !io::stdin().is_terminal() || read == 0 {

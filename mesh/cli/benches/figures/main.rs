@@ -8,6 +8,7 @@
 #[path = "../../tests/harness/mod.rs"]
 mod harness;
 
+mod backup;
 mod client;
 mod floating;
 mod forwarding;
@@ -21,7 +22,8 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 13] = [
+const MEASUREMENTS: [(&str, fn()); 14] = [
+    ("backup", backup::beside_restic),
     ("floating", floating::beside_keepalived),
     ("forwarding", forwarding::beside_docker),
     ("rolling", rolling::agents),

@@ -20,11 +20,12 @@ use zeroize::{Zeroize as _, Zeroizing};
 
 use super::store::{self, PUBLIC, fault};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::passphrase::{self, Passphrase};
 
 /// The folder, and the passphrase that was given last.
 pub(super) struct Keyring {
     pub(super) folder: PathBuf,
-    passphrase: RefCell<Option<Zeroizing<String>>>,
+    passphrase: RefCell<Option<Passphrase>>,
 }
 
 /// A key of the [`Keyring`].
@@ -46,11 +47,7 @@ struct Stored {
 
 impl Keyring {
     pub(super) fn new(folder: PathBuf, passphrase_file: Option<&Path>) -> Outcome<Self> {
-        let first_line = |path| {
-            let bytes = Zeroizing::new(store::read(path, FILE_BYTES_MAX)?);
-            let text = str::from_utf8(&bytes).map_err(|_| bad_key(path, "UTF-8 text"))?;
-            Outcome::Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
-        };
+        let first_line = |path| passphrase::read(path).map_err(fault("read", path));
         Ok(Self { folder, passphrase: passphrase_file.map(first_line).transpose()?.into() })
     }
 
@@ -70,10 +67,7 @@ impl Keyring {
     pub(super) fn generate(&self, name: &str, encrypt: bool) -> Outcome<(PublicKey, PathBuf)> {
         hedgerow_tuf::author::check_name(name)?;
         if encrypt && self.passphrase.borrow().is_none() {
-            let passphrase = ask("Passphrase for the new keys")?;
-            if passphrase != ask("The same again")? {
-                return Err(signer("the two passphrases differ; try again").into());
-            }
+            let passphrase = passphrase::ask_new("Passphrase for the new keys").map_err(signer)?;
             self.passphrase.replace(Some(passphrase));
         }
         let stored = Stored::new(self.passphrase.borrow().as_ref().map(|it| it.as_str()))?;
@@ -123,7 +117,8 @@ impl KeyFile<'_> {
         }
         let mut key = last.as_ref().and_then(|passphrase| self.stored.open(passphrase));
         if key.is_none() && (last.is_none() || io::stdin().is_terminal()) {
-            key = self.stored.open(last.insert(ask(&format!("Passphrase for {:?}", self.path))?));
+            let asked = passphrase::ask(&format!("Passphrase for {:?}", self.path));
+            key = self.stored.open(last.insert(asked.map_err(signer)?));
         }
         key.ok_or_else(|| {
             signer(format!("the passphrase for {path} is wrong, or the file is damaged"))
@@ -203,16 +198,6 @@ fn cipher(passphrase: &str, salt: &str) -> Option<(LessSafeKey, Nonce)> {
 fn random() -> Result<[u8; 32], AuthorError> {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new());
     Ok(random.map_err(|_| signer("the operating system gives no random bytes"))?.expose())
-}
-
-fn ask(question: &str) -> Result<Zeroizing<String>, AuthorError> {
-    if !io::stdin().is_terminal() {
-        return Err(signer("a passphrase is needed; use a terminal, or give --passphrase-file"));
-    }
-    let answer = rpassword::prompt_password(format!("{question}: "));
-    answer
-        .map(Zeroizing::new)
-        .map_err(|error| signer(format!("cannot read the passphrase: {error}")))
 }
 
 fn signer(why: impl Into<String>) -> AuthorError {

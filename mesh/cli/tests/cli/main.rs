@@ -11,6 +11,7 @@ mod harness;
 
 mod api;
 mod attacks;
+mod backup;
 mod balancing;
 mod blackout;
 mod clients;

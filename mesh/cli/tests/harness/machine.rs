@@ -14,7 +14,7 @@ pub(crate) struct SmallDisk {
     holder: Child,
     orders: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
-    mount: PathBuf,
+    pub(crate) mount: PathBuf,
     _place: Place,
 }
 

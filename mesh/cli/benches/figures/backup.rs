@@ -1,0 +1,121 @@
+//! A first and a second backup of one service, beside restic with the same files. Needs six times the size as free space.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::harness::board::{Board, Place, finish_within};
+
+const FILES: u64 = 1000;
+const PATIENCE: Duration = Duration::from_secs(1800);
+
+/// How 1 % of the bytes changes.
+#[derive(Clone, Copy)]
+enum Change {
+    Files,
+    /// Pages of this size at random places in one file.
+    Pages(u64),
+}
+
+/// `--megabytes=N` sets the size of the state.
+pub(crate) fn beside_restic() {
+    if Command::new("restic").arg("version").output().is_err() {
+        return eprintln!("restic is not installed");
+    }
+    let given = std::env::args().find_map(|it| it.strip_prefix("--megabytes=")?.parse().ok());
+    let bytes = given.unwrap_or(1000_u64) * 1_000_000;
+    measure("files", bytes, &[Change::Files]);
+    measure("one file", bytes, &[16 << 10, 8 << 10, 4 << 10].map(Change::Pages));
+}
+
+fn measure(layout: &str, bytes: u64, changes: &[Change]) {
+    let (board, desk) = (Board::founder(), Place::new());
+    fs::write(desk.0.join("passphrase"), "tulip and aster").unwrap();
+    fs::write(desk.0.join("db.toml"), "name = \"db\"\ncommand = [\"sleep\", \"100000\"]").unwrap();
+    board.json(&["run", desk.0.join("db.toml").to_str().unwrap()]);
+    let state = board.home.join("services/db");
+    let mut random = blake3::Hasher::new().finalize_xof();
+    let count = if matches!(changes, [Change::Files]) { FILES } else { 1 };
+    for number in 0..count {
+        write(&state.join(number.to_string()), bytes / count, &mut random);
+    }
+    let restic = |words: &[&str]| {
+        let mut restic = Command::new("restic");
+        restic.args(["--repo", "restic", "--password-file", "passphrase", "--cache-dir", "cache"]);
+        restic.args(words);
+        restic
+    };
+    run(restic(&["init"]), &desk.0, "restic");
+    let both = || {
+        let ours = board.command(&["backup", "hedgerow", "--passphrase-file", "passphrase"]);
+        let theirs = restic(&["backup", state.to_str().unwrap()]);
+        let told = [(ours, "hedgerow"), (theirs, "restic")].map(|(command, name)| {
+            let (seconds, added) = run(command, &desk.0, name);
+            let percent = added as f64 * 100.0 / bytes as f64;
+            format!("{name} {seconds:.1} s, {:.1} MB ({percent:.1} %)", added as f64 / 1e6)
+        });
+        told.join(", ")
+    };
+    println!("first: {layout}: {}", both());
+    for change in changes {
+        let what = change.apply(&state, bytes, &mut random);
+        println!("second: {what}: {}", both());
+    }
+    let mut check = board.command(&["backup", "check", "hedgerow", "--passphrase-file"]);
+    check.arg("passphrase");
+    let ours = run(check, &desk.0, "hedgerow").0;
+    let theirs = run(restic(&["check", "--read-data"]), &desk.0, "restic").0;
+    println!("check: {layout}: hedgerow {ours:.1} s, restic {theirs:.1} s");
+}
+
+impl Change {
+    fn apply(self, state: &Path, bytes: u64, random: &mut blake3::OutputReader) -> String {
+        let Self::Pages(page) = self else {
+            for number in (0..FILES).step_by(100) {
+                write(&state.join(number.to_string()), bytes / FILES, random);
+            }
+            return format!("10 of {FILES} files");
+        };
+        let file = File::options().write(true).open(state.join("0")).unwrap();
+        for _ in 0..bytes / page / 100 {
+            let mut place = [0; 8];
+            random.fill(&mut place);
+            let place = u64::from_le_bytes(place) % (bytes / page);
+            file.write_all_at(&content(page, random), place * page).unwrap();
+        }
+        file.sync_all().unwrap();
+        format!("scattered pages of {} KiB", page >> 10)
+    }
+}
+
+/// Random bytes, so that compression hides nothing.
+fn content(bytes: u64, random: &mut blake3::OutputReader) -> Vec<u8> {
+    let mut content = vec![0; bytes.try_into().unwrap()];
+    random.fill(&mut content);
+    content
+}
+
+fn write(path: &Path, bytes: u64, random: &mut blake3::OutputReader) {
+    let mut file = File::create(path).unwrap();
+    for start in (0..bytes).step_by(1 << 20) {
+        file.write_all(&content((bytes - start).min(1 << 20), random)).unwrap();
+    }
+    file.sync_all().unwrap();
+}
+
+/// The seconds that a command takes, and the bytes by which its repository grows.
+fn run(mut command: Command, desk: &Path, repository: &str) -> (f64, u64) {
+    command.current_dir(desk);
+    let (before, begun) = (size(&desk.join(repository)), Instant::now());
+    let ended = finish_within(command, "", PATIENCE);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    (begun.elapsed().as_secs_f64(), size(&desk.join(repository)).saturating_sub(before))
+}
+
+fn size(folder: &Path) -> u64 {
+    let entries = fs::read_dir(folder).into_iter().flatten().map(|it| it.unwrap().path());
+    entries.map(|it| if it.is_dir() { size(&it) } else { it.metadata().unwrap().len() }).sum()
+}

@@ -1,0 +1,427 @@
+//! Makes a backup. Nothing here needs a terminal or a key: the [`Orders`] say in whose name the boards are asked.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use hedgerow::orders::{self, Orders, Part, Progress, Revision, StateAt, StateReader};
+use hedgerow_backup::{
+    Backup, ContentWriter, Draft, Error, Item, Keep, Pruned, Repository, Service, ShelfWriter,
+};
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_sys::clock::unix_now;
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::contents::{self, DESCRIPTION, Description, KEY_FILES, KEYS, Keys, PART, PARTS, STATE};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::folder;
+
+/// What to save, and where.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Options {
+    /// The folder of the repository.
+    pub(crate) dir: PathBuf,
+    /// The id of the mesh.
+    pub(crate) mesh: String,
+    /// Empty: all services.
+    pub(crate) services: Vec<String>,
+    /// Whether images are saved.
+    pub(crate) images: bool,
+    /// The data folder whose keys are saved.
+    pub(crate) keys: Option<PathBuf>,
+    /// Whether a folder without a repository is refused.
+    pub(crate) must_exist: bool,
+    /// Which backups stay.
+    pub(crate) keep: Keep,
+}
+
+/// `hedgerow backup`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Made {
+    /// The short id of the backup.
+    pub(crate) backup: String,
+    /// When it began, unix seconds.
+    pub(crate) at: u64,
+    /// Whether every service could be read.
+    pub(crate) complete: bool,
+    /// Its services.
+    pub(crate) services: Vec<Saved>,
+    /// Whether it has keys.
+    pub(crate) keys: bool,
+    /// The size of what it holds.
+    pub(crate) bytes: u64,
+    /// The size of its new files.
+    pub(crate) written_bytes: u64,
+    /// What the retention has removed.
+    pub(crate) pruned: Pruned,
+    /// What may not be as the user expects.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A service in a backup.
+#[derive(Debug, Serialize)]
+pub(crate) struct Saved {
+    pub(crate) service: String,
+    pub(crate) bytes: u64,
+    /// Why it is incomplete.
+    pub(crate) failure: Option<String>,
+}
+
+struct Maker<'a> {
+    orders: &'a Orders,
+    options: &'a Options,
+    draft: &'a Draft,
+    progress: &'a (dyn Fn(Progress<'_>) + Sync),
+    written_bytes: u64,
+    warnings: Vec<String>,
+    /// The parts that this backup has saved.
+    parts: Vec<Item>,
+}
+
+/// Why an item was not saved.
+enum Stop {
+    /// The other services go on.
+    Service(String),
+    Backup(Error),
+}
+
+/// Gives a part to the repository, and keeps the error that `io::Write` cannot carry.
+struct PartWriter<'a, 'b> {
+    content: ContentWriter<'a, 'b>,
+    progress: &'b (dyn Fn(Progress<'_>) + Sync),
+    bytes: u64,
+    of: u64,
+    failure: Option<Error>,
+}
+
+/// Makes a backup, and applies the retention. It blocks while it writes. An incomplete backup is no error: see
+/// [`Made::outcome`].
+///
+/// # Errors
+/// The repository cannot be opened or written, no board answers, or a named service does not exist.
+pub(crate) async fn make(
+    orders: &Orders,
+    passphrase: &str,
+    options: &Options,
+    progress: &(dyn Fn(Progress<'_>) + Sync),
+) -> Outcome<Made> {
+    let names = chosen(orders, options).await?;
+    let keys = options.keys.as_deref().map(read_keys).transpose()?;
+    let open = if options.must_exist { Repository::open } else { Repository::create };
+    let repository = open(&options.dir, passphrase)?;
+    let written = write(orders, &repository, options, (&names, keys), progress).await;
+    progress(Progress::Ended);
+    if let Err(Error::Full(_)) = written {
+        // The packs of this attempt would keep the disk full. The error of the backup says more than that of the prune.
+        let _ = repository.prune(Keep::default(), &[]);
+    }
+    let mut made = written?;
+    progress(Progress::Began("freeing space"));
+    let pruned = repository.prune(options.keep, &[]);
+    progress(Progress::Ended);
+    let left = match pruned {
+        Ok(pruned) => {
+            made.pruned = pruned;
+            made.pruned.postponed.clone()
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(why) = left {
+        let warning = format!("not all space was freed: {why}");
+        progress(Progress::Warning(&warning));
+        made.warnings.push(warning);
+    }
+    Ok(made)
+}
+
+impl Made {
+    /// Fails if the backup is incomplete.
+    pub(crate) fn outcome(&self) -> Outcome {
+        let failed =
+            self.services.iter().filter_map(|it| Some((&it.service, it.failure.as_ref()?)));
+        let lines: String = failed.map(|(name, why)| format!("\n  {name}: {why}")).collect();
+        match self.complete {
+            true => Ok(()),
+            false => {
+                let message = format!("the backup {} is incomplete. It lacks:{lines}", self.backup);
+                Err(Failure::new(Exit::Incomplete, "incomplete", message))
+            }
+        }
+    }
+}
+
+impl Saved {
+    pub(super) fn of(service: &Service) -> Self {
+        let (bytes, failure) = (contents::bytes_of(&service.items), service.failure.clone());
+        Self { service: service.name.clone(), bytes, failure }
+    }
+}
+
+async fn chosen(orders: &Orders, options: &Options) -> Outcome<BTreeSet<String>> {
+    let all: BTreeSet<String> = orders.services().await?.into_iter().collect();
+    if let Some(name) = options.services.iter().find(|name| !all.contains(*name)) {
+        let message = format!("there is no service `{name}`. `hedgerow ps` lists the services");
+        return Err(Failure::new(Exit::NotFound, "not-found", message));
+    }
+    // In a new mesh, an empty backup would hide the one that the user wants back.
+    if all.is_empty() && options.keys.is_none() {
+        return Err(Failure::new(
+            Exit::NotFound,
+            "no-services",
+            "the mesh has no service to back up",
+        ));
+    }
+    Ok(if options.services.is_empty() { all } else { options.services.iter().cloned().collect() })
+}
+
+fn read_keys(home: &Path) -> Outcome<Zeroizing<Vec<u8>>> {
+    let mut keys = Keys::new();
+    for name in KEY_FILES {
+        match fs::read(home.join(name)) {
+            Ok(bytes) => drop(keys.insert(name.to_owned(), bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(folder::fault("read", &home.join(name), &error)),
+        }
+    }
+    if keys.is_empty() {
+        let message = format!("{} has no keys to back up: leave out --keys", home.display());
+        return Err(Failure::new(Exit::Folder, "no-operator", message));
+    }
+    Ok(Zeroizing::new(serde_json::to_vec(&keys).expect("the names are texts")))
+}
+
+async fn write(
+    orders: &Orders,
+    repository: &Repository,
+    options: &Options,
+    (names, keys): (&BTreeSet<String>, Option<Zeroizing<Vec<u8>>>),
+    progress: &(dyn Fn(Progress<'_>) + Sync),
+) -> Result<Made, Error> {
+    let (draft, mut backup) = (repository.begin()?, Backup::default());
+    (backup.time, backup.mesh) = (unix_now(), options.mesh.clone());
+    backup.is_whole_mesh = options.services.is_empty() && !names.is_empty();
+    let (warnings, parts) = Default::default();
+    let mut maker =
+        Maker { orders, options, draft: &draft, progress, written_bytes: 0, warnings, parts };
+    draft.earlier().faults.iter().for_each(|fault| maker.warn(fault.to_string()));
+    for name in names {
+        let mut service = Service::new(name);
+        let saved = maker.service(&mut service).await;
+        note_failure(&mut service, saved)?;
+        backup.services.push(service);
+    }
+    backup.keys = keys.map(|keys| maker.small_item(KEYS, KEYS, &keys)).transpose()?;
+    let Maker { written_bytes, warnings, .. } = maker;
+    let written_bytes = written_bytes + draft.commit(&mut backup)?;
+    Ok(Made {
+        backup: backup.short_id().to_owned(),
+        at: backup.time,
+        complete: backup.is_complete(),
+        services: backup.services.iter().map(Saved::of).collect(),
+        keys: backup.keys.is_some(),
+        bytes: contents::bytes_of(backup.items().map(|(_, item)| item)),
+        written_bytes,
+        pruned: Pruned::default(),
+        warnings,
+    })
+}
+
+fn note_failure(service: &mut Service, saved: Result<(), Stop>) -> Result<(), Error> {
+    match saved {
+        Ok(()) => {}
+        Err(Stop::Service(why)) => _ = service.failure.get_or_insert(why),
+        Err(Stop::Backup(error)) => return Err(error),
+    }
+    Ok(())
+}
+
+impl Maker<'_> {
+    async fn service(&mut self, service: &mut Service) -> Result<(), Stop> {
+        let name = service.name.clone();
+        (self.progress)(Progress::Began(&format!("reading {name}")));
+        let views = self.orders.instances_of(&name).await?;
+        let description = describe(self.orders.revisions(&name).await?, &views)?;
+        let json = Zeroizing::new(
+            serde_json::to_vec(&description).map_err(|it| Stop::Service(it.to_string()))?,
+        );
+        service.items.push(self.small_item(&format!("service {name}"), DESCRIPTION, &json)?);
+        let Revision { spec, is_everywhere, .. } = &description.present;
+        if *is_everywhere && spec.state.is_some() {
+            self.warn(format!(
+                "{name} runs everywhere. The data that it has on each board is not in the backup."
+            ));
+        }
+        // Replicas have no data of their own.
+        let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
+        for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
+            let saved = self.state(view).await.map(|item| service.items.extend(item));
+            note_failure(service, saved)?;
+        }
+        self.parts_of(service, &description.present).await
+    }
+
+    fn small_item(&mut self, shelf: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
+        let mut shelf = self.draft.shelf(shelf)?;
+        let item = shelf.item(name, content)?;
+        self.written_bytes += shelf.finish()?;
+        Ok(item)
+    }
+
+    async fn state(&mut self, view: &InstanceView) -> Result<Option<Item>, Stop> {
+        let Some(mut reader) = self.orders.read_state(&view.instance, StateAt::Present).await?
+        else {
+            return Ok(None);
+        };
+        if let Some(doubt) = reader.doubt() {
+            self.warn(format!("{}: {doubt}", view.instance));
+        }
+        let mut shelf = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
+        (self.progress)(Progress::Downloading(&view.instance));
+        let copied = self.copy_chunks(&mut reader, &mut shelf).await.and_then(|()| {
+            let manifest = reader.manifest();
+            let mut item = shelf.item(&format!("{STATE}{}", view.ordinal), manifest.bytes())?;
+            shelf.attach(&mut item, manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
+            Ok(item)
+        });
+        self.finish(shelf, copied).map(Some)
+    }
+
+    async fn copy_chunks(
+        &self,
+        reader: &mut StateReader,
+        shelf: &mut ShelfWriter<'_>,
+    ) -> Result<(), Stop> {
+        let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
+        for (id, bytes) in reader.manifest().chunks() {
+            if !shelf.has_chunk(&id.0) && seen.insert(id) {
+                lacking.push(id);
+                of += u64::from(bytes);
+            }
+        }
+        drop(seen);
+        let (mut bytes, mut failure, progress) = (0, None, self.progress);
+        let read = reader.read_chunks(&lacking, |_, chunk| {
+            bytes += chunk.len() as u64;
+            progress(Progress::Bytes { bytes, of });
+            keep_error(shelf.put_chunk(&chunk), &mut failure)
+        });
+        let read = read.await;
+        failure.map_or(Ok(()), Err)?;
+        read.map_err(|error| orders::Error::Refused(error).into())
+    }
+
+    /// What a board has sent before it failed is kept for the next backup.
+    fn finish<T>(&mut self, shelf: ShelfWriter<'_>, copied: Result<T, Stop>) -> Result<T, Stop> {
+        if !matches!(copied, Err(Stop::Backup(_))) {
+            self.written_bytes += shelf.finish()?;
+        }
+        copied
+    }
+
+    async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), Stop> {
+        let Some(all) = revision.spec.containers() else { return Ok(()) };
+        let mut parts: BTreeSet<_> =
+            all.seeds.values().map(|it| Part::new(it.digest.clone(), it.bytes)).collect();
+        let images: BTreeSet<_> =
+            all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
+        for (name, digest) in images {
+            if self.options.images {
+                parts.extend(self.orders.image_parts(&service.name, digest).await?);
+            } else if name.starts_with(['.', '/']) || revision.written.local_images.contains(name) {
+                self.warn(format!(
+                    "the image {name} of {} comes from no registry, and is not in the backup: add --images",
+                    service.name
+                ));
+            }
+        }
+        service.has_images = self.options.images;
+        if parts.is_empty() {
+            return Ok(());
+        }
+        let mut shelf = self.draft.shelf(PARTS)?;
+        let copied = async {
+            for part in &parts {
+                service.items.push(self.part(&service.name, part, &mut shelf).await?);
+            }
+            Ok(())
+        };
+        let copied = copied.await;
+        self.finish(shelf, copied)
+    }
+
+    /// A part never changes, so one that the repository has is not read again.
+    async fn part(
+        &mut self,
+        service: &str,
+        part: &Part,
+        shelf: &mut ShelfWriter<'_>,
+    ) -> Result<Item, Stop> {
+        let name = format!("{PART}{}", part.digest);
+        let earlier = self.draft.earlier().backups.iter().rev().flat_map(Backup::items);
+        let known =
+            self.parts.iter().chain(earlier.map(|(_, item)| item)).find(|it| it.name == name);
+        if let Some(item) = known
+            && shelf.has_item(item)?
+        {
+            return Ok(item.clone());
+        }
+        (self.progress)(Progress::Downloading(service));
+        let (content, progress) = (shelf.content(), self.progress);
+        let mut out = PartWriter { content, progress, bytes: 0, of: part.bytes, failure: None };
+        let read = self.orders.read_part(service, &part.digest, &mut out).await;
+        out.failure.map_or(Ok(()), Err)?;
+        read?;
+        let item = out.content.finish(&name)?;
+        self.parts.push(item.clone());
+        Ok(item)
+    }
+
+    fn warn(&mut self, warning: String) {
+        (self.progress)(Progress::Ended);
+        (self.progress)(Progress::Warning(&warning));
+        self.warnings.push(warning);
+    }
+}
+
+fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, Stop> {
+    let unknown = || Stop::Service("no board that is up knows its present revision".to_owned());
+    let present = others.remove(others.iter().position(|it| it.is_present).ok_or_else(unknown)?);
+    // A restore signs the revisions again.
+    others.retain(|it| !it.is_revoked);
+    let is_stopped = |it: &&InstanceView| matches!(it.state, "stopped" | "stopping");
+    let stopped: Vec<_> = views.iter().filter(is_stopped).map(|it| it.ordinal).collect();
+    let count = views.iter().filter(|it| it.state != "removing").map(|it| it.ordinal + 1).max();
+    Ok(Description { present, others, count: count.unwrap_or(1), stopped })
+}
+
+fn keep_error(written: Result<(), Error>, failure: &mut Option<Error>) -> io::Result<()> {
+    written.map_err(|error| io::Error::other(failure.insert(error).to_string()))
+}
+
+impl io::Write for PartWriter<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        (self.progress)(Progress::Bytes { bytes: self.bytes, of: self.of });
+        keep_error(self.content.write(bytes), &mut self.failure).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::TooLarge(_) => Self::Service(error.to_string()),
+            _ => Self::Backup(error),
+        }
+    }
+}
+
+impl From<orders::Error> for Stop {
+    fn from(error: orders::Error) -> Self {
+        Self::Service(error.to_string())
+    }
+}

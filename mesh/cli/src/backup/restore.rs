@@ -1,0 +1,273 @@
+//! `restore --from`: brings services back from a backup. Without `--from`, `restore` takes a state that a board keeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fs, io};
+
+use hedgerow::orders::{Board as _, Error, GivenState, OpenPart, Orders, Part, Progress, Restored};
+use hedgerow_backup::{Content, Repository};
+use hedgerow_core::trust::record::Name;
+use hedgerow_sys::files::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::contents::{self, Description};
+use super::plan::{Chosen, Plan};
+use super::{counted, extract, open};
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::names::ShortName;
+use crate::service::progress;
+use crate::{prune, states, text};
+
+/// The file in the data folder that lets an interrupted restore go on.
+const UNFINISHED: &str = "restoring.json";
+
+/// The arguments of `restore`.
+#[derive(clap::Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// The service. With --from, any number of services [default: all].
+    #[arg(value_name = "NAME", required_unless_present = "from")]
+    names: Vec<ShortName>,
+    /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the newest state from before it. Or a state,
+    /// EPOCH.NUMBER, as `states NAME` lists them. With --from, a time or a backup [default: the newest backup].
+    #[arg(long, value_name = "TIME|STATE|BACKUP", required_unless_present = "from")]
+    at: Option<String>,
+    /// Take the services from the backups in this folder, with their files and secrets.
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Write the files and keys of the backup into this new folder. Needs no mesh.
+    #[arg(long, value_name = "FOLDER", requires = "from")]
+    to: Option<PathBuf>,
+    /// Replace services that exist without a question. Their files are set aside.
+    #[arg(long, short, requires = "from")]
+    yes: bool,
+    /// Read the passphrase of the backups from the first line of this file.
+    #[arg(long, env = "HEDGEROW_PASSPHRASE_FILE", value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+}
+
+/// `hedgerow restore --from`.
+#[derive(Default, Serialize)]
+struct Done {
+    /// `restored`.
+    done: &'static str,
+    /// The services that are back.
+    services: Vec<Chosen>,
+    /// Why each of the others is not.
+    failed: BTreeMap<String, String>,
+}
+
+/// How far a restore has come. The same restore leaves out what is done, because those services have written since.
+#[derive(Default, Serialize, Deserialize)]
+struct Unfinished {
+    mesh: String,
+    /// The backup of each service.
+    plan: BTreeMap<String, String>,
+    /// The services that the mesh did not have, and that get their history back.
+    new: BTreeSet<String>,
+    done: BTreeSet<String>,
+}
+
+/// Runs either kind of `restore`.
+///
+/// # Errors
+/// The backup or the state is not there or damaged, the user does not agree, or a service does not start.
+pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
+    let Some(dir) = &args.from else {
+        let usage = |message: String| Failure::new(Exit::Usage, "usage", message);
+        let ([name], Some(at)) = (&args.names[..], &args.at) else {
+            return Err(usage("name one service, or a folder with backups with --from".to_owned()));
+        };
+        return states::restore(context, name, at.parse().map_err(usage)?).await;
+    };
+    let progress = progress::printer(context.clone());
+    let repository = open(dir, args.passphrase_file.as_deref())?;
+    let _held = repository.hold();
+    let names: Vec<_> = args.names.iter().map(ToString::to_string).collect();
+    let mut plan = Plan::new(&repository, &names, args.at.as_deref())?;
+    plan.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
+    let mut done =
+        Done { done: "restored", failed: plan.lacking.drain(..).collect(), ..Done::default() };
+    let place = match &args.to {
+        Some(to) => {
+            extract::check_target(to)?;
+            plan.verify(&repository, &progress)?;
+            extract::write(&repository, &plan, to, &progress)?;
+            done.services = plan.services;
+            format!(
+                "{} into {}",
+                if plan.keys.is_some() { " and the keys" } else { "" },
+                to.display()
+            )
+        }
+        None => {
+            into_mesh(context, &repository, plan, args.yes, &mut done).await?;
+            String::new()
+        }
+    };
+    context.show(&done, |done| {
+        let of = done.services.iter().max_by_key(|it| it.at);
+        let of = of.map(|it| format!(" from the backup {} of {}", it.backup, states::local(it.at)));
+        text::wrap(
+            &format!(
+                "Restored {}{place}{}.",
+                counted(done.services.len(), "service"),
+                of.unwrap_or_default()
+            ),
+            2,
+        )
+    })?;
+    let lines: String =
+        done.failed.iter().map(|(name, why)| format!("\n  {name}: {why}")).collect();
+    let advice = if args.to.is_none() { "\nThe same command tries only them again." } else { "" };
+    let message = format!("these services are not back:{lines}{advice}");
+    if done.failed.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Incomplete, "incomplete", message))
+    }
+}
+
+async fn into_mesh(
+    context: &Context,
+    repository: &Repository,
+    mut plan: Plan,
+    yes: bool,
+    done: &mut Done,
+) -> Outcome {
+    let orders = context.orders();
+    orders.operator().await?;
+    let existing: BTreeSet<String> = orders.services().await?.into_iter().collect();
+    let mut unfinished =
+        Unfinished::of(context, context.client().status().await?.mesh.to_string(), &plan);
+    unfinished.done.retain(|name| existing.contains(name));
+    done.services.extend(plan.services.extract_if(.., |it| unfinished.done.contains(&it.name)));
+    if !done.services.is_empty() {
+        context.note(&format!(
+            "An earlier run of this command has restored {}.",
+            names(done.services.iter())
+        ));
+    }
+    let replaced = names(plan.services.iter().filter(|it| existing.contains(&it.name)));
+    if !replaced.is_empty() && !yes {
+        let unasked = format!("nothing was changed. To replace {replaced}, add --yes");
+        context.note(&format!(
+            "The mesh has {replaced} already. The present files will be set aside."
+        ));
+        if !prune::agrees(context, "Replace with the backup?", &unasked)? {
+            return Err(Failure::new(Exit::Failed, "not-confirmed", "nothing was changed"));
+        }
+    }
+    plan.keys = None;
+    plan.verify(repository, &progress::printer(context.clone()))?;
+    let mut ordered = Vec::new();
+    for chosen in plan.services {
+        for (_, item) in contents::states(&chosen.copy) {
+            contents::state(repository, item)?;
+        }
+        let Description { present, others, .. } = Description::read(repository, &chosen.copy)?;
+        ordered.push((others.first().unwrap_or(&present).at, chosen));
+    }
+    // A service may need one that was there before it.
+    ordered.sort_by_key(|(first_run, _)| *first_run);
+    for (_, chosen) in ordered {
+        if !existing.contains(&chosen.name) {
+            unfinished.new.insert(chosen.name.clone());
+            unfinished.store(context);
+        }
+        match service(context, &orders, repository, &chosen, unfinished.new.contains(&chosen.name))
+            .await
+        {
+            Ok(()) => {
+                context.note(&format!("{} is restored.", chosen.name));
+                unfinished.done.insert(chosen.name.clone());
+                unfinished.store(context);
+                done.services.push(chosen);
+            }
+            Err(failure) => drop(done.failed.insert(chosen.name, failure.message)),
+        }
+    }
+    if done.failed.is_empty() {
+        // It is not there if there was nothing to do.
+        let _ = fs::remove_file(context.home.join(UNFINISHED));
+    }
+    Ok(())
+}
+
+async fn service(
+    context: &Context,
+    orders: &Orders,
+    repository: &Repository,
+    chosen: &Chosen,
+    is_new: bool,
+) -> Outcome {
+    let Description { present, mut others, count, stopped } =
+        Description::read(repository, &chosen.copy)?;
+    let mut with = Restored::default();
+    for (ordinal, item) in contents::states(&chosen.copy) {
+        let (manifest, chunks) = contents::state(repository, item)?;
+        with.states.push(GivenState::new(ordinal, manifest, Arc::new(chunks)));
+    }
+    with.parts = parts(repository, chosen);
+    let mut revision = present.clone();
+    if !revision.is_everywhere && revision.spec.later.placement.instances() != count {
+        revision.spec.later.placement.count = count;
+    }
+    let started = orders.restore_revision(&revision, &with).await;
+    // A service that does not start has its order all the same.
+    if started.is_err() && (!is_new || orders.instances_of(&chosen.name).await?.is_empty()) {
+        return Ok(started.map(drop)?);
+    }
+    let is_stopped = stopped.len() >= count.into();
+    if is_stopped {
+        orders.stop(&Name::capped(&chosen.name)).await?;
+    } else {
+        for ordinal in stopped {
+            orders.stop(&Name::capped(&format!("{}.{ordinal}", chosen.name))).await?;
+        }
+    }
+    others.push(present);
+    if is_new && let Err(error) = orders.import_revisions(&others).await {
+        context.note(&format!("warning: {} has lost its history: {error}", chosen.name));
+    }
+    match started {
+        Err(Error::NotRunning { .. }) if is_stopped => Ok(()),
+        started => Ok(started.map(drop)?),
+    }
+}
+
+fn parts(repository: &Repository, chosen: &Chosen) -> Option<(Vec<Part>, OpenPart)> {
+    let items: BTreeMap<_, _> =
+        contents::parts(&chosen.copy).map(|(part, item)| (part, item.clone())).collect();
+    let (parts, repository) = (Vec::from_iter(items.keys().cloned()), repository.clone());
+    let open: OpenPart = Arc::new(move |part| {
+        let item = items.get(part).ok_or(io::ErrorKind::NotFound)?;
+        let content = repository.shelf(&item.shelf).and_then(|shelf| Content::new(shelf, item));
+        Ok(Box::new(content.map_err(io::Error::other)?))
+    });
+    (!parts.is_empty()).then_some((parts, open))
+}
+
+fn names<'a>(services: impl Iterator<Item = &'a Chosen>) -> String {
+    services.map(|it| &*it.name).collect::<Vec<_>>().join(", ")
+}
+
+impl Unfinished {
+    fn of(context: &Context, mesh: String, plan: &Plan) -> Self {
+        let plan = plan.services.iter().map(|it| (it.name.clone(), it.backup.clone())).collect();
+        let stored = fs::read(context.home.join(UNFINISHED)).unwrap_or_default();
+        let stored = serde_json::from_slice::<Self>(&stored).ok();
+        stored.filter(|it| it.mesh == mesh && it.plan == plan).unwrap_or(Self {
+            mesh,
+            plan,
+            ..Self::default()
+        })
+    }
+
+    fn store(&self, context: &Context) {
+        let json = serde_json::to_vec(self).expect("all keys are texts");
+        // Without the note, a repeated restore asks before it replaces these services.
+        let _ = write_durably(&context.home.join(UNFINISHED), &json);
+    }
+}

@@ -1,0 +1,40 @@
+//! Passphrases: from the first line of a file, or from the terminal.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::path::Path;
+
+use zeroize::Zeroizing;
+
+const FILE_BYTES_MAX: usize = 4096;
+
+/// A passphrase that is wiped when it is dropped.
+pub(crate) type Passphrase = Zeroizing<String>;
+
+/// The first line of a file.
+pub(crate) fn read(path: &Path) -> io::Result<Passphrase> {
+    let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX + 1));
+    if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)? > FILE_BYTES_MAX
+    {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+}
+
+/// Asks on the terminal. The error is a sentence for the user.
+pub(crate) fn ask(question: &str) -> Result<Passphrase, String> {
+    if !io::stdin().is_terminal() {
+        return Err("a passphrase is needed; use a terminal, or give --passphrase-file".to_owned());
+    }
+    let answer = rpassword::prompt_password(format!("{question}: "));
+    answer.map(Zeroizing::new).map_err(|error| format!("cannot read the passphrase: {error}"))
+}
+
+/// Asks twice, because nobody can find a mistyped passphrase again.
+pub(crate) fn ask_new(question: &str) -> Result<Passphrase, String> {
+    let passphrase = ask(question)?;
+    match passphrase == ask("The same again")? {
+        true => Ok(passphrase),
+        false => Err("the two passphrases differ; try again".to_owned()),
+    }
+}

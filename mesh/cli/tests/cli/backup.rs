@@ -1,0 +1,289 @@
+//! `backup` and `restore --from` with real boards, `kill -9` and a full disk.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::harness::board::{Board, Ended, PATIENCE, Place, finish, finish_within, until};
+use crate::harness::loopback::{mesh_of, own_network, save_image_with};
+use crate::harness::machine::SmallDisk;
+
+/// Gives its folder a random mark at its first start, and shows its secret at each start.
+const SCRIPT: &str =
+    "[ -e mark ] || head -c 5000 /dev/urandom > mark; echo $PASSWORD > /dev/null; exec sleep 1000";
+
+/// The files of a user, with the passphrase.
+struct Desk(Place);
+
+impl Desk {
+    fn new() -> Self {
+        let desk = Self(Place::new());
+        fs::write(desk.path("passphrase"), "tulip and aster\n").unwrap();
+        desk
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.0.join(name)
+    }
+
+    fn command(&self, board: &Board, words: &str) -> Command {
+        let mut command = board.command(&words.split(' ').collect::<Vec<_>>());
+        command.current_dir(&self.0.0).env("HEDGEROW_PASSPHRASE_FILE", "passphrase");
+        command
+    }
+
+    fn ask(&self, board: &Board, words: &str) -> Ended {
+        finish_within(self.command(board, &format!("-o json {words}")), "", 4 * PATIENCE)
+    }
+
+    fn run(&self, board: &Board, name: &str, more: &str) {
+        let script =
+            SCRIPT.replace("/dev/null", &format!("{:?}", self.path(&format!("{name}.got"))));
+        let secrets = format!("secrets = {{ PASSWORD = {{ file = \"{name}.txt\" }} }}");
+        let text =
+            format!("name = \"{name}\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{secrets}\n{more}");
+        fs::write(self.path(&format!("{name}.toml")), text).unwrap();
+        fs::write(self.path(&format!("{name}.txt")), format!("secret-of-{name}")).unwrap();
+        self.ask(board, &format!("run {name}.toml")).json();
+    }
+
+    fn backups(&self, board: &Board, dir: &str) -> Vec<Value> {
+        self.ask(board, &format!("backup list {dir}")).json()["backups"].as_array().unwrap().clone()
+    }
+}
+
+fn files(folder: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { [path].into() }).collect()
+}
+
+fn noise(seed: u8, mib: usize) -> Vec<u8> {
+    let mut bytes = vec![0; mib << 20];
+    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// The name, whether it is stopped, and the mark of each instance, as its board has it.
+fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
+    let mut all = Vec::new();
+    for it in boards[0].ps().as_array().unwrap() {
+        let (name, mut mark) = (it["instance"].as_str().unwrap(), Vec::new());
+        let number: usize = it["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
+        let folder = boards[number].home.join("services").join(name);
+        until(&format!("{name} has its mark"), || {
+            let places = ["mark", "volumes/data/mark"].map(|it| fs::read(folder.join(it)));
+            mark = places.into_iter().flatten().next().unwrap_or_default();
+            mark.len() == 5000
+        });
+        all.push((
+            name.to_owned(),
+            it["state"] == "stopped",
+            blake3::hash(&mark).as_bytes()[..4].to_vec(),
+        ));
+    }
+    all.sort();
+    all
+}
+
+#[test]
+fn three_new_boards_and_a_backup_give_twelve_services_again() {
+    let Some(_network) = own_network() else { return };
+    let (desk, mut old) = (Desk::new(), mesh_of(3));
+    let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
+                  trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
+    save_image_with(&desk.0.0, &desk.path("image.tar"), script);
+    fs::create_dir(desk.path("seed")).unwrap();
+    fs::write(desk.path("seed/text"), noise(1, 1)).unwrap();
+    for name in ["shop", "wiki"] {
+        let text = format!(
+            "name: {name}\nservices:\n  app:\n    image: ./image.tar\n    environment: [PASSWORD=first]\n    \
+             volumes: [data:/data, ./seed:/seed:ro]\nvolumes:\n  data:\n"
+        );
+        fs::write(desk.path(&format!("{name}.yaml")), text).unwrap();
+        desk.ask(&old[0], &format!("run {name}.yaml")).json();
+    }
+    let processes: Vec<_> = (0..10).map(|number| format!("app-{number}")).collect();
+    for name in &processes {
+        desk.run(&old[0], name, if name == "app-0" { "shards = 2" } else { "" });
+    }
+    desk.run(&old[0], "app-1", "about = \"the second revision\"");
+    desk.ask(&old[0], "scale app-0 3").json();
+    seen(&old);
+    desk.ask(&old[0], "stop app-2").json();
+    let before = seen(&old);
+    assert_eq!(before.len(), 14);
+
+    let warnings = desk.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
+    assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
+    let made = desk.ask(&old[0], "backup usb --images --keys").json();
+    assert_eq!((&made["complete"], &made["warnings"]), (&true.into(), &Value::Array(Vec::new())));
+    let root_key = fs::read(old[0].home.join("root.key")).unwrap();
+    old.iter().for_each(|board| board.signal(Signal::KILL));
+    old.iter_mut().for_each(|board| _ = board.ends());
+    drop(old);
+    for file in files(&desk.0.0)
+        .iter()
+        .filter(|it| !it.starts_with(desk.path("usb")) && !it.ends_with("passphrase"))
+    {
+        fs::remove_file(file).unwrap();
+    }
+
+    let new = mesh_of(3);
+    // The first attempt is killed when it has brought some services back.
+    let mut first =
+        desk.command(&new[0], "restore --from usb").stderr(Stdio::null()).spawn().unwrap();
+    until("some services are back", || new[0].ps().as_array().unwrap().len() >= 2);
+    first.kill().unwrap();
+    first.wait().unwrap();
+    let epoch = |name| {
+        new[0].ps().as_array().unwrap().iter().find(|it| it["instance"] == name).unwrap()["epoch"]
+            .clone()
+    };
+    let of_shop = epoch("shop");
+    let restored = desk.ask(&new[0], "restore --from usb --yes").json();
+    assert_eq!(restored["services"].as_array().unwrap().len(), 12);
+    assert_eq!(seen(&new), before);
+    assert_eq!(epoch("shop"), of_shop, "what was done is not done again");
+    for name in processes.iter().filter(|name| *name != "app-2") {
+        let got = || fs::read_to_string(desk.path(&format!("{name}.got"))).unwrap_or_default();
+        until("the service has its secret", || got() == format!("secret-of-{name}\n"));
+    }
+    let history = desk.ask(&new[0], "backup usb app-1").json();
+    desk.ask(&Board::new(), "restore --from usb app-1 --to history").json();
+    let revisions = fs::read(desk.path("history/services/app-1/revisions.json")).unwrap();
+    let revisions: Value = serde_json::from_slice(&revisions).unwrap();
+    assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
+
+    let at = made["backup"].as_str().unwrap();
+    desk.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
+    assert_eq!(fs::read(desk.path("plain/keys/root.key")).unwrap(), root_key);
+    assert!(
+        fs::read(desk.path("plain/services/wiki/state/volumes/data/first")).unwrap() == noise(1, 1)
+    );
+    assert!(desk.path("plain/services/wiki/files/wiki.yaml").exists());
+}
+
+#[test]
+fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
+    let Some(disk) = SmallDisk::new(60 << 10) else { return };
+    let (desk, board) = (Desk::new(), Board::founder());
+    let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/data"));
+    let ask = |words: &str| desk.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
+    desk.run(&board, "db", "");
+    ask("backup USB --existing").failure(4, "no-repository");
+    ask("backup USB/not/mounted").failure(4, "no-repository");
+    ask("backup USB").json();
+
+    fs::write(&data, noise(1, 48)).unwrap();
+    let packs = files(&usb.join("data")).len();
+    let mut cut = desk.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
+    while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
+        assert!(cut.try_wait().unwrap().is_none(), "it has ended before the kill");
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    cut.kill().unwrap();
+    cut.wait().unwrap();
+    assert_eq!(ask("backup check USB").json()["backups"], 1);
+    let next = ask("backup USB").json();
+    assert!(next["written_bytes"].as_u64().unwrap() < 33 << 20, "it reuses a pack: {next}");
+    assert_eq!(
+        (files(&usb.join("running")).len(), &next["pruned"]["postponed"]),
+        (0, &Value::Null)
+    );
+
+    // The first service fits, and the second one does not.
+    desk.run(&board, "cache", "");
+    fs::write(board.home.join("services/cache/data"), noise(3, 4)).unwrap();
+    fs::write(&data, noise(2, 14)).unwrap();
+    let before = files(&usb.join("data"));
+    ask("backup USB --keep-last 1").failure(1, "disk-full");
+    assert_eq!(files(&usb.join("data")), before, "its remains are removed");
+    assert_eq!(ask("backup check USB").json()["backups"], 2);
+    disk.fill();
+    ask("backup USB").failure(1, "disk-full");
+    ask("restore --from USB --to plain").json();
+    assert!(fs::read(desk.path("plain/services/db/state/data")).unwrap() == noise(1, 48));
+    ask(&format!("backup prune USB --remove {}", next["backup"].as_str().unwrap())).json();
+    assert_eq!(
+        ask("backup USB --keep-last 1").json()["pruned"]["removed"].as_array().unwrap().len(),
+        1
+    );
+    assert_eq!(ask("backup check USB").json()["backups"], 1);
+
+    fs::remove_dir_all(&usb).unwrap();
+    assert!(ask("backup USB").failure(4, "no-repository").contains("--new"));
+    assert!(!usb.exists());
+}
+
+#[test]
+fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
+    let (desk, board) = (Desk::new(), Board::founder());
+    let data = |name: &str| board.home.join("services").join(name).join("data");
+    for (name, mib) in [("app", 1), ("db", 2)] {
+        desk.run(&board, name, "");
+        fs::write(data(name), noise(1, mib)).unwrap();
+    }
+    let id = desk.ask(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
+    ["app", "db"].iter().for_each(|name| fs::write(data(name), "a mistake").unwrap());
+    desk.ask(&board, "restore --from usb --yes --passphrase-file db.txt")
+        .failure(1, "wrong-passphrase");
+    desk.ask(&board, "restore --from usb db").failure(2, "not-confirmed");
+
+    let packs = files(&desk.path("usb/data"));
+    let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
+    let (whole, name) = (fs::read(pack).unwrap(), pack.file_name().unwrap().to_str().unwrap());
+    let mut flipped = whole.clone();
+    flipped[1 << 20] ^= 1;
+    fs::write(pack, flipped).unwrap();
+    for kind in ["damaged", "missing"] {
+        for words in
+            ["restore --from usb --yes", "restore --from usb --to plain", "backup check usb"]
+        {
+            let said = desk.ask(&board, words).failure(1, "backup-damaged");
+            assert!(
+                said.contains(name)
+                    && said.contains(&format!("{kind}. That affects db in the backup {id}.")),
+                "{said}"
+            );
+        }
+        assert_eq!(fs::read(data("app")).unwrap(), b"a mistake");
+        assert!(!desk.path("plain").exists());
+        let _ = fs::remove_file(pack.with_extension("retired"));
+    }
+    fs::write(pack, whole).unwrap();
+    let asked = finish(desk.command(&board, "restore --from usb db"), "y\n");
+    assert!(asked.prose().starts_with("Restored 1 service"), "{asked:?}");
+    assert!(fs::read(data("db")).unwrap() == noise(1, 2));
+    assert_eq!(fs::read(data("app")).unwrap(), b"a mistake");
+}
+
+#[test]
+fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_copy() {
+    let (desk, founder) = (Desk::new(), Board::founder());
+    let mut guest = Board::guest(&founder, "guest");
+    for (name, board) in [("app", "guest"), ("db", "founder")] {
+        desk.run(
+            &founder,
+            name,
+            &format!("spare = 0\nplace.constraints = [\"node.hostname == {board}\"]"),
+        );
+    }
+    let good = desk.ask(&founder, "backup usb").json()["backup"].clone();
+    guest.signal(Signal::TERM);
+    guest.ends();
+    for _ in 0..2 {
+        let said = desk.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+        assert!(said.contains("app: ") && !said.contains("db: "), "{said}");
+    }
+    let backups = desk.backups(&founder, "usb");
+    assert_eq!(
+        (backups.len(), &backups[0]["backup"], &backups[1]["complete"]),
+        (2, &good, &false.into())
+    );
+    let services = desk.ask(&founder, "restore --from usb --to plain").json()["services"].clone();
+    assert_eq!((&services[0]["backup"], &services[1]["backup"]), (&good, &backups[1]["backup"]));
+}
