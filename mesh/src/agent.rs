@@ -51,6 +51,8 @@ use self::planner::Planner;
 pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
 use self::restart::Restart;
+#[cfg(feature = "net")]
+pub use self::services::Detail;
 use self::services::{Options, Services};
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::{Home, HomeError, HomeLock};

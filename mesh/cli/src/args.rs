@@ -153,19 +153,18 @@ pub(crate) enum Command {
         #[command(flatten)]
         image: Box<ImageArgs>,
     },
-    /// Stop a service. Its state is kept, and `run` starts it again.
-    Stop {
-        /// The service, or one of its instances, such as web.2.
-        name: ShortName,
-    },
+    /// Start a stopped service again, without its file.
+    Start(crate::service::lifecycle::Names),
+    /// Stop a service. Its state is kept, and `start` starts it again.
+    Stop(crate::service::lifecycle::Names),
+    /// Restart a service or one container on its board, and wait until it runs.
+    ///
+    /// It gets its stop signal and its grace period. Replicas are restarted one after the other.
+    Restart(crate::service::lifecycle::RestartArgs),
     /// Stop a service and remove it from the mesh. Its data is set aside.
-    Rm {
-        /// The service, or one of its instances, such as web.2.
-        name: ShortName,
-        /// Do not wait for its boards to report that it has stopped: they are gone for good.
-        #[arg(long)]
-        force: bool,
-    },
+    Rm(crate::service::lifecycle::RmArgs),
+    /// As `rm`, for the compose project of this folder.
+    Down(crate::service::lifecycle::Names),
     /// Print the files with which a service was ordered. Secrets are hidden.
     Show(crate::revisions::ShowArgs),
     /// List the revisions of a service: what was ordered, when, and by whom.
@@ -266,8 +265,8 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// List the services and their boards.
-    Ps,
+    /// List the services with their boards and containers.
+    Ps(crate::service::see::PsArgs),
     /// Print where a service can be reached: only host:port.
     Resolve {
         /// The service.
@@ -277,13 +276,7 @@ pub(crate) enum Command {
         port: Option<String>,
     },
     /// Show the output of a service. The output on another board needs the operator's key.
-    Logs {
-        /// The service.
-        name: ShortName,
-        /// The board whose files are read [default: the board that runs the service].
-        #[arg(long)]
-        board: Option<String>,
-    },
+    Logs(crate::service::logs::LogsArgs),
     /// Run a program on a board, through the mesh. Needs the operator's key.
     ///
     /// The output and the exit code are those of the program. It has no terminal, and it ends with this command.

@@ -42,7 +42,6 @@ mod service;
 mod settings;
 mod states;
 mod systemd;
-#[allow(dead_code)]
 mod target;
 mod text;
 mod ticket;
@@ -116,8 +115,11 @@ fn run(context: &Context, command: Command) -> Outcome {
             let options = service::Options { state, local };
             client(service::run(context, files, (options, choices, set_aside), dry_run, *image))
         }
-        Command::Stop { name } => client(service::stop(context, &name)),
-        Command::Rm { name, force } => client(service::remove(context, &name, force)),
+        Command::Start(names) => client(service::lifecycle::start(context, names)),
+        Command::Stop(names) => client(service::lifecycle::stop(context, names)),
+        Command::Restart(args) => client(service::lifecycle::restart(context, args)),
+        Command::Rm(args) => client(service::lifecycle::remove(context, args)),
+        Command::Down(names) => client(service::lifecycle::down(context, names)),
         Command::Show(args) => client(revisions::show(context, args)),
         Command::History(args) => client(revisions::history(context, args)),
         Command::Diff(args) => client(revisions::diff(context, args)),
@@ -144,13 +146,11 @@ fn run(context: &Context, command: Command) -> Outcome {
             let (service, from) = (service.as_ref(), from.as_deref());
             client(upkeep::recover(context, service, from, &dead, force))
         }
-        Command::Ps => client(service::see::ps(context)),
+        Command::Ps(args) => client(service::see::ps(context, args)),
         Command::Resolve { name, port } => {
             client(service::see::resolve(context, &name, port.as_deref()))
         }
-        Command::Logs { name, board } => {
-            client(service::logs::logs(context, &name, board.as_deref()))
-        }
+        Command::Logs(args) => client(service::logs::logs(context, args)),
         Command::Exec { board, stdin, command } => {
             client(remote::exec(context, &board, &command, stdin))
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Task, WORDS_MAX};
 use serde_json::Value;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -95,6 +96,11 @@ pub(crate) async fn begin(context: &Context, board: &NodeView, task: Task) -> Ou
     }
 }
 
+/// The failure for what a board has answered.
+pub(crate) fn refusal(error: ReplyError) -> Failure {
+    hedgerow::orders::Error::Refused(error).into()
+}
+
 async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
     timeout(SILENCE_MAX, channel.receive()).await.unwrap_or(Err(Closed))
 }
@@ -134,7 +140,7 @@ fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     chunks
 }
 
-async fn write(mut to: impl AsyncWrite + Unpin, bytes: &[u8]) -> Outcome {
+pub(crate) async fn write(mut to: impl AsyncWrite + Unpin, bytes: &[u8]) -> Outcome {
     to.write_all(bytes).await.and(to.flush().await).map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::reader_gone(),
         _ => Failure::failed(format!("cannot write the output: {error}")),

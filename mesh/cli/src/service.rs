@@ -5,6 +5,7 @@
 
 mod choices;
 mod files;
+pub(crate) mod lifecycle;
 pub(crate) mod logs;
 pub(crate) mod placement;
 mod preview;
@@ -13,7 +14,7 @@ mod question;
 pub(crate) mod see;
 
 use hedgerow::control::schema::InstanceView;
-use hedgerow::orders::{Error, ImageService, Pace, Run, Source, Started, Stopped};
+use hedgerow::orders::{Error, ImageService, Pace, Run, Source, Started};
 pub(crate) use hedgerow_compose::Options;
 
 pub(crate) use self::choices::Choices;
@@ -110,43 +111,10 @@ pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outc
     Ok(result?)
 }
 
-/// Stops a service.
-///
-/// # Errors
-/// There is no such service, this folder has no operator's key, or the master refuses.
-pub(crate) async fn stop(context: &Context, name: &ShortName) -> Outcome {
-    let name = name.to_name();
-    let (word, is) = match context.orders().stop(&name).await? {
-        Stopped::Everywhere => return stops_everywhere(context, "stopping", &name),
-        Stopped::Done => ("stopped", "is stopped"),
-        _ => ("stopping", "is being stopped"),
-    };
-    let sentence = format!(
-        "{name} {is}. Its state is kept. To start it, repeat its `run`; if an application hosts it, the application calls `Service::start`."
-    );
-    done(context, word, &name, &sentence)
-}
-
-/// Stops a service and removes it from the mesh. Returns when it is gone.
-///
-/// # Errors
-/// As for [`stop`]; or the service is not gone after some seconds, with the reason.
-pub(crate) async fn remove(context: &Context, name: &ShortName, force: bool) -> Outcome {
-    let name = name.to_name();
-    if context.orders().remove(&name, force).await? == Stopped::Everywhere {
-        return stops_everywhere(context, "removed", &name);
-    }
-    let sentence = format!(
-        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside: `{}` lists it.",
-        context.command(&format!("prune --dry-run {name}"))
-    );
-    done(context, "removed", &name, &sentence)
-}
-
 /// Moves a service to its standby, or to the board `to`. Returns when that board has become the active.
 ///
 /// # Errors
-/// As for [`stop`]; or no standby is ready to take over.
+/// As for [`lifecycle::stop`]; or no standby is ready to take over.
 pub(crate) async fn failover(
     context: &Context,
     name: &ShortName,
@@ -172,12 +140,6 @@ pub(crate) async fn failover(
         );
         text::wrap(&sentence, 2)
     })
-}
-
-fn stops_everywhere(context: &Context, word: &str, name: &str) -> Outcome {
-    let sentence =
-        format!("{name} stops on every board. Its file or a newer release starts it again.");
-    done(context, word, name, &sentence)
 }
 
 fn done(context: &Context, word: &str, name: &str, sentence: &str) -> Outcome {

@@ -1,9 +1,10 @@
 //! What a command about a service means: `shop`, `web.2`, `shop/db` or `web.2/app`, and the board that runs it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use hedgerow::control::schema::{InstanceView, NodeView, ResolvedView};
+use hedgerow::control::schema::{Detail, InstanceView, NodeView, ResolvedView};
 use hedgerow::orders::{ComposeFiles, nearest};
 use hedgerow_compose::Outline;
 
@@ -99,6 +100,49 @@ pub(crate) fn project() -> Outcome<Option<Outline>> {
     Ok(outline.map_err(hedgerow::orders::Error::from)?)
 }
 
+/// These targets, or else the compose project of the current folder.
+///
+/// # Errors
+/// There is neither.
+pub(crate) fn or_project(targets: Vec<Target>) -> Outcome<Vec<Target>> {
+    if !targets.is_empty() {
+        return Ok(targets);
+    }
+    let none = "name a service: there is no compose.yaml in this folder or above it";
+    let project = project()?.ok_or_else(|| Failure::new(Exit::Usage, "usage", none))?;
+    Ok(vec![Target { instance: project.name, container: None }])
+}
+
+/// What the boards tell about the instances of one service, or of all. A board that is silent or too old tells nothing.
+pub(crate) async fn details(context: &Context, service: Option<&str>) -> BTreeMap<String, Detail> {
+    let query = service.map(|name| format!("?service={}", segment(name))).unwrap_or_default();
+    context.client().get(&format!("/v1/details{query}")).await.unwrap_or_default()
+}
+
+/// The names of the containers of a service. None: no board tells them.
+pub(crate) async fn containers(context: &Context, service: &str) -> Option<Vec<String>> {
+    let (_, first) = details(context, Some(service)).await.pop_first()?;
+    Some(first.containers.into_iter().map(|it| it.name).collect())
+}
+
+/// Checks that a service has this container, as far as that is known.
+///
+/// # Errors
+/// It has other containers, or none.
+pub(crate) fn check_container(
+    service: &str,
+    name: Option<&str>,
+    known: Option<&[String]>,
+) -> Outcome {
+    let (Some(name), Some(known)) = (name, known) else { return Ok(()) };
+    if known.iter().any(|it| it == name) {
+        return Ok(());
+    }
+    let has = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    let message = format!("{service} has no container `{name}`; it has {has}");
+    Err(Failure::new(Exit::NotFound, "not-found", message))
+}
+
 /// The board of an instance that is not stopped, if that board is up.
 ///
 /// # Errors
@@ -148,7 +192,15 @@ pub(crate) async fn board_of(context: &Context, it: &InstanceView) -> Outcome<No
 /// The error for a name that no service has.
 async fn unknown(context: &Context, name: &str) -> Failure {
     let all: Vec<InstanceView> = context.client().get("/v1/instances").await.unwrap_or_default();
+    let details = details(context, None).await;
+    let has_it = |it: &&InstanceView| {
+        let containers = details.get(&it.instance).map(|it| &it.containers);
+        it.ordinal == 0 && containers.into_iter().flatten().any(|it| it.name == name)
+    };
+    let owners: Vec<_> =
+        all.iter().filter(has_it).map(|it| format!("`{}/{name}`", it.instance)).collect();
     let advice = match nearest(name, all.iter().map(|it| &*it.instance)) {
+        _ if !owners.is_empty() => format!("for the container, write {}", owners.join(" or ")),
         Some(near) => format!("did you mean `{near}`?"),
         None => format!("`{}` lists the services", context.command("ps")),
     };

@@ -72,17 +72,27 @@ fn words(text: &str, width: usize) -> Vec<&str> {
 /// names leave it no room, it stands below its row.
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
+    /// Lines without columns, each with the number of the row above it.
+    below: Vec<(usize, String)>,
 }
 
 impl Table {
     /// A table with these headings.
     pub(crate) fn new(headings: &[&str]) -> Self {
-        Self { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
+        Self {
+            rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()],
+            below: Vec::new(),
+        }
     }
 
     /// Adds a row with one cell for each heading.
     pub(crate) fn row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
+    }
+
+    /// Adds an indented line below the last row.
+    pub(crate) fn below(&mut self, line: &str) {
+        self.below.push((self.rows.len() - 1, format!("{GAP}{line}\n")));
     }
 
     /// The table, ending in a line break.
@@ -95,13 +105,14 @@ impl Table {
         let is_beside = before + words.map(length).max().unwrap_or(0).min(LAST_WIDTH_MIN) <= WIDTH;
         let indent = if is_beside { before } else { BELOW_INDENT };
         let mut text = String::new();
-        for row in &self.rows {
+        for (number, row) in self.rows.iter().enumerate() {
             let cells = row.iter().zip(&widths).map(|(cell, width)| pad(cell, *width) + GAP);
             let mut rest = wrap_to(&row[last], WIDTH - indent, 0).into_iter();
             let beside = if is_beside { rest.next() } else { None };
             text.push_str(cells.chain(beside).collect::<String>().trim_end());
             text.push('\n');
             text.extend(rest.map(|more| format!("{:indent$}{more}\n", "")));
+            text.extend(self.below.iter().filter(|it| it.0 == number).map(|it| &*it.1));
         }
         text
     }

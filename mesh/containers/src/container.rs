@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -53,6 +54,21 @@ impl State {
 /// The state of each container, by its name.
 pub(super) type States = BTreeMap<String, State>;
 
+/// The starts of one container.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Runs {
+    pub(super) count: u32,
+    pub(super) last: Option<Instant>,
+    /// Whether an operator has asked for a further one.
+    is_asked: bool,
+}
+
+impl Runs {
+    pub(super) fn restarts(self) -> u32 {
+        self.count.saturating_sub(1)
+    }
+}
+
 /// All containers of a service.
 pub(super) struct Group {
     pub(super) service: PathBuf,
@@ -62,6 +78,7 @@ pub(super) struct Group {
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
     /// Those of them that fail so quickly that they do not count as working.
     broken: watch::Sender<BTreeSet<String>>,
+    pub(super) runs: watch::Sender<BTreeMap<String, Runs>>,
     /// A checkpoint locks this for writing, so that no container and no health check starts meanwhile.
     pub(super) starts: RwLock<()>,
     /// Whether CRIU is saving the memory of the containers.
@@ -76,13 +93,14 @@ impl Group {
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        let (failing, broken, starts, is_dumped) = Default::default();
+        let (failing, broken, runs, starts, is_dumped) = Default::default();
         Self {
             service: service.to_owned(),
             plan,
             states,
             failing,
             broken,
+            runs,
             starts,
             is_dumped,
             stopping,
@@ -136,6 +154,48 @@ impl Group {
         self.stopping.send_replace(true);
     }
 
+    pub(super) fn runs_of(&self, name: &str) -> Runs {
+        self.runs.borrow().get(name).copied().unwrap_or_default()
+    }
+
+    /// Lets a container end and start again. That is no failure. Returns the number of its restarts so far.
+    pub(super) fn restart(&self, name: &str) -> io::Result<u32> {
+        let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
+        let refusal = match state {
+            None => "there is no such container",
+            Some(_) if *self.stopping.borrow() => "its service is being stopped",
+            Some(State::Waits) if runs.count == 0 => "it still waits for its first start",
+            Some(_) => {
+                // A container that had ended before the checkpoint from which the others continue has run once, too.
+                let asked = Runs { count: runs.count.max(1), is_asked: true, ..runs };
+                self.runs.send_modify(|all| all.extend([(name.to_owned(), asked)]));
+                return Ok(runs.restarts());
+            }
+        };
+        Err(io::Error::other(refusal))
+    }
+
+    /// The containers that had ended for good and shall run again. The caller must [keep](Container::keep) them.
+    pub(super) fn revive(self: &Arc<Self>) -> Vec<Container> {
+        let is_due = |planned: &&Planned| {
+            let name = &planned.container.name;
+            self.runs_of(name).is_asked && matches!(self.states.borrow()[name], State::Ended(_))
+        };
+        let due = self.plan.containers.iter().filter(is_due);
+        let all: Vec<_> =
+            due.map(|planned| Container::new(self.clone(), planned.clone())).collect();
+        for container in &all {
+            container.tell_failing(None);
+            container.set(State::Waits);
+        }
+        all
+    }
+
+    async fn restart_asked(&self, name: &str) {
+        let is_asked = |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.is_asked);
+        let _ = self.runs.subscribe().wait_for(is_asked).await;
+    }
+
     async fn stopped(&self) {
         let _ = self.stopping.subscribe().wait_for(|stop| *stop).await;
     }
@@ -164,6 +224,7 @@ enum End {
     },
     NotStarted(RuncError),
     Stopped,
+    Restarted,
 }
 
 impl End {
@@ -174,7 +235,7 @@ impl End {
             Self::Code(code) => format!("exit code {code}"),
             Self::Unhealthy { why, .. } => format!("it did not pass its health check: {why}"),
             Self::NotStarted(why) => format!("it could not be started: {why}"),
-            Self::Stopped => "it was stopped".to_owned(),
+            Self::Stopped | Self::Restarted => "it was stopped".to_owned(),
         };
         text.chars().take(WHY_CHARS_MAX).collect()
     }
@@ -193,6 +254,8 @@ impl Container {
                 return Ok(());
             }
             State::Runs | State::Healthy => {}
+            // An operator has asked for this start.
+            State::Waits if self.group.runs_of(&self.runc.name).is_asked => {}
             State::Waits => tokio::select! {
                 came = self.wait_for_others() => came?,
                 () = self.group.stopped() => return Ok(()),
@@ -204,6 +267,8 @@ impl Container {
             self.set(State::Waits);
             let code = match &end {
                 End::Stopped => return Ok(()),
+                End::Restarted if *self.group.stopping.borrow() => return Ok(()),
+                End::Restarted => continue,
                 End::Code(code) => *code,
                 End::NotStarted(_) => NOT_STARTED,
                 End::Unhealthy { .. } => 1,
@@ -236,6 +301,7 @@ impl Container {
             }
             tokio::select! {
                 () = sleep(failures.pause()) => {}
+                () = self.group.restart_asked(name) => {}
                 () = self.group.stopped() => return Ok(()),
             }
         }
@@ -275,6 +341,11 @@ impl Container {
 
     /// One run of the container: how it has ended, and for how long it has worked.
     async fn run(&self, restored: Option<Child>, failures: &Failures) -> (End, Duration) {
+        self.group.runs.send_modify(|all| {
+            let runs = all.entry(self.runc.name.clone()).or_default();
+            let (count, last) = (runs.count.saturating_add(1), Some(Instant::now()));
+            *runs = Runs { count, last, is_asked: false };
+        });
         let runc = match restored {
             Some(runc) => runc,
             None => match self.start().await {
@@ -359,6 +430,10 @@ impl Container {
                 End::Unhealthy { why, has_passed: self.state() == State::Healthy, healthy }
             }
             () = self.turn_to_stop() => End::Stopped,
+            () = self.group.restart_asked(&self.runc.name) => {
+                eprintln!("hedgerow: container {} is restarted", self.runc.name);
+                End::Restarted
+            }
         };
         let Planned { container, image, .. } = &self.planned;
         let signal = container.stop_signal.as_ref().or(image.stop_signal.as_ref());

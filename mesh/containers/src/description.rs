@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::door::Descriptions;
+use hedgerow_network::publish::door::{ContainerState, ContainerView, Descriptions};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -137,6 +137,29 @@ pub(super) fn of(group: &Group, networks: &[String]) -> io::Result<Descriptions>
         }
     }
     Ok(all)
+}
+
+/// How each container does, for `ps`.
+pub(super) fn views(group: &Group) -> Vec<ContainerView> {
+    let view = |planned: &Planned| {
+        let name = &planned.container.name;
+        let (state, runs) = (group.states.borrow()[name], group.runs_of(name));
+        let mut it = ContainerView::default();
+        (it.name, it.image) = (name.clone(), planned.container.image.name.clone());
+        (it.state, it.exit_code) = match state {
+            State::Runs | State::Healthy => (ContainerState::Running, None),
+            State::Waits if runs.count == 0 => (ContainerState::Waiting, None),
+            State::Waits => (ContainerState::Restarting, None),
+            State::Ended(code) => (ContainerState::Exited, Some(code)),
+        };
+        it.healthy = planned.health().filter(|_| state.runs()).map(|_| state == State::Healthy);
+        it.failing = group.failing.borrow().contains_key(name);
+        it.restarts = runs.restarts();
+        let uptime = runs.last.filter(|_| state.runs()).map(|at| at.elapsed().as_millis());
+        it.uptime_ms = uptime.and_then(|ms| ms.try_into().ok());
+        it
+    };
+    group.plan.containers.iter().map(view).collect()
 }
 
 #[cfg(test)]

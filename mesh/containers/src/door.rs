@@ -95,6 +95,8 @@ impl Keeper {
             },
             Wish::Describe(networks) => reply(&door, description::of(&self.group, &networks)).await,
             Wish::HasClients => reply(&door, self.router.has_clients()).await,
+            Wish::List => reply(&door, Ok(description::views(&self.group))).await,
+            Wish::Restart(name) => reply(&door, self.group.restart(&name)).await,
             Wish::Join => {
                 reply(&door, Ok(description::is_wanted(&self.group.plan))).await?;
                 let told = watch::Sender::new(None);

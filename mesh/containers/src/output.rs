@@ -1,7 +1,8 @@
-//! The containers of a service share one log. Each line begins with the name of its container.
+//! The containers of a service share one pipe to the shim. Each line begins with the name of its container, which chooses its log.
 
 use std::time::Duration;
 
+use hedgerow_shim::logs::LABEL_END;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
@@ -13,7 +14,7 @@ const LINE_WAIT: Duration = Duration::from_secs(5);
 
 /// Copies the piped output of a container to the output of this process.
 pub(super) fn pass_on(runc: &mut Child, name: &str) {
-    let label = format!("{name} | ");
+    let label = format!("{name}{LABEL_END}");
     if let Some(out) = runc.stdout.take() {
         tokio::spawn(label_lines(out, tokio::io::stdout(), label.clone()));
     }

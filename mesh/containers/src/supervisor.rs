@@ -97,7 +97,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
 
 /// Tells the agent and the ports how the containers do, until all have ended.
 async fn watch(
-    group: &Group,
+    group: &Arc<Group>,
     mut running: JoinSet<Result<(), Failure>>,
     mut stop: Signal,
     news: &News,
@@ -106,7 +106,11 @@ async fn watch(
     let (mut states, mut failing) = (group.states.subscribe(), group.failing.subscribe());
     let mut start = pin!(timeout(START_MAX, come_to_rest(group)));
     let (mut is_starting, mut result) = (true, Ok(()));
+    let mut runs = group.runs.subscribe();
     loop {
+        for container in group.revive() {
+            running.spawn(container.keep(None));
+        }
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
         news.tell_works(states.borrow_and_update().values().all(works));
         ports.forward(&states.borrow());
@@ -121,6 +125,7 @@ async fn watch(
                 Some(_) => {}
             },
             _ = states.changed() => {}
+            _ = runs.changed() => {}
             _ = failing.changed() => news.tell_failing(&group.failing_text()),
             _ = &mut start, if is_starting => {
                 is_starting = false;

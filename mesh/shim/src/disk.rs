@@ -24,7 +24,7 @@ use rustix::net::{SendFlags, send};
 use super::client::{after, ready_before};
 use super::frames::{Frames, framed};
 use super::init::{gate, receive};
-use super::instance::{Files, replace};
+use super::instance::{Beside, Files, replace};
 use super::logs::{Logs, Stream};
 use super::peers::would_wait;
 
@@ -184,11 +184,12 @@ fn write(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     let files = Files::find(dir).map_err(io::Error::other)?;
+    let containers = Beside::load(&files).unwrap_or_default().containers;
     // The writer of the earlier shim may still wait for the disk.
     let folder = File::open(files.disk())?;
     flock(&folder, FlockOperation::LockExclusive)?;
     let _ = fs::remove_file(files.exit());
-    let mut logs = Logs::open(files.log());
+    let mut logs = Logs::open(files.disk(), &containers);
     shim.write_all(&0_u64.to_le_bytes())?;
     let (mut told, mut exit) = (0, None);
     while let Some(piece) = receive(&mut shim, &mut frames)? {

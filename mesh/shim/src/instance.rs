@@ -91,6 +91,9 @@ pub struct Beside {
     /// How the agent, and the next one, check whether the service works. The shim does not use it.
     #[serde(default)]
     pub health: Health,
+    /// The containers that put their names before their lines. Each gets a log of its own.
+    #[serde(default)]
+    pub(crate) containers: Vec<String>,
 }
 
 /// `on_isolation`: what happens when the lease runs out.

@@ -1,24 +1,32 @@
 //! The service's output: bounded, rotated, with the time of day and the stream before each line.
 //!
 //! `2026-11-21T23:16:38.123Z out listening on 8080`. A line longer than [`LINE_BYTES_MAX`] is cut; its
-//! further pieces begin with `out+`. There are at most [`FILES_MAX`] files of at most [`FILE_BYTES_MAX`]. If
+//! further pieces begin with `out+`. A log has at most [`FILES_MAX`] files of at most [`FILE_BYTES_MAX`]. If
 //! a file cannot be written, lines are lost and counted, but neither the service nor the shim stops.
+//!
+//! In a service with several containers, each line begins with the name of its container: `db | ready`. Each container has a log
+//! of its own, so that a noisy one does not push out the lines of a quiet one.
 //!
 //! The shim owns the pipes, so that the service can still write when the agent dies.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
+use super::instance::Files;
+
 /// Longest piece of a line.
-pub(crate) const LINE_BYTES_MAX: usize = 4 * 1024;
+pub const LINE_BYTES_MAX: usize = 4 * 1024;
 /// Longest file.
-pub(crate) const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// The current file and those before it.
-pub(crate) const FILES_MAX: u32 = 4;
+pub const FILE_BYTES_MAX: u64 = 256 * 1024;
+/// The current file of a log and those before it.
+pub const FILES_MAX: u32 = 4;
+/// What stands between the name of a container and its line.
+pub const LABEL_END: &str = " | ";
 
 /// Which of the two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,103 +35,137 @@ pub(crate) enum Stream {
     Err,
 }
 
-/// The files and the two unfinished lines.
+/// The logs of an instance, and the two unfinished lines.
 #[derive(Debug)]
 pub(crate) struct Logs {
-    path: PathBuf,
-    file: Option<File>,
-    bytes: u64,
+    /// The first one takes the lines without a label.
+    logs: Vec<Log>,
+    /// The place of each container in `logs`.
+    labels: BTreeMap<Vec<u8>, usize>,
     unfinished: [Unfinished; 2],
-    lines_lost: u64,
 }
 
 #[derive(Debug, Default)]
 struct Unfinished {
     bytes: Vec<u8>,
-    continues: bool,
+    /// The log that has got the first piece of this line.
+    continues: Option<usize>,
+}
+
+/// One file that is rotated.
+#[derive(Debug, Default)]
+struct Log {
+    path: PathBuf,
+    file: Option<File>,
+    bytes: u64,
+    unwritten: Vec<u8>,
+    unwritten_lines: u64,
+    lines_lost: u64,
 }
 
 impl Logs {
-    /// Opens the log, and appends to an existing file.
-    pub(crate) fn open(path: PathBuf) -> Self {
-        let mut logs =
-            Self { path, file: None, bytes: 0, unfinished: Default::default(), lines_lost: 0 };
-        logs.reopen();
-        logs
+    /// Opens the logs in a folder, and appends to existing files. The logs of other containers than these are removed.
+    pub(crate) fn open(folder: &Path, containers: &[String]) -> Self {
+        for former in containers_in(folder).iter().filter(|it| !containers.contains(it)) {
+            let path = path_of(folder, Some(former));
+            (0..FILES_MAX).for_each(|age| drop(fs::remove_file(older(&path, age))));
+        }
+        let names = [None].into_iter().chain(containers.iter().map(|it| Some(&**it)));
+        Self {
+            logs: names.map(|name| Log::open(path_of(folder, name))).collect(),
+            labels: containers.iter().map(|it| it.clone().into_bytes()).zip(1..).collect(),
+            unfinished: Default::default(),
+        }
     }
 
     /// Takes the bytes that were read from one stream.
     pub(crate) fn take(&mut self, stream: Stream, bytes: &[u8]) {
-        let mut lines = Lines::default();
         let mut line = std::mem::take(&mut self.unfinished[stream as usize]);
         for byte in bytes {
             if *byte == b'\n' {
-                lines.push(stream, &line);
-                line.bytes.clear();
-                line.continues = false;
-                self.write_if_full(&mut lines);
+                self.push(stream, &mut line);
+                line.continues = None;
                 continue;
             }
             if line.bytes.len() == LINE_BYTES_MAX {
-                lines.push(stream, &line);
-                line.bytes.clear();
-                line.continues = true;
-                self.write_if_full(&mut lines);
+                self.push(stream, &mut line);
             }
             line.bytes.push(*byte);
         }
         self.unfinished[stream as usize] = line;
-        self.write(&mut lines);
+        self.logs.iter_mut().for_each(Log::write);
     }
 
     /// Writes the unfinished lines.
     pub(crate) fn finish(&mut self) {
         for stream in [Stream::Out, Stream::Err] {
-            let line = std::mem::take(&mut self.unfinished[stream as usize]);
-            if !line.bytes.is_empty() {
-                let mut lines = Lines::default();
-                lines.push(stream, &line);
-                self.write(&mut lines);
+            if !self.unfinished[stream as usize].bytes.is_empty() {
+                self.take(stream, b"\n");
             }
         }
     }
 
     pub(crate) fn lines_lost(&self) -> u64 {
-        self.lines_lost
+        self.logs.iter().map(|log| log.lines_lost).sum()
     }
 
-    fn write_if_full(&mut self, lines: &mut Lines) {
-        if lines.text.len() >= BATCH_BYTES {
-            self.write(lines);
+    /// Moves a piece of a line to its log.
+    fn push(&mut self, stream: Stream, line: &mut Unfinished) {
+        let name = match (stream, line.continues.is_some()) {
+            (Stream::Out, false) => " out ",
+            (Stream::Out, true) => " out+ ",
+            (Stream::Err, false) => " err ",
+            (Stream::Err, true) => " err+ ",
+        };
+        let place = *line.continues.get_or_insert_with(|| self.place_of(&line.bytes));
+        let log = &mut self.logs[place];
+        log.unwritten.extend_from_slice(utc(unix_ms()).as_bytes());
+        log.unwritten.extend_from_slice(name.as_bytes());
+        log.unwritten.append(&mut line.bytes);
+        log.unwritten.push(b'\n');
+        log.unwritten_lines += 1;
+        if log.unwritten.len() >= BATCH_BYTES {
+            log.write();
         }
     }
 
-    fn write(&mut self, lines: &mut Lines) {
-        if lines.count == 0 {
+    fn place_of(&self, line: &[u8]) -> usize {
+        let (label, rest) = line.split_at(line.iter().position(|it| *it == b' ').unwrap_or(0));
+        let place = self.labels.get(label).filter(|_| rest.starts_with(LABEL_END.as_bytes()));
+        place.copied().unwrap_or(0)
+    }
+}
+
+impl Log {
+    fn open(path: PathBuf) -> Self {
+        let mut log = Self { path, ..Self::default() };
+        log.reopen();
+        log
+    }
+
+    fn write(&mut self) {
+        let (text, lines) =
+            (std::mem::take(&mut self.unwritten), std::mem::take(&mut self.unwritten_lines));
+        if lines == 0 {
             return;
         }
-        let bytes = lines.text.len() as u64;
+        let bytes = text.len() as u64;
         if self.bytes + bytes > FILE_BYTES_MAX {
             self.rotate();
         }
         let written = match &mut self.file {
-            Some(file) => file.write_all(&lines.text),
+            Some(file) => file.write_all(&text),
             None => Err(io::ErrorKind::NotFound.into()),
         };
         match written {
             Ok(()) => self.bytes += bytes,
-            Err(_) => self.lines_lost += lines.count,
+            Err(_) => self.lines_lost += lines,
         }
-        *lines = Lines::default();
     }
 
     fn rotate(&mut self) {
-        let older = |age: u32| match age {
-            0 => self.path.clone(),
-            _ => PathBuf::from(format!("{}.{age}", self.path.display())),
-        };
         for age in (0..FILES_MAX - 1).rev() {
-            let _ = fs::rename(older(age), older(age + 1));
+            let _ = fs::rename(older(&self.path, age), older(&self.path, age + 1));
         }
         self.reopen();
     }
@@ -135,31 +177,37 @@ impl Logs {
     }
 }
 
-#[derive(Default)]
-struct Lines {
-    text: Vec<u8>,
-    count: u64,
+/// The newest file of a container's log, or of the log with all other lines.
+pub fn path_of(folder: &Path, container: Option<&str>) -> PathBuf {
+    folder.join(container.map_or(Files::LOG.to_owned(), |name| format!("container.{name}.log")))
 }
 
-impl Lines {
-    fn push(&mut self, stream: Stream, line: &Unfinished) {
-        let name = match (stream, line.continues) {
-            (Stream::Out, false) => "out ",
-            (Stream::Out, true) => "out+ ",
-            (Stream::Err, false) => "err ",
-            (Stream::Err, true) => "err+ ",
-        };
-        self.text.extend_from_slice(utc(unix_ms()).as_bytes());
-        self.text.push(b' ');
-        self.text.extend_from_slice(name.as_bytes());
-        self.text.extend_from_slice(&line.bytes);
-        self.text.push(b'\n');
-        self.count += 1;
+/// The file that was the newest one so many rotations ago.
+pub fn older(newest: &Path, age: u32) -> PathBuf {
+    let mut path = newest.as_os_str().to_owned();
+    if age > 0 {
+        path.push(format!(".{age}"));
     }
+    path.into()
+}
+
+/// The containers that have a log in this folder, sorted.
+pub fn containers_in(folder: &Path) -> Vec<String> {
+    let name = |file: fs::DirEntry| {
+        let file = file.file_name();
+        let rest = file.to_str()?.strip_prefix("container.")?;
+        // The newest file is missing for a moment during a rotation.
+        Some(rest.strip_suffix(".log").or(rest.strip_suffix(".log.1"))?.to_owned())
+    };
+    let mut all: Vec<_> =
+        fs::read_dir(folder).into_iter().flatten().flatten().filter_map(name).collect();
+    all.sort();
+    all.dedup();
+    all
 }
 
 /// Milliseconds since 1970. The clock may be wrong on a board without a battery.
-pub(crate) fn unix_ms() -> u64 {
+pub fn unix_ms() -> u64 {
     let now = clock_gettime(ClockId::Realtime);
     let secs = u64::try_from(now.tv_sec).unwrap_or(0);
     let ms = u64::try_from(now.tv_nsec / 1_000_000).unwrap_or(0);
@@ -167,7 +215,7 @@ pub(crate) fn unix_ms() -> u64 {
 }
 
 /// `2026-11-21T23:16:38.123Z`.
-fn utc(unix_ms: u64) -> String {
+pub fn utc(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     format!("{:.3}", time.unwrap_or(Timestamp::MAX))
 }
@@ -189,13 +237,13 @@ mod tests {
     #[test]
     fn lines_of_the_two_streams_do_not_mix_and_long_ones_are_cut() {
         let dir = tempfile::tempdir().unwrap();
-        let mut logs = Logs::open(dir.path().join("log"));
+        let mut logs = Logs::open(dir.path(), &[]);
         logs.take(Stream::Out, b"one ");
         logs.take(Stream::Err, b"bad\n");
         logs.take(Stream::Out, b"line\n");
         logs.take(Stream::Out, &[b'x'; LINE_BYTES_MAX + 1]);
         logs.finish();
-        let text = fs::read_to_string(dir.path().join("log")).unwrap();
+        let text = fs::read_to_string(path_of(dir.path(), None)).unwrap();
         let lines: Vec<&str> = text.lines().map(|line| &line[25..]).collect();
         assert_eq!(lines[..2], ["err bad", "out one line"]);
         assert_eq!(lines[2].len(), 4 + LINE_BYTES_MAX);
@@ -205,7 +253,7 @@ mod tests {
     #[test]
     fn a_flood_stays_within_the_files() {
         let dir = tempfile::tempdir().unwrap();
-        let mut logs = Logs::open(dir.path().join("log"));
+        let mut logs = Logs::open(dir.path(), &[]);
         for _ in 0..200 {
             logs.take(Stream::Out, "\n".repeat(1_000).as_bytes());
             logs.take(Stream::Err, &[b'y'; 10_000]);
@@ -218,8 +266,22 @@ mod tests {
     }
 
     #[test]
+    fn a_noisy_container_leaves_the_log_of_a_quiet_one_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = Logs::open(dir.path(), &["db".to_owned(), "web".to_owned()]);
+        logs.take(Stream::Err, b"db | ready\nother | line\n");
+        let long = format!("web | {}\n", "db | ".repeat(2_000));
+        (0..200).for_each(|_| logs.take(Stream::Out, long.as_bytes()));
+        let text = |name| fs::read_to_string(path_of(dir.path(), name)).unwrap().split_off(25);
+        assert_eq!(text(Some("db")), "err db | ready\n");
+        assert_eq!(text(None), "err other | line\n");
+        Logs::open(dir.path(), &["db".to_owned()]);
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 2, "web has left the service");
+    }
+
+    #[test]
     fn a_file_that_cannot_be_written_costs_lines_only() {
-        let mut logs = Logs::open(PathBuf::from("/nonexistent/log"));
+        let mut logs = Logs::open(Path::new("/nonexistent"), &[]);
         logs.take(Stream::Out, b"a\nb\n");
         assert_eq!(logs.lines_lost(), 2);
     }

@@ -160,6 +160,7 @@ pub struct ProcessRuntime {
     data: Option<DataFolder>,
     owner: Option<Owner>,
     addresses: Vec<FloatingAddress>,
+    containers: Vec<String>,
     health: Health,
     scopes: Arc<Scopes>,
 }
@@ -174,8 +175,8 @@ impl ProcessRuntime {
         make_folder(folder)?;
         let (program, folder) = (program.to_owned(), folder.to_owned());
         let (disk, data, owner) = (None, None, None);
-        let (addresses, health, scopes) = (Vec::new(), Health::default(), Arc::default());
-        Ok(Self { program, folder, disk, data, owner, addresses, health, scopes })
+        let (addresses, containers, health, scopes) = Default::default();
+        Ok(Self { program, folder, disk, data, owner, addresses, containers, health, scopes })
     }
 
     /// Keeps the output and the exits of instances in this folder, which may be on a disk. What an earlier agent
@@ -277,6 +278,12 @@ impl ProcessRuntime {
         Self { addresses, ..self }
     }
 
+    /// Gives each of these containers a log of its own, in services that are started from now on.
+    #[must_use]
+    pub fn with_containers(self, containers: Vec<String>) -> Self {
+        Self { containers, ..self }
+    }
+
     /// Notes how the services that are started from now on are checked, for an agent that adopts them.
     #[must_use]
     pub fn with_health(self, health: Health) -> Self {
@@ -348,6 +355,7 @@ impl Runtime for ProcessRuntime {
             owner: self.owner.clone(),
             addresses: self.addresses.clone(),
             health: self.health.clone(),
+            containers: self.containers.clone(),
             ..Beside::default()
         };
         instance.save_with(&files, beside)?;

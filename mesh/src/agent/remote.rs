@@ -16,11 +16,16 @@ mod ask;
 mod channel;
 pub(crate) mod clients;
 #[cfg(feature = "net")]
-mod logs;
+mod describe;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod logs;
 #[cfg(feature = "containers")]
 pub(crate) mod parts;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;
+#[cfg(feature = "net")]
+mod restart;
 #[cfg(feature = "net")]
 mod revisions;
 #[cfg(feature = "net")]
@@ -47,6 +52,9 @@ pub use self::ask::{Asker, service_task};
 pub use self::channel::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
 #[cfg(feature = "net")]
 pub use self::logs::log_files;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub use self::restart::Restart;
 use self::session::Failure;
 use super::Client;
 use super::observe::{Kind, Observer};

@@ -6,6 +6,7 @@ mod client;
 mod data;
 mod findings;
 mod given;
+mod here;
 #[cfg(feature = "orders")]
 mod orders;
 mod revisions;
@@ -29,6 +30,8 @@ use tokio::sync::{mpsc, watch};
 
 pub(super) use self::client::Handle;
 use self::data::{Look, board_names};
+pub use self::here::Detail;
+pub(super) use self::here::Here;
 use self::revisions::Duties;
 pub(crate) use self::settings::Wish;
 use self::settings::Wishes;

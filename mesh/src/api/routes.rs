@@ -11,6 +11,7 @@
 //! | GET | `/v1/version` | the version of the running board |
 //! | GET | `/v1/revocations` | the revoked tickets and boards: `ticket ID` or `node ID` |
 //! | GET | `/v1/instances` | every instance of every service |
+//! | GET | `/v1/details`, `?service=NAME` | the containers and the uptime of each instance, as its board tells them |
 //! | GET | `/v1/resolve/{service}` | where a service can be reached |
 //! | GET | `/v1/states/{service}` | the states that boards keep |
 //! | GET | `/v1/moves` | the moves that would spread the services better |
@@ -117,6 +118,7 @@ pub(super) fn router(
         .route("/v1/version", get(version))
         .route("/v1/revocations", get(revocations))
         .route("/v1/instances", get(instances))
+        .route("/v1/details", get(details))
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
         .route("/v1/moves", get(moves))
@@ -156,6 +158,22 @@ async fn status(State(board): State<Board>) -> Result<Response, Problem> {
 
 async fn instances(State(board): State<Board>) -> Result<Response, Problem> {
     answer(&board.node.instances().await?)
+}
+
+#[derive(Deserialize)]
+struct OfService {
+    service: Option<String>,
+}
+
+async fn details(
+    State(board): State<Board>,
+    Query(OfService { service }): Query<OfService>,
+) -> Result<Response, Problem> {
+    if board.for_services {
+        let message = "a service may not list the containers of others";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    answer(&board.node.details(service.as_deref()).await?)
 }
 
 async fn resolve(

@@ -8,11 +8,12 @@ pub use hedgerow_core::interface::io::{
 };
 use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+pub use hedgerow_network::publish::door::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::agent::Stamped;
-pub use crate::agent::Status;
+pub use crate::agent::{Detail, Status};
 
 /// One line of `GET /v1/events` and of `hedgerow events`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

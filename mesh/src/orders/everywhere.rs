@@ -101,11 +101,16 @@ pub(super) async fn stop(orders: &Orders, name: &str) -> Result<bool> {
     if !orders.find(name).await.is_ok_and(|found| found.is_none_or(|it| it.is_everywhere())) {
         return Ok(false);
     }
-    let status = status(orders).await;
-    if !status.decrees.contains_key(name) && newest(&status, name) == 0 {
+    if !is_known(orders, name).await {
         return Ok(false);
     }
     order(orders, name, EverywhereAction::Stop).await.map(|()| true)
+}
+
+/// Whether a note or a release names such a service. It may be stopped, or not fit this board.
+pub(super) async fn is_known(orders: &Orders, name: &str) -> bool {
+    let status = status(orders).await;
+    status.decrees.contains_key(name) || newest(&status, name) > 0
 }
 
 /// The master keeps names and published ports apart, but it does not know the services that run everywhere.

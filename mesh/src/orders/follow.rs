@@ -36,6 +36,8 @@ pub(super) struct Goal {
     patience: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
+    /// The ordinals below `count` that the order does not mean.
+    others: Vec<u16>,
 }
 
 impl Goal {
@@ -51,6 +53,7 @@ impl Goal {
                 false => IMAGES_WAIT,
             },
             may_roll: before.iter().any(|it| it.ordinal > 0 && it.state == "running"),
+            others: Vec::new(),
         }
     }
 
@@ -65,7 +68,15 @@ impl Goal {
             needs_endpoints,
             patience: IMAGES_WAIT,
             may_roll: false,
+            others: Vec::new(),
         }
+    }
+
+    /// These instances of one service shall run.
+    pub(super) fn of_start(service: &str, all: &[InstanceView]) -> Self {
+        let count = all.iter().map(|it| it.ordinal + 1).max().unwrap_or(1);
+        let others = (0..count).filter(|n| all.iter().all(|it| it.ordinal != *n)).collect();
+        Self { others, ..Self::of_scale(service, count, all) }
     }
 
     fn is_ordered(&self, instance: &InstanceView) -> bool {
@@ -80,7 +91,7 @@ impl Goal {
     /// The lowest ordinal that does not serve as ordered. `count` if all do.
     fn next(&self, all: &[InstanceView]) -> u16 {
         let serves = |n: &u16| all.iter().any(|it| it.ordinal == *n && self.is_met_by(it));
-        (0..self.count).find(|ordinal| !serves(ordinal)).unwrap_or(self.count)
+        (0..self.count).find(|n| !serves(n) && !self.others.contains(n)).unwrap_or(self.count)
     }
 
     /// The instances after `stuck` that a new version has not reached.

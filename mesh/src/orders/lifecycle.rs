@@ -1,11 +1,11 @@
-//! `stop`, `rm` and `scale`: orders about a service that exists, and the wait for their effect.
+//! `start`, `stop`, `rm` and `scale`: orders about a service that exists, and the wait for their effect.
 
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::wire::WIRE_PLACES;
+use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
 
 use super::follow::Goal;
@@ -32,6 +32,31 @@ pub enum Stopped {
 }
 
 impl Orders {
+    /// Starts the stopped instances of a service, or one such as `web.2`. Returns them when they run.
+    ///
+    /// # Errors
+    /// As for [`Orders::stop`]; or an instance does not run in time.
+    pub async fn start(&self, name: &Name) -> Result<Vec<InstanceView>> {
+        self.board_speaks(WIRE_STARTS, "start a service without its file").await?;
+        let mut all = self.instances_of(name).await?;
+        all.retain(|it| it.state != "removing");
+        if all.iter().any(InstanceView::is_everywhere) {
+            return Ok(all);
+        }
+        if all.is_empty() && everywhere::is_known(self, name).await {
+            return Err(Error::Failed(format!(
+                "{name} is a service with `everywhere`, and `stop` drops its order: `{0} rollback {name}` or `{0} run` starts it",
+                self.program
+            )));
+        }
+        let _step = self.step(Progress::Began(&format!("{name} starts")));
+        // The old process would look like the new one.
+        self.await_end(name, |it| it.state == "stopping").await?;
+        self.order(Action::Start(name.clone())).await?;
+        self.follow(&Goal::of_start(all.first().map_or(name, |it| it.service()), &all)).await?;
+        self.instances_of(name).await
+    }
+
     /// Stops a service, or one instance such as `web.2`. Its state is kept.
     ///
     /// # Errors

@@ -93,7 +93,7 @@ struct Wish {
 /// The handle. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Everywhere {
-    pub(super) workers: Workers,
+    pub(crate) workers: Workers,
     node: NodeId,
     wish: watch::Sender<Wish>,
     seen: watch::Receiver<BTreeMap<Name, Seen>>,
@@ -228,6 +228,19 @@ impl Everywhere {
     pub(crate) fn spec(&self, name: &str) -> Option<ServiceSpec> {
         let wish = self.wish.borrow();
         wish.services.values().map(|it| &it.spec).find(|spec| *spec.name == *name).cloned()
+    }
+
+    /// The instance that gets the clients of a service, or else one that starts.
+    pub(crate) fn instance(&self, name: &str) -> Option<Instance> {
+        let service = Name::capped(name);
+        let serves = self.seen.borrow().get(&service)?.ordinal;
+        let all = Ordinal::ALL.map(|ordinal| ordinal.instance(&service));
+        all.into_iter().max_by_key(|it| (Some(it.ordinal) == serves, self.workers.has(it)))
+    }
+
+    /// Asks an instance to end. The keeper starts its service again.
+    pub(crate) fn restart(&self, instance: &Instance) {
+        self.workers.tell(instance, Order::Stop);
     }
 
     /// The containers whose images are needed.

@@ -92,6 +92,10 @@ impl Shims {
         let (later, epoch) = (&job.spec.later, run.epoch);
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
         let launcher = launcher.with_addresses(job.addresses());
+        let containers = job.spec.containers().unwrap_or_default().containers;
+        // A single container writes no name before its lines.
+        let labelled = containers.iter().filter(|_| containers.len() > 1);
+        let launcher = launcher.with_containers(labelled.map(|it| it.name.clone()).collect());
         // The preparation may have taken a while. By now the lease may be longer, or over.
         let until = run.until.0.max(thread.until());
         let handle = launcher.start(what, until)?;

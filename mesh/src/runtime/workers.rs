@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc as sync};
+use std::time::Duration;
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
@@ -14,6 +15,7 @@ use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::mpsc;
 
 use super::backend::NotRun;
@@ -228,6 +230,21 @@ impl Workers {
     /// Whether an instance runs, or is being started or stopped.
     pub(crate) fn has(&self, instance: &Instance) -> bool {
         self.all().contains_key(instance)
+    }
+
+    /// A number that differs for each run of an instance.
+    pub(crate) fn run_id(&self, instance: &Instance) -> Option<u32> {
+        Some(self.all().get(instance)?.run_id)
+    }
+
+    /// For how long the shim of an instance has run. The kernel tells it, so it also counts the time of an earlier agent.
+    pub(crate) fn uptime(&self, instance: &Instance) -> Option<Duration> {
+        let stat = format!("/proc/{}/stat", self.shim(instance)?.as_raw_nonzero());
+        let stat = std::fs::read_to_string(stat).ok()?;
+        // Field 22 is the start since the boot, in hundredths of a second. The name before field 3 may contain anything.
+        let start: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+        let now = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
+        now.checked_sub(Duration::from_millis(start.checked_mul(10)?))
     }
 
     /// The shim of an instance that runs.

@@ -1,115 +1,295 @@
-//! `logs`: the output of a service.
+//! `logs`: the output of services, as `docker compose logs` shows it.
 //!
-//! The shim of the service writes the files into the data folder, so this command reads those of this board without
-//! the daemon. An operator gets the files of another board with a remote command.
+//! First all boards are asked for what they have, and that is merged by time. With `--follow`, each instance is then followed
+//! from there.
 
-use std::path::PathBuf;
-use std::{fs, io};
+mod follow;
+mod place;
+mod print;
 
-use hedgerow::control::schema::{NodeView, Status};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use hedgerow::control::schema::{InstanceView, NodeView};
 use hedgerow::net::remote::log_files;
-use hedgerow_core::interface::io::{InstanceView, ResolvedView};
-use hedgerow_core::trust::remote::Task;
+use hedgerow::net::remote::logs::{Line, Query, utc};
+use hedgerow_core::service::order::Instance;
+use jiff::{SignedDuration, Timestamp};
 
+use self::follow::{Follower, Table};
+use self::place::Place;
+use self::print::{Form, Origin, Printer};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::names::ShortName;
 use crate::output::Logs;
-use crate::{folder, instances, remote, text, which};
+use crate::states::At;
+use crate::target::{self, Known, Target};
+use crate::{instances, which};
 
-/// Shows the output of a service on the given board, or else on the board that runs it.
+/// With `--until`, the last lines get this time to arrive.
+const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct LogsArgs {
+    /// Services, instances such as web.2, or containers such as shop/db [default: the compose project of this folder].
+    #[arg(value_name = "NAME")]
+    targets: Vec<Target>,
+    /// Also show new lines, wherever the service moves, until it is stopped.
+    #[arg(short, long)]
+    follow: bool,
+    /// Only so many of the last lines of each container, or `all`.
+    #[arg(short = 'n', long, value_name = "COUNT", value_parser = count, allow_negative_numbers = true)]
+    tail: Option<usize>,
+    /// Only lines from this time on, such as 10m, 14:00, 2026-12-23T14:00:00Z or unix seconds.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<Timestamp>,
+    /// Only lines before this time.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<Timestamp>,
+    /// Show the time of each line.
+    #[arg(short, long)]
+    timestamps: bool,
+    /// Leave out the name before each line.
+    #[arg(long)]
+    no_log_prefix: bool,
+    /// No effect: the output has no colours.
+    #[arg(long, hide = true)]
+    no_color: bool,
+    /// The board whose files are read [default: the board that runs the service].
+    #[arg(long)]
+    board: Option<String>,
+}
+
+/// One instance whose lines are shown.
+struct Chosen {
+    origin: Origin,
+    /// None if the table does not choose the board.
+    view: Option<InstanceView>,
+    /// Whether further instances of its service are wanted, too.
+    with_siblings: bool,
+    /// None: the files of the data folder.
+    board: Option<NodeView>,
+}
+
+/// Shows the output of services.
 ///
 /// # Errors
-/// The service is unknown, or its files cannot be read or fetched.
-pub(crate) async fn logs(context: &Context, name: &ShortName, board: Option<&str>) -> Outcome {
-    let name = &instances::shown(context, name).await;
-    let instance = name.to_string();
-    let files = log_files(&context.home, &instance);
-    let newest = files.last().cloned().unwrap_or_default();
+/// A service is unknown, or its files cannot be read or fetched.
+pub(crate) async fn logs(context: &Context, args: LogsArgs) -> Outcome {
+    let (began, mut all) = (Instant::now(), Vec::<Chosen>::new());
+    for target in target::or_project(args.targets.clone())? {
+        for it in choose(context, &target, args.board.as_deref(), args.form(context, false)).await?
+        {
+            if all.iter().all(|known| known.origin != it.origin) {
+                all.push(it);
+            }
+        }
+    }
+    let form = args.form(context, all.iter().any(|it| it.origin.container.is_some()));
+    if form == Form::Object {
+        all.truncate(1);
+    }
+    let query = args.query(form);
+    let mut places: Vec<_> =
+        all.iter().map(|it| Place::new(&it.origin, it.board.clone(), &query)).collect();
+    let table = Table::new(context);
+    let printer = Printer::new(form, all.iter().map(|it| it.origin.clone()).collect());
+    let work = async {
+        let past = join_all(places.iter_mut().map(|place| table.read_all(place))).await;
+        let (lines, mut failures) = merged(past);
+        if form == Form::Object {
+            return failures.pop().map_or_else(|| show_object(context, &places[0], lines), Err);
+        }
+        printer.print(lines.iter().map(|(origin, line)| (*origin, &**line))).await?;
+        if !args.follow {
+            if let ([], [], [place]) = (&lines[..], &failures[..], &places[..])
+                && args.since.or(args.until).is_none()
+                && args.tail.is_none()
+            {
+                context.note(&format!(
+                    "{} has written nothing on {} yet.",
+                    all[0].origin,
+                    place.name()
+                ));
+            }
+            let last = failures.pop();
+            failures.iter().for_each(|failure| context.note(&failure.message));
+            return last.map_or(Ok(()), Err);
+        }
+        failures
+            .iter()
+            .filter(|it| it.code == "unreachable")
+            .for_each(|it| context.note(&it.message));
+        let followers = all.into_iter().zip(places).enumerate();
+        let followers = followers.map(|(origin, (it, place))| Follower::new(origin, it, place));
+        let following = follow::all(followers.collect(), (&table, &printer), &query, began);
+        let Some(until) = args.until else { return following.await };
+        let left = Duration::try_from(until.duration_since(Timestamp::now())).unwrap_or_default();
+        tokio::time::timeout(left + LAST_LINES_WAIT, following).await.unwrap_or(Ok(()))
+    };
+    tokio::select! {
+        biased;
+        done = work => done.map_err(place::for_scripts),
+        never = table.keep_fresh() => match never {},
+    }
+}
+
+impl LogsArgs {
+    /// Scripts read what release 0.3.0 printed for its command lines.
+    fn form(&self, context: &Context, has_container: bool) -> Form {
+        let has_time = self.timestamps || self.since.or(self.until).is_some();
+        let has_flag = has_time || self.follow || self.tail.is_some() || self.no_log_prefix;
+        let is_old = !has_flag && !has_container && self.targets.len() == 1;
+        match (context.json, is_old) {
+            (true, true) => Form::Object,
+            (true, false) => Form::JsonLines,
+            (false, true) if !std::io::IsTerminal::is_terminal(&std::io::stdout()) => Form::Stored,
+            (false, _) => Form::Docker { times: self.timestamps, names: !self.no_log_prefix },
+        }
+    }
+
+    fn query(&self, form: Form) -> Query {
+        let text = |time: Timestamp| utc(time.as_millisecond().try_into().unwrap_or(0));
+        let mut query = Query::default();
+        (query.since, query.until) = (self.since.map(text), self.until.map(text));
+        query.tail = self.tail.filter(|count| *count != usize::MAX);
+        query.joins = !matches!(form, Form::Object | Form::Stored);
+        query
+    }
+}
+
+/// The instances that a target means, each with its board.
+async fn choose(
+    context: &Context,
+    target: &Target,
+    board: Option<&str>,
+    form: Form,
+) -> Outcome<Vec<Chosen>> {
     let board = match board {
         Some(board) => Some(which::board(context, board).await?),
-        None => active(context, &instance, newest.exists()).await?,
+        None => None,
     };
-    let (place, file, bytes) = match board.filter(|board| !board.me) {
-        None => ("this board".to_owned(), newest.display().to_string(), read(&files)?),
-        Some(board) => {
-            let inner = newest.strip_prefix(&context.home).unwrap_or(&newest).display();
-            (
-                board.name.clone(),
-                format!("{}:{inner}", board.name),
-                fetch(context, name, &board).await?,
-            )
+    let Known { instances, container } = match target.known(context).await {
+        Err(failure) if matches!(failure.exit, Exit::NoDaemon | Exit::NotFound) => {
+            return Ok(vec![unlisted(context, target, board, failure).await?]);
         }
+        known => known?,
     };
-    let lines = String::from_utf8_lossy(&bytes)
-        .lines()
-        .map(|line| text::clean(&line.replace('\t', " ")))
-        .collect();
-    let logs = Logs { instance, file, lines };
-    if logs.lines.is_empty() && !context.json {
-        context.note(&format!("{name} has written nothing on {place} yet."));
-        return Ok(());
+    let is_stored = matches!(form, Form::Object | Form::Stored) && container.is_none();
+    let service = instances[0].service().to_owned();
+    let containers = if is_stored { None } else { target::containers(context, &service).await };
+    target::check_container(&service, container.as_deref(), containers.as_deref())?;
+    let with_siblings =
+        Instance::with_ordinal(&target.instance).is_none() || target.instance == service;
+    let mut all = Vec::new();
+    for view in instances {
+        let (instance, containers) =
+            (view.instance.clone(), containers.clone().unwrap_or_default());
+        let origin = Origin { instance, container: container.clone(), containers };
+        all.push(match &board {
+            Some(_) => Chosen { origin, view: None, with_siblings: false, board: board.clone() },
+            None => {
+                let board = Some(target::board_of(context, &view).await?);
+                Chosen { origin, view: Some(view), with_siblings, board }
+            }
+        });
     }
-    context.show(&logs, |logs| logs.lines.join("\n"))
+    Ok(all)
 }
 
-/// The board that has the newest output. None stands for this board.
-async fn active(context: &Context, name: &str, left_here: bool) -> Outcome<Option<NodeView>> {
-    let status: Status = match context.client().get("/v1/status").await {
-        Err(failure) if failure.exit == Exit::NoDaemon && left_here => {
-            context
-                .note("No daemon answers; this is the last output of the service on this board.");
-            return Ok(None);
+/// A service that no table lists may have left its output on a board.
+async fn unlisted(
+    context: &Context,
+    target: &Target,
+    board: Option<NodeView>,
+    failure: Failure,
+) -> Outcome<Chosen> {
+    let name = target.instance.parse().map_err(Failure::failed)?;
+    let instance = instances::shown(context, &name).await.to_string();
+    if board.is_none() {
+        if !log_files(&context.home, &instance).iter().any(|file| file.exists()) {
+            return Err(failure);
         }
-        status => status?,
-    };
-    let Some(instance) = status.workloads.iter().find(|known| known.instance == name) else {
-        if left_here {
-            context.note(&format!(
-                "{name} is not in the mesh any more; this is its output on this board."
-            ));
-            return Ok(None);
-        }
-        let message = format!("no service has the name `{name}`; `hedgerow ps` lists the services");
-        return Err(Failure::new(Exit::NotFound, "not-found", message));
-    };
-    let is_further = |it: &&InstanceView| it.ordinal > 0 && it.service() == name;
-    if let Some(further) = status.workloads.iter().find(is_further).filter(|_| !context.json) {
-        let command = context.command(&format!("logs {}", further.instance));
-        context.note(&format!("Each instance has a log of its own: see also `{command}`."));
+        context.note(&match failure.exit {
+            Exit::NoDaemon => {
+                "No daemon answers; this is the last output of the service on this board."
+                    .to_owned()
+            }
+            _ => {
+                format!("{instance} is not in the mesh any more; this is its output on this board.")
+            }
+        });
     }
-    // Boards may have the same name. Only a service that runs tells the id of its board.
-    let board = match context.client().get::<ResolvedView>(&format!("/v1/resolve/{name}")).await {
-        Ok(resolved) if resolved.ordinal == instance.ordinal => resolved.node.to_string(),
-        _ if instance.active == status.name || instance.is_everywhere() => return Ok(None),
-        _ => instance.active.clone(),
-    };
-    which::board(context, &board).await.map(Some)
+    let origin = Origin { instance, container: target.container.clone(), containers: Vec::new() };
+    Ok(Chosen { origin, view: None, with_siblings: false, board })
 }
 
-async fn fetch(context: &Context, name: &ShortName, board: &NodeView) -> Outcome<Vec<u8>> {
-    remote::fetch(context, board, Task::Logs(name.to_name())).await.map_err(|failure| {
-        let why = match &*failure.code {
-            "no-operator" => "only an operator's board can fetch it",
-            _ => &failure.message,
-        };
-        let message = format!(
-            "the log of `{name}` is on {} ({why}): use `hedgerow logs {name}` on that board",
-            board.name
-        );
-        Failure::new(Exit::NotFound, "elsewhere", message)
+/// All lines by time, each with the number of its origin. The lines of one origin keep their order.
+fn merged(all: Vec<(Vec<String>, Outcome)>) -> (Vec<(usize, String)>, Vec<Failure>) {
+    let (mut rests, mut failures) = (Vec::new(), Vec::new());
+    for (origin, (lines, done)) in all.into_iter().enumerate() {
+        rests.push((origin, lines.into_iter()));
+        failures.extend(done.err());
+    }
+    let next = || {
+        let firsts = rests.iter().enumerate().filter_map(|(place, (_, rest))| {
+            Some((Line::of(rest.as_slice().first()?).time, place))
+        });
+        let (_, place) = firsts.min()?;
+        let (origin, rest) = &mut rests[place];
+        Some((*origin, rest.next()?))
+    };
+    (std::iter::from_fn(next).collect(), failures)
+}
+
+fn show_object(context: &Context, place: &Place, lines: Vec<(usize, String)>) -> Outcome {
+    let lines = lines.iter().map(|(_, line)| print::as_stored(line)).collect();
+    let logs = Logs { instance: place.instance.clone(), file: place.file(context), lines };
+    context.show(&logs, |_| String::new())
+}
+
+/// As with Docker, a negative count means all.
+fn count(text: &str) -> Result<usize, String> {
+    match text.parse::<i64>() {
+        Ok(count) => Ok(count.try_into().unwrap_or(usize::MAX)),
+        Err(_) if text == "all" => Ok(usize::MAX),
+        Err(_) => Err("write a number of lines, or `all`".to_owned()),
+    }
+}
+
+/// The forms of Docker, and those of `restore --at`.
+fn time(text: &str) -> Result<Timestamp, String> {
+    let unix = || {
+        let seconds = SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?;
+        Timestamp::from_duration(seconds).ok()
+    };
+    let named = |text: &str| match text.parse().ok()? {
+        At::Time(unix) => Timestamp::from_second(unix.try_into().ok()?).ok(),
+        _ => None,
+    };
+    let ago = || Timestamp::now().checked_sub(text.parse::<SignedDuration>().ok()?.abs()).ok();
+    // A time of day such as 14:00:00 could also be read as a duration.
+    let time = text.parse().ok().or_else(unix).or_else(|| named(text)).or_else(ago);
+    let time = time.or_else(|| named(&format!("{text} ago")));
+    time.ok_or_else(|| {
+        "write a time such as 10m, 14:00, \"2026-12-23 14:00\" or 2026-12-23T14:00:00Z".to_owned()
     })
 }
 
-/// The files have a limited size, because the shim limits them.
-fn read(files: &[PathBuf]) -> Outcome<Vec<u8>> {
-    let mut all = Vec::new();
-    for path in files {
-        match fs::read(path) {
-            Ok(bytes) => all.extend(bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(folder::fault("read", path, &error)),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_docker_reads_them() {
+        for text in ["1797980400.5", "2026-12-22T23:00:00.5Z", "2026-12-23T00:00:00.5+01:00"] {
+            assert_eq!(time(text).unwrap().as_millisecond(), 1_797_980_400_500, "{text}");
         }
+        for text in ["90m", "1h30m", "1.5h", "5400s", "90m ago"] {
+            let minutes = (Timestamp::now().duration_since(time(text).unwrap())).as_mins();
+            assert!((90..92).contains(&minutes), "{text}");
+        }
+        assert!(time("2d").is_ok() && time("2026-12-23").is_ok());
+        assert!(time("soon").is_err() && time("nan").is_err() && time("").is_err());
     }
-    Ok(all)
 }

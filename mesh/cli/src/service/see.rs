@@ -1,9 +1,12 @@
 //! `ps` and `resolve`: the services, and where they can be reached.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow::client::Contact;
-use hedgerow::control::schema::{InstanceView, ResolvedView, Status};
+use hedgerow::control::schema::{
+    ContainerState, ContainerView, Detail, InstanceView, ResolvedView, Status,
+};
+use hedgerow_core::interface::io::PublishedView;
 use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::trust::ticket::host_in;
 use serde::Serialize;
@@ -13,7 +16,18 @@ use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::output::{active, copy, wants_no_standby};
-use crate::text::{Table, wrap};
+use crate::target::{self, Target};
+use crate::text::{self, Table, wrap};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct PsArgs {
+    /// Only these services or instances.
+    #[arg(value_name = "NAME")]
+    targets: Vec<Target>,
+    /// No effect: stopped services are always listed.
+    #[arg(short, long, hide = true)]
+    all: bool,
+}
 
 /// An instance in `ps`.
 #[derive(Serialize)]
@@ -22,21 +36,38 @@ struct Listed<'a> {
     view: &'a InstanceView,
     #[serde(skip_serializing_if = "Option::is_none")]
     not_copied: Option<&'a BTreeSet<String>>,
+    /// None if its board has not answered.
+    #[serde(flatten)]
+    detail: Option<&'a Detail>,
 }
 
-/// Lists every instance.
+/// Lists every instance, or those that are named.
 ///
 /// # Errors
-/// No daemon answers.
-pub(crate) async fn ps(context: &Context) -> Outcome {
-    let status: Status = context.client().get("/v1/status").await?;
+/// No daemon answers, or a name is unknown.
+pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
+    let mut wanted = Vec::new();
+    for target in &args.targets {
+        wanted.extend(target.known(context).await?.instances);
+    }
+    let first = wanted.first().map(InstanceView::service);
+    let only = first.filter(|first| wanted.iter().all(|it| it.service() == *first));
+    let client = context.client();
+    let (status, details) =
+        tokio::join!(client.get::<Status>("/v1/status"), target::details(context, only));
+    let mut status = status?;
+    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|it| it.instance == name);
+    status.workloads.retain(|it| is_wanted(&it.instance));
+    status.not_copied.retain(|name, _| is_wanted(name));
     let instances = &status.workloads;
-    let listed = instances
-        .iter()
-        .map(|view| Listed { view, not_copied: status.not_copied.get(&view.instance) });
+    let listed = instances.iter().map(|view| Listed {
+        view,
+        not_copied: status.not_copied.get(&view.instance),
+        detail: details.get(&view.instance),
+    });
     context.show(&listed.collect::<Vec<_>>(), |_| {
         let services = match (instances.is_empty(), &status.master) {
-            (false, _) => table(instances),
+            (false, _) => detailed(instances, &status.published, &details),
             (true, Some(_)) => "Nothing runs yet; `hedgerow run FILE` runs a service.\n".to_owned(),
             (true, None) => "No master has told this board yet what runs.\n".to_owned(),
         };
@@ -118,15 +149,36 @@ const EPOCH_WIDTH: usize = 5;
 
 /// How clients reach a service that do not know which board runs it.
 pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
+    reach_with(instance, &[])
+}
+
+/// The same with the protocol of each port that has only one.
+fn reach_with(instance: &InstanceView, published: &[PublishedView]) -> Vec<String> {
+    let protocol = |name: &str, port: &str| {
+        let number = port.rsplit(':').next().and_then(|number| number.parse().ok());
+        let is_it = |it: &&PublishedView| {
+            it.service == instance.instance && it.name == name && Some(it.port) == number
+        };
+        let all: BTreeSet<_> = published
+            .iter()
+            .filter(is_it)
+            .filter_map(|it| it.scope.protocol)
+            .map(|it| it.to_string().to_lowercase())
+            .collect();
+        let all = Vec::from_iter(all).join("+");
+        if all.is_empty() { all } else { format!("/{all}") }
+    };
     let ports = instance.published.iter().filter_map(|port| port.split_once('='));
     let ports: Vec<(&str, &str)> = ports.collect();
     let boards = if instance.is_everywhere() { "each board that runs it" } else { "every board" };
-    let mut all: Vec<String> =
-        ports.iter().map(|(name, port)| format!("{boards}: {port} ({name})")).collect();
+    let mut all: Vec<String> = ports
+        .iter()
+        .map(|(name, port)| format!("{boards}: {port}{} ({name})", protocol(name, port)))
+        .collect();
     for (name, address) in instance.bound.iter().filter_map(|port| port.split_once('=')) {
         let is_near = address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
         let boards = if is_near { "its boards" } else { "the board with that address" };
-        all.push(format!("{boards}: {address} ({name})"));
+        all.push(format!("{boards}: {address}{} ({name})", protocol(name, address)));
     }
     for address in &instance.addresses {
         let ip = address.split('/').next().unwrap_or_default();
@@ -139,14 +191,26 @@ pub(super) fn reach(instance: &InstanceView) -> Vec<String> {
     all
 }
 
-/// Endpoints and reasons can be long. So they share the last column, which is wrapped.
 pub(super) fn table(instances: &[InstanceView]) -> String {
+    detailed(instances, &[], &BTreeMap::new())
+}
+
+/// Endpoints and reasons can be long. So they share the last column, which is wrapped.
+fn detailed(
+    instances: &[InstanceView],
+    published: &[PublishedView],
+    details: &BTreeMap<String, Detail>,
+) -> String {
     let mut table =
         Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
     for instance in instances {
-        let mut last = instance.endpoints.clone();
+        let detail = details.get(&instance.instance);
         // All instances of a service are reached in the same way.
-        last.extend(reach(instance).into_iter().filter(|_| instance.ordinal == 0));
+        let mut last =
+            if instance.ordinal == 0 { reach_with(instance, published) } else { Vec::new() };
+        last.extend(instance.endpoints.iter().cloned());
+        let of_process = detail.filter(|it| it.containers.is_empty());
+        last.extend(of_process.and_then(|it| Some(up(it.uptime_ms?) + &restarts(it.restarts))));
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
         last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
         last.extend((!instance.why.is_empty()).then(|| instance.why.clone()));
@@ -163,8 +227,43 @@ pub(super) fn table(instances: &[InstanceView]) -> String {
             epoch,
             last.join("\n"),
         ]);
+        let containers = detail.map_or(&[][..], |it| &it.containers);
+        let width = containers.iter().map(|it| it.name.len()).max().unwrap_or(0);
+        for it in containers.iter().filter(|it| it.state != ContainerState::Stopped) {
+            table.below(&format!("{}/{:width$}  {}", instance.instance, it.name, condition(it)));
+        }
     }
     table.render()
+}
+
+/// `up 3m (healthy), 2 restarts`.
+fn condition(it: &ContainerView) -> String {
+    let state = match it.state {
+        ContainerState::Running => up(it.uptime_ms.unwrap_or(0)),
+        ContainerState::Waiting => "waiting".to_owned(),
+        ContainerState::Restarting => "restarting".to_owned(),
+        ContainerState::Exited => format!("exited ({})", it.exit_code.unwrap_or(0)),
+        _ => "unknown".to_owned(),
+    };
+    let health = match it.healthy {
+        _ if it.failing && it.state != ContainerState::Exited => " (failing)",
+        Some(true) => " (healthy)",
+        Some(false) => " (health: starting)",
+        None => "",
+    };
+    state + health + &restarts(it.restarts.into())
+}
+
+fn up(ms: u64) -> String {
+    format!("up {}", text::ago(ms.max(1_000)))
+}
+
+fn restarts(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        1 => ", 1 restart".to_owned(),
+        count => format!(", {count} restarts"),
+    }
 }
 
 #[cfg(test)]

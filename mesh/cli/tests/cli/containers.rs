@@ -2,6 +2,7 @@
 
 mod as_docker;
 mod confined;
+mod daily;
 mod docker_api;
 mod failing;
 mod hostile;

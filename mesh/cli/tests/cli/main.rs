@@ -17,6 +17,7 @@ mod blackout;
 mod clients;
 mod clock;
 mod containers;
+mod daily;
 mod databases;
 mod delta;
 mod demo;

@@ -7,6 +7,7 @@ pub(crate) mod containers;
 pub(crate) mod demo;
 pub(crate) mod docker;
 pub(crate) mod floating;
+pub(crate) mod follow;
 pub(crate) mod kills;
 pub(crate) mod loopback;
 pub(crate) mod machine;

@@ -55,6 +55,54 @@ pub enum Wish {
     HasClients,
     /// To carry the calls of the containers. The answer tells whether the supervisor wants descriptions of its neighbours.
     Join,
+    /// A [`ContainerView`] of each container.
+    List,
+    /// That this container ends and starts again. The answer comes at once, and is its number of restarts so far.
+    Restart(String),
+}
+
+/// How a container does. Boards of different releases read it, so each field has a default.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ContainerView {
+    /// Its name within its service.
+    pub name: String,
+    /// The name of its image.
+    pub image: String,
+    /// What it is doing.
+    pub state: ContainerState,
+    /// Whether it has passed its health check since its start. None: it has no check, or does not run.
+    pub healthy: Option<bool>,
+    /// Whether it ends again and again, or has failed for good.
+    pub failing: bool,
+    /// How often it was started again since its service started.
+    pub restarts: u32,
+    /// The time since its last start, if it runs.
+    pub uptime_ms: Option<u64>,
+    /// Its exit code, if it is not started again.
+    pub exit_code: Option<u8>,
+}
+
+/// What a container is doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ContainerState {
+    /// It waits for its first start.
+    Waiting,
+    /// It runs.
+    Running,
+    /// It has ended, and is started again.
+    Restarting,
+    /// It has ended, and is not started again.
+    Exited,
+    /// Its service does not run.
+    Stopped,
+    /// Its supervisor does not answer.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }
 
 /// Who wants to reach which port of an instance.
@@ -145,6 +193,18 @@ pub fn has_clients(folder: &Path, instance: &str) -> bool {
         |error| error.kind() == io::ErrorKind::TimedOut,
         |it| it.is_some_and(|it| it.value),
     )
+}
+
+/// The answer of the supervisor in this folder. None: there is none, or it is of a release without a door.
+///
+/// # Errors
+/// The supervisor refuses, or does not answer in time.
+pub async fn ask<T: DeserializeOwned>(
+    folder: &Path,
+    instance: &str,
+    wish: Wish,
+) -> io::Result<Option<T>> {
+    Ok(Door::ask(folder, instance, wish).await?.map(|answer| answer.value))
 }
 
 /// The answer of a supervisor.

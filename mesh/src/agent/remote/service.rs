@@ -16,11 +16,10 @@ pub(super) async fn run(
     channel: &Channel,
 ) -> Result<u8, Failure> {
     let unknown = || Err(failed("the program on this board does not have that command"));
-    let _ = (client, channel);
     match task.verb {
-        Verb::Describe => unknown(),
-        Verb::Logs => unknown(),
-        Verb::Restart => unknown(),
+        Verb::Describe => answer(&client.details_here().await.map_err(failed)?, channel).await,
+        Verb::Logs => super::logs::serve(&task, &client.home, channel).await,
+        Verb::Restart => super::restart::serve(&task, client, channel).await,
 
         Verb::Exec => unknown(),
         Verb::GetFiles => unknown(),
@@ -42,14 +41,12 @@ pub(super) async fn run(
 }
 
 /// The arguments of a task.
-#[allow(dead_code)]
 pub(super) fn details<T: DeserializeOwned>(task: &ServiceTask) -> Result<T, Failure> {
     serde_json::from_str(&task.details)
         .map_err(|error| failed(format!("the board does not understand the command: {error}")))
 }
 
 /// Sends a value as the whole output of a task.
-#[allow(dead_code)]
 pub(super) async fn answer(value: &impl Serialize, channel: &Channel) -> Result<u8, Failure> {
     let json = serde_json::to_vec(value).map_err(failed)?;
     send_all(&json[..], Frame::Output, channel).await.map(|()| 0)

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
-use hedgerow_core::interface::io::Report;
+use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::plain::clean;
@@ -118,6 +118,10 @@ impl Keeper {
                 else {
                     return;
                 };
+                if exit == Exit::Stopped {
+                    // An operator has restarted it.
+                    return;
+                }
                 let recent =
                     self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * PAUSE_MAX);
                 let pause = recent.map_or(LOOK_AGAIN / 2, |it| (it.pause * 2).min(PAUSE_MAX));

@@ -191,6 +191,13 @@ impl Shells {
         self.until(name, "it has moved", |it| it["active"] != from && it["state"] == "running");
     }
 
+    /// Kills all processes of the board that runs a service, and pulls its cable.
+    pub(super) fn kill_active(&self, name: &str) {
+        let active = self.service(name)["active"].as_str().unwrap().replace("pi-", "");
+        self.lan.kill_all(active.parse().unwrap());
+        assert!(self.lan.plug(active.parse().unwrap(), false));
+    }
+
     /// The folder of a service on its active board.
     pub(super) fn folder_of(&self, name: &str) -> PathBuf {
         let active = self.service(name)["active"].as_str().unwrap().replace("pi-", "");

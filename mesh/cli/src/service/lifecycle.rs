@@ -1,0 +1,216 @@
+//! `start`, `stop`, `restart`, `rm` and `down`. As with Docker, each takes several names, and goes on after one that fails.
+
+use std::time::Duration;
+
+use hedgerow::net::remote::{Restart, service_task};
+use hedgerow::orders::Stopped;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use tokio::time::timeout;
+
+use super::done;
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::remote;
+use crate::target::{self, Found, Known, Target};
+
+/// A board that restarts a service sends a byte each second.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Names {
+    /// Services, or instances such as web.2 [default: the compose project of this folder].
+    #[arg(value_name = "NAME")]
+    targets: Vec<Target>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct RmArgs {
+    /// Services, or instances such as web.2.
+    #[arg(value_name = "NAME", required = true)]
+    targets: Vec<Target>,
+    /// Do not wait for its boards to report that it has stopped: they are gone for good.
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct RestartArgs {
+    /// Services, instances such as web.2, or containers such as shop/db [default: the compose project of this folder].
+    #[arg(value_name = "NAME")]
+    targets: Vec<Target>,
+    /// For a service with `everywhere`: the board on which it is restarted [default: this board].
+    #[arg(long)]
+    board: Option<String>,
+}
+
+/// Starts stopped services, and waits until they run.
+///
+/// # Errors
+/// As for [`stop`]; or a service does not run in time.
+pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
+    each(context, target::or_project(names.targets)?, async |target| {
+        let name = whole(context, target, "start").await?;
+        let all =
+            context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
+                failure if failure.code == "update-first" => {
+                    let message = format!("{}. Until then, repeat its `run`", failure.message);
+                    Failure { message, ..failure }
+                }
+                failure => failure,
+            })?;
+        let sentence = match &all[..] {
+            [one] => format!("{name} runs on {}.", one.active),
+            all => format!("{name} runs with {} instances.", all.len()),
+        };
+        done(context, "started", &name, &sentence.replace("on everywhere", "everywhere"))
+    })
+    .await
+}
+
+/// Stops services.
+///
+/// # Errors
+/// There is no such service, this folder has no operator's key, or the master refuses.
+pub(crate) async fn stop(context: &Context, names: Names) -> Outcome {
+    each(context, target::or_project(names.targets)?, async |target| {
+        let name = whole(context, target, "stop").await?;
+        let (word, is) = match context.orders().stop(&name).await? {
+            Stopped::Everywhere => return stops_everywhere(context, "stopping", &name),
+            Stopped::Done => ("stopped", "is stopped"),
+            _ => ("stopping", "is being stopped"),
+        };
+        let start = context.command(&format!("start {name}"));
+        done(context, word, &name, &format!("{name} {is}. Its state is kept; `{start}` starts it."))
+    })
+    .await
+}
+
+/// Stops services and removes them from the mesh. Returns when they are gone.
+///
+/// # Errors
+/// As for [`stop`]; or a service is not gone after some seconds, with the reason.
+pub(crate) async fn remove(context: &Context, args: RmArgs) -> Outcome {
+    each(context, args.targets, async |target| remove_one(context, target, args.force).await).await
+}
+
+/// As [`remove`], but a service that is gone already is no error.
+///
+/// # Errors
+/// As for [`remove`].
+pub(crate) async fn down(context: &Context, names: Names) -> Outcome {
+    let is_named = !names.targets.is_empty();
+    each(context, target::or_project(names.targets)?, async |target| {
+        match remove_one(context, target, false).await {
+            Err(failure) if failure.code == "not-found" && !is_named => {
+                done(context, "removed", &target.instance, &format!("{target} is not in the mesh."))
+            }
+            removed => removed,
+        }
+    })
+    .await
+}
+
+/// Restarts services or containers, one instance after the other. Each runs again before the next one ends.
+///
+/// # Errors
+/// There is no such service, it is stopped, its board cannot be reached, or it does not run again.
+pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
+    each(context, target::or_project(args.targets)?, async |target| {
+        if args.board.is_some() {
+            return restart_one(context, target.resolve(context, args.board.as_deref()).await?)
+                .await;
+        }
+        let Known { mut instances, container } = target.known(context).await?;
+        // Shards that `scale` has stopped stay so.
+        if instances.iter().any(|it| it.state != "stopped") {
+            instances.retain(|it| it.state != "stopped");
+        }
+        for it in instances {
+            // It may have moved while the others were restarted.
+            let it = context.orders().find(&it.instance).await?.unwrap_or(it);
+            let (board, container) =
+                (target::running_board(context, &it).await?, container.clone());
+            restart_one(context, Found { instance: it.instance, container, board }).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn restart_one(context: &Context, Found { instance, container, board }: Found) -> Outcome {
+    let mut details = Restart::default();
+    details.container.clone_from(&container);
+    let task = service_task(&instance, Verb::Restart, &details).map_err(remote::refusal)?;
+    let (name, channel) =
+        (Target { instance, container }, remote::begin(context, &board, task).await?);
+    let why = loop {
+        match timeout(SILENCE_MAX, channel.next_output()).await {
+            Ok(Ok(Some(_))) => {}
+            Ok(Ok(None)) => {
+                let sentence = format!("{name} runs again on {}.", board.name);
+                return done(context, "restarted", &name.to_string(), &sentence);
+            }
+            Ok(Err(error)) if error.code != "closed" => break remote::refusal(error),
+            _ => {
+                let (ps, board) = (context.command("ps"), &board.name);
+                let message = format!(
+                    "{board} has gone silent during the restart of {name}; `{ps}` shows its state"
+                );
+                return Err(Failure::new(Exit::Failed, "unknown", message));
+            }
+        }
+    };
+    Err(Failure { message: format!("{name} on {}: {}", board.name, why.message), ..why })
+}
+
+async fn remove_one(context: &Context, target: &Target, force: bool) -> Outcome {
+    let name = whole(context, target, "remove").await?;
+    if context.orders().remove(&name, force).await? == Stopped::Everywhere {
+        return stops_everywhere(context, "removed", &name);
+    }
+    let sentence = format!(
+        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside: `{}` lists it.",
+        context.command(&format!("prune --dry-run {name}"))
+    );
+    done(context, "removed", &name, &sentence)
+}
+
+fn stops_everywhere(context: &Context, word: &str, name: &str) -> Outcome {
+    let sentence = format!(
+        "{name} stops on every board. `rollback`, `run` or a newer release starts it again."
+    );
+    done(context, word, name, &sentence)
+}
+
+/// The name for an order about a whole service or instance. The master judges a name that this board does not know.
+async fn whole(context: &Context, target: &Target, verb: &str) -> Outcome<Name> {
+    let (service, container) = match target.known(context).await {
+        Ok(Known { instances, container }) => (instances[0].service().to_owned(), container),
+        Err(_) => (target.instance.clone(), target.container.clone()),
+    };
+    let Some(container) = container else { return Ok(Name::capped(&target.instance)) };
+    let message = format!(
+        "cannot {verb} the container {container} alone: name its service, {service}. `{}` restarts one container; to drop it, \
+         take it out of the file and run that",
+        context.command(&format!("restart {service}/{container}"))
+    );
+    Err(Failure::new(Exit::Usage, "one-container", message))
+}
+
+/// Does the work for each target. The last failure is the result, and earlier ones are printed.
+async fn each(
+    context: &Context,
+    targets: Vec<Target>,
+    work: impl AsyncFn(&Target) -> Outcome,
+) -> Outcome {
+    let mut last: Option<Failure> = None;
+    for target in &targets {
+        if let Err(failure) = work(target).await
+            && let Some(earlier) = last.replace(failure)
+        {
+            earlier.report(context.json);
+        }
+    }
+    last.map_or(Ok(()), Err)
+}

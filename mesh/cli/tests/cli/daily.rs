@@ -1,0 +1,132 @@
+//! `logs`, `start`, `restart` and `down` with processes.
+
+use std::fs;
+
+use hedgerow::net::{Home, KeyFile};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::harness::board::{Board, Ended, until};
+use crate::harness::follow::Follow;
+use crate::update::{RELEASE_0_3, released};
+
+/// Its long lines fill a file of the log in about a second.
+const COUNTS: &str = r#"
+command = ["sh", "-c", "trap 'echo saved; exit' TERM; read run < /proc/sys/kernel/random/uuid; while sleep 0.05; do i=$((i+1)); printf 'count %s %s %*s\n' $run $i $WIDTH x; done"]
+restart = { max = 1, within = "600s" }
+"#;
+
+fn run(board: &Board, name: &str, width: u32, keys: &str) -> Ended {
+    let file = board.home.join("service.toml");
+    fs::write(&file, format!("name = '{name}'\nenv.WIDTH = '{width}'\n{keys}\n{COUNTS}")).unwrap();
+    board.ask(&["run", file.to_str().unwrap()])
+}
+
+fn states(board: &Board, service: &str) -> Vec<Value> {
+    let all = board.json(&["ps", service]);
+    all.as_array().unwrap().iter().map(|it| it["state"].clone()).collect()
+}
+
+/// Its shell may also write a line to standard error when it is stopped.
+fn ends_with_its_last_words(board: &Board) {
+    let Ended { out, err, .. } = board.text(&["logs", "talks", "-n", "2"]);
+    assert!(out.ends_with("saved\n") && out.lines().chain(err.lines()).count() == 2, "{out}{err}");
+}
+
+#[test]
+fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_the_service() {
+    let founder = Board::founder();
+    let mut guest = Board::guest(&founder, "guest");
+    run(&founder, "talks", 3_000, "place.constraints = ['node.hostname == guest']").json();
+    // The guest has no operator's key.
+    let mut all = [&founder, &guest].map(|board| Follow::start(board, &["talks"]));
+    all.iter().for_each(|follow| follow.until_runs(1));
+    guest.signal(Signal::KILL);
+    guest.ends();
+    guest.up("guest");
+    until("the log was rotated", || all[0].counts().values().all(|count| *count > 100));
+    assert!(guest.home.join("run/talks.0/service.log.1").exists());
+
+    let before = founder.ps()[0].clone();
+    assert_eq!(founder.json(&["restart", "talks"])["done"], "restarted");
+    let after = founder.json(&["ps"])[0].take();
+    assert_eq!((&after["epoch"], &after["failing"]), (&before["epoch"], &false.into()));
+    assert!(after["uptime_ms"].is_u64(), "{after}");
+    assert!(guest.ask(&["restart", "talks"]).failure(7, "no-operator").contains("operator.key"));
+    founder.json(&["stop", "talks"]);
+    founder.ask(&["restart", "talks"]).failure(1, "stopped");
+    for follow in &mut all {
+        follow.ends();
+        assert_eq!((follow.counts().len(), follow.out().matches("saved").count()), (2, 2));
+    }
+    ends_with_its_last_words(&founder);
+    assert_eq!(founder.text(&["logs", "talks", "--until", "1h"]).out, "");
+}
+
+#[test]
+fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_operator_revoked() {
+    let board = Board::founder();
+    let port = "port = [{ name = 'http', publish = 28977 }]";
+    run(&board, "web", 1, port).json();
+    board.json(&["scale", "web", "2"]);
+    assert_eq!(board.text(&["restart", "web"]).out.matches("runs again").count(), 2);
+    let lines = board.text(&["logs", "web", "--tail", "all"]).out;
+    let place = |words: &str| lines.find(words).unwrap_or_else(|| panic!("{words}: {lines}"));
+    let between = &lines[place("web   | saved")..place("web.1 | saved")];
+    assert!(between.contains("web   | count"), "the first one runs before the second one ends");
+
+    board.json(&["stop", "web"]);
+    run(&board, "other", 1, port).json();
+    board.ask(&["start", "web"]).failure(1, "port-taken");
+    assert!(board.ask(&["down", "otter", "other"]).code == Some(4), "it goes on after a failure");
+    board.json(&["start", "web.1"]);
+    assert_eq!(states(&board, "web"), ["stopped", "running"]);
+    board.json(&["start", "web"]);
+    assert_eq!(states(&board, "web"), ["running", "running"]);
+
+    board.json(&["stop", "web"]);
+    let key = Home::at(&board.home).key(KeyFile::Operator).unwrap().public().to_string();
+    board.json(&["ticket", "revoke", "--operator", &key]);
+    for file in ["operator.key", "operator.credential"] {
+        fs::remove_file(board.home.join(file)).unwrap();
+    }
+    assert!(board.ask(&["start", "web"]).failure(1, "refused").contains("a revoked operator"));
+}
+
+#[test]
+fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
+    let board = Board::founder();
+    let file = board.home.join("agent.toml");
+    let command = COUNTS.lines().nth(1).unwrap();
+    fs::write(&file, format!("name = 'agent'\neverywhere = true\nenv.WIDTH = '1'\n{command}"))
+        .unwrap();
+    board.json(&["run", file.to_str().unwrap()]);
+    let follow = Follow::start(&board, &["agent"]);
+    follow.until_runs(1);
+    board.json(&["restart", "agent"]);
+    follow.until_runs(2);
+    assert!(!board.log().contains("service agent: "), "it is no failure: {}", board.log());
+    board.json(&["stop", "agent"]);
+    until("it is gone", || board.ps()[0].is_null());
+    assert!(board.ask(&["start", "agent"]).failure(1, "failed").contains("rollback"));
+}
+
+#[test]
+fn a_log_on_a_board_of_release_0_3_is_filtered_and_followed() {
+    let Some(program) = released(RELEASE_0_3) else { return };
+    let (founder, mut old) = (Board::founder(), Board::new());
+    old.program = program;
+    old.joins(&founder.ticket());
+    fs::write(old.home.join("hedgerow.toml"), "labels.site = 'barn'").unwrap();
+    old.up("old");
+    until("it runs", || run(&founder, "talks", 1, "place.labels.site = 'barn'").code == Some(0));
+    let mut follow = Follow::start(&founder, &["talks"]);
+    follow.until_runs(1);
+    assert!(founder.ask(&["restart", "talks"]).failure(1, "refused").contains("update the board"));
+    assert_eq!(states(&founder, "talks"), ["running"]);
+    founder.json(&["stop", "talks"]);
+    follow.ends();
+    assert!(follow.counts().len() == 1 && follow.out().ends_with("saved\n"));
+    ends_with_its_last_words(&founder);
+    founder.ask(&["start", "talks"]).failure(1, "update-first");
+}

@@ -1,0 +1,58 @@
+//! Collects the details of instances from their boards. Each member may ask for them, so this needs no operator.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply};
+use hedgerow_core::service::containers::CONTAINERS_MAX;
+use hedgerow_core::trust::remote::Verb;
+use tokio::time::timeout;
+
+use super::{Asker, Channel, service_task};
+use crate::agent::{AskError, Client, Detail};
+
+/// `ps` waits so long for a board that has died and is not suspected yet.
+const BOARD_WAIT: Duration = Duration::from_secs(1);
+/// The largest answer of one board.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+type Details = BTreeMap<String, Detail>;
+
+impl Client {
+    /// The details of all instances, or of those of one service. An instance is missing if its board does not answer in time, or
+    /// runs release 0.3.0.
+    #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "only the API asks"))]
+    pub(crate) async fn details(&self, service: Option<&str>) -> Result<Details, AskError> {
+        let Reply::Nodes(nodes) = self.answer(Command::Nodes).await? else {
+            return Err(AskError::bug());
+        };
+        let mut all = self.instances().await?;
+        all.retain(|it| service.is_none_or(|name| it.service() == name));
+        let boards = nodes.iter().filter(|board| board.state == "up");
+        let asked = boards.map(|board| timeout(BOARD_WAIT, self.details_of(board, &all)));
+        Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
+    }
+
+    /// One question is about all instances of a board, because a board serves few streams at a time.
+    async fn details_of(&self, board: &NodeView, all: &[InstanceView]) -> Option<Details> {
+        let is_there = |it: &&InstanceView| match it.is_everywhere() {
+            true => board.me,
+            false => it.active == board.name,
+        };
+        let there: Vec<&str> = all.iter().filter(is_there).map(|it| &*it.instance).collect();
+        let task = service_task(there.first()?, Verb::Describe, &()).ok()?;
+        let channel = Channel::new(self.open_remote(board.node).await.ok()?);
+        channel.begin(board.node, Asker::Member, task).await.ok()?;
+        let mut json = Vec::new();
+        while let Some(piece) = channel.next_output().await.ok()? {
+            json.extend(piece);
+            (json.len() <= ANSWER_BYTES_MAX).then_some(())?;
+        }
+        let mut details: Details = serde_json::from_slice(&json).ok()?;
+        // A board speaks only for its own instances.
+        details
+            .retain(|name, it| there.contains(&&**name) && it.containers.len() <= CONTAINERS_MAX);
+        Some(details)
+    }
+}

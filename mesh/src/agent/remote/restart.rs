@@ -1,0 +1,146 @@
+//! Restarts an instance on this board, or one of its containers, and tells when it runs again.
+//!
+//! The node or the supervisor does the work. The task only watches, so its end never leaves a service stopped.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::trust::remote::ServiceTask;
+use hedgerow_network::publish::door::{ContainerState, ContainerView, Wish};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::service::details;
+use super::session::Failure;
+use super::tasks::{failed, send_all};
+use super::{Channel, Frame};
+use crate::agent::services::Here;
+use crate::agent::{AskError, Client};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// A service that ends at once does not count as running.
+const STEADY: Duration = Duration::from_millis(500);
+/// How long it may fail: it may need a container that is not up yet.
+const FAILING_MAX: Duration = Duration::from_secs(10);
+/// More than the longest grace period, the time for clients, and a slow start.
+const RESTART_MAX: Duration = Duration::from_secs(900);
+/// The asker gets a byte this often, so that it notices a dead board.
+const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+
+/// The details of the task.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Restart {
+    /// None: the whole instance.
+    pub container: Option<String>,
+}
+
+/// How the run before the restart is told from the next one.
+enum Before {
+    Instance { run_id: Option<u32>, has_endpoints: bool },
+    Container { name: String, restarts: u32, run_id: Option<u32> },
+}
+
+/// What has become of a restart.
+enum Seen {
+    Waits,
+    Runs,
+    Fails(String),
+}
+
+pub(super) async fn serve(
+    task: &ServiceTask,
+    client: &Client,
+    to: &Channel,
+) -> Result<u8, Failure> {
+    let Restart { container } = details(task)?;
+    let before = begin(&find(client, &task.service).await?, container).await?;
+    let (began, mut told) = (Instant::now(), Instant::now());
+    let (mut runs_since, mut fails_since) = (None, None);
+    while began.elapsed() < RESTART_MAX {
+        sleep(LOOK_AGAIN).await;
+        let seen = before.compare(&find(client, &task.service).await?).await;
+        let since = |at: &mut Option<Instant>| at.get_or_insert_with(Instant::now).elapsed();
+        match seen {
+            Seen::Runs if since(&mut runs_since) >= STEADY => return Ok(0),
+            Seen::Runs => {}
+            Seen::Fails(why) if since(&mut fails_since) > FAILING_MAX => {
+                return Err(Failure::new(
+                    "not-running",
+                    format!("it fails after its restart: {why}"),
+                ));
+            }
+            Seen::Waits | Seen::Fails(_) => runs_since = None,
+        }
+        if told.elapsed() > SIGN_OF_LIFE {
+            told = Instant::now();
+            send_all(&b"."[..], Frame::Output, to).await?;
+        }
+    }
+    Err(Failure::new("not-running", format!("it does not run {RESTART_MAX:?} after its restart")))
+}
+
+async fn find(client: &Client, name: &str) -> Result<Here, Failure> {
+    let found = client.here(|it| it.instance == name).await.map_err(failed)?.pop();
+    match found {
+        Some(it) if matches!(it.view.state, "running" | "starting") => Ok(it),
+        Some(it) => Err(Failure::new("stopped", format!("{name} is {}", it.view.state))),
+        None => Err(Failure::new("not-running", format!("{name} does not run on this board"))),
+    }
+}
+
+async fn begin(here: &Here, container: Option<String>) -> Result<Before, Failure> {
+    let (instance, run_id) = (&here.view.instance, here.run_id());
+    let names: Vec<&str> = here.containers.iter().map(|it| &*it.name).collect();
+    match container {
+        Some(name) if !names.contains(&&*name) => {
+            let has = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+            Err(Failure::new(
+                "not-found",
+                format!("{instance} has no container `{name}`; it has {has}"),
+            ))
+        }
+        Some(name) if names.len() > 1 => match here.ask(Wish::Restart(name.clone())).await {
+            Ok(Some(restarts)) => Ok(Before::Container { name, restarts, run_id }),
+            Ok(None) => Err(failed(format!(
+                "{instance} still starts, or an older release has started it: restart the whole service"
+            ))),
+            Err(why) => Err(failed(format!("cannot restart {instance}/{name}: {why}"))),
+        },
+        _ => {
+            here.restart().await.map_err(|error: AskError| Failure::new("busy", error))?;
+            Ok(Before::Instance { run_id, has_endpoints: !here.view.endpoints.is_empty() })
+        }
+    }
+}
+
+impl Before {
+    async fn compare(&self, now: &Here) -> Seen {
+        let view = &now.view;
+        match self {
+            Self::Instance { run_id, .. } if run_id.is_some() && now.run_id() == *run_id => {
+                Seen::Waits
+            }
+            Self::Instance { .. } if view.failing => Seen::Fails(view.why.clone()),
+            // It has endpoints when it has passed its health check.
+            Self::Instance { has_endpoints: true, .. } if view.endpoints.is_empty() => Seen::Waits,
+            Self::Instance { .. } if view.state == "running" && view.current => Seen::Runs,
+            Self::Instance { .. } => Seen::Waits,
+            Self::Container { name, restarts, run_id } => {
+                let all: Option<Vec<ContainerView>> = now.ask(Wish::List).await.unwrap_or_default();
+                let is_new =
+                    |it: &ContainerView| it.restarts > *restarts || now.run_id() != *run_id;
+                match all.into_iter().flatten().find(|it| it.name == *name && is_new(it)) {
+                    Some(it)
+                        if it.state == ContainerState::Running && it.healthy != Some(false) =>
+                    {
+                        Seen::Runs
+                    }
+                    Some(it) if it.exit_code == Some(0) => Seen::Runs,
+                    Some(it) if it.failing => Seen::Fails(view.why.clone()),
+                    _ => Seen::Waits,
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The instances on this board as `ps` and `restart` need them, whether the table has placed them or they run everywhere.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use futures::future::join_all;
+use hedgerow_core::interface::io::{Command, InstanceView};
+use hedgerow_core::service::containers::{Container, Containers};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::trust::record::Name;
+use hedgerow_network::publish::door::{self, ContainerState, ContainerView, Wish};
+use hedgerow_shim::view::CONTAINERS;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Duration, timeout};
+
+use crate::agent::{AskError, Client};
+use crate::board::home::SERVICES;
+use crate::runtime::Workers;
+
+/// A supervisor stands still while its state is captured. The other instances must not wait for that.
+const LIST_WAIT: Duration = Duration::from_millis(500);
+
+/// What only the board of an instance knows about it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Detail {
+    /// The time since its last start, if it runs.
+    pub uptime_ms: Option<u64>,
+    /// How often the present agent has started it again in this epoch.
+    pub restarts: u64,
+    /// Its containers. A process has none.
+    pub containers: Vec<ContainerView>,
+}
+
+/// An instance whose active is this board.
+pub(in crate::agent) struct Here {
+    pub(in crate::agent) view: InstanceView,
+    pub(in crate::agent) containers: Vec<Container>,
+    instance: Instance,
+    workers: Workers,
+    client: Client,
+}
+
+impl Client {
+    /// The details of all instances on this board.
+    pub(in crate::agent) async fn details_here(
+        &self,
+    ) -> Result<BTreeMap<String, Detail>, AskError> {
+        let all = self.here(|_| true).await?;
+        let details = join_all(all.iter().map(Here::detail)).await;
+        Ok(all.into_iter().map(|it| it.view.instance).zip(details).collect())
+    }
+
+    /// The instances on this board that are wanted.
+    pub(in crate::agent) async fn here(
+        &self,
+        is_wanted: impl Fn(&InstanceView) -> bool,
+    ) -> Result<Vec<Here>, AskError> {
+        let mut all = Vec::new();
+        for view in self.instances().await?.into_iter().filter(is_wanted) {
+            let everywhere = &self.services.updates.everywhere;
+            let (instance, workers, json) = if view.is_everywhere() {
+                let Some(instance) = everywhere.instance(&view.instance) else { continue };
+                let json =
+                    everywhere.spec(&view.instance).map(|it| it.later.containers.to_string());
+                (instance, &everywhere.workers, json)
+            } else if view.starts.is_some() {
+                let instance =
+                    Instance { service: Name::capped(view.service()), ordinal: view.ordinal };
+                let of = instance.clone();
+                let json = self
+                    .look(move |_, node| Some(node.ordered(&of)?.0.later.containers.to_string()));
+                (instance, &self.services.workers, json.await?)
+            } else {
+                continue;
+            };
+            let containers = json.and_then(|json| Containers::parse(&json).ok());
+            let containers = containers.unwrap_or_default().containers;
+            all.push(Here {
+                view,
+                containers,
+                instance,
+                workers: workers.clone(),
+                client: self.clone(),
+            });
+        }
+        Ok(all)
+    }
+}
+
+impl Here {
+    /// A number that differs for each run.
+    pub(in crate::agent) fn run_id(&self) -> Option<u32> {
+        self.workers.run_id(&self.instance)
+    }
+
+    /// Asks the instance to end. It is then started again, whatever becomes of the caller.
+    pub(in crate::agent) async fn restart(&self) -> Result<(), AskError> {
+        if self.view.is_everywhere() {
+            self.client.services.updates.everywhere.restart(&self.instance);
+            return Ok(());
+        }
+        self.client.answer(Command::Restart(self.instance.clone())).await.map(drop)
+    }
+
+    /// The answer of its supervisor. None: it has none.
+    pub(in crate::agent) async fn ask<T: DeserializeOwned>(
+        &self,
+        wish: Wish,
+    ) -> io::Result<Option<T>> {
+        let name = self.instance.to_string();
+        let folder = self.client.home.join(SERVICES).join(&name).join(CONTAINERS);
+        door::ask(&folder, &name, wish).await
+    }
+
+    async fn detail(&self) -> Detail {
+        let runs = self.run_id().is_some();
+        let told = match runs && !self.containers.is_empty() {
+            true => timeout(LIST_WAIT, self.ask(Wish::List)).await.ok().and_then(|it| it.ok()?),
+            false => None,
+        };
+        let ordered = |container: &Container| {
+            let mut it = ContainerView::default();
+            (it.name, it.image) = (container.name.clone(), container.image.name.clone());
+            it.state = if runs { ContainerState::Unknown } else { ContainerState::Stopped };
+            it
+        };
+        Detail {
+            uptime_ms: self
+                .workers
+                .uptime(&self.instance)
+                .and_then(|it| it.as_millis().try_into().ok()),
+            restarts: self.view.starts.unwrap_or_default().saturating_sub(1),
+            containers: told.unwrap_or_else(|| self.containers.iter().map(ordered).collect()),
+        }
+    }
+}
