@@ -5,6 +5,7 @@
 //! nothing: the shim keeps the deadline, even if this thread or the whole agent is gone.
 
 mod backend;
+pub(crate) mod calendar;
 mod checks;
 mod clients;
 #[cfg(feature = "containers")]
@@ -19,6 +20,7 @@ mod health;
 pub(crate) mod hosts;
 mod in_process;
 mod inspect;
+mod jobs;
 mod listeners;
 mod locked_out;
 #[cfg(not(feature = "containers"))]
@@ -44,6 +46,7 @@ use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Begin, CommitOutcome, Report};
 use hedgerow_core::parts::failover::active::Found;
+use hedgerow_core::service::job::Turn;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::{ServiceSpec, is_service_name};
 use hedgerow_core::state::specs::SpecHash;
@@ -114,6 +117,8 @@ pub(crate) struct Start {
     pub(crate) on_trial: bool,
     /// Whether the former active has failed.
     pub(crate) taken_over: bool,
+    /// The run of a job. None: it is no job, or is only prepared.
+    pub(crate) turn: Option<Turn>,
 }
 
 /// Whether this shim may run the service whose folder has this name.
@@ -241,7 +246,8 @@ impl Workloads {
                 }
             }
             process::Found::Unclear { error, .. } => tracing::warn!(%error, "an unclear shim"),
-            // The instance has ended or died.
+            process::Found::Ended { instance, exit, .. } => self.tell_last_run(&instance, &exit),
+            // The instance has died.
             _ => {}
         }
     }
@@ -249,8 +255,18 @@ impl Workloads {
     /// Starts an instance. The result is reported. The other boards of `swarm` may have its images.
     pub(crate) fn start(&self, start: Start, swarm: &Swarm) {
         self.drills.cancel();
-        let Start { instance, epoch, until, kill_bound, digest, spec, begin, on_trial, taken_over } =
-            start;
+        let Start {
+            instance,
+            epoch,
+            until,
+            kill_bound,
+            digest,
+            spec,
+            begin,
+            on_trial,
+            taken_over,
+            turn,
+        } = start;
         let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin, taken_over };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
         let workers = self.workers.clone();
@@ -258,9 +274,13 @@ impl Workloads {
             let (backend, job) = job?;
             let _gate = (on_trial && !job.spec.later.health.is_given())
                 .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
-            let run = backend.run(thread, &job, &Run { epoch, until, kill_bound, digest }, state);
-            links::ended(&job.folder);
-            run
+            let (folder, run) = (job.folder.clone(), Run { epoch, until, kill_bound, digest });
+            let ended = match job.spec.later.job {
+                Some(_) => jobs::run(&*backend, thread, (job, &run), turn, state),
+                None => backend.run(thread, &job, &run, state),
+            };
+            links::ended(&folder);
+            ended
         });
     }
 
@@ -296,7 +316,8 @@ impl Workloads {
             };
             let result = match &job {
                 Ok((backend, job)) => backend.check(job).map(|checked| {
-                    let checked = checked.and_then(|()| reads_state());
+                    let checked =
+                        checked.and_then(|()| jobs::check(&job.spec)).and_then(|()| reads_state());
                     checked.and_then(|()| prepare(&**backend, job)).map_err(|why| why.to_string())
                 }),
                 Err(why) => Some(Err(why.to_string())),
@@ -322,7 +343,13 @@ impl Workloads {
         }
         Ok((
             self.backends.of(&spec)?,
-            Job { instance: instance.clone(), spec, folder, swarm: swarm.clone() },
+            Job {
+                instance: instance.clone(),
+                spec,
+                folder,
+                swarm: swarm.clone(),
+                variables: Default::default(),
+            },
         ))
     }
 

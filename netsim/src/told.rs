@@ -45,6 +45,7 @@ events![
     Appointed,
     Protected,
     Ended,
+    JobEnded,
     Topic,
     Misbehaved,
     Stalled,

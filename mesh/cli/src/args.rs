@@ -632,6 +632,8 @@ pub(crate) struct ImageArgs {
     /// An environment variable of the container.
     #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "FileArgs")]
     pub(crate) env: Vec<String>,
+    #[command(flatten)]
+    pub(crate) job: crate::service::job::JobArgs,
     /// The command of the container, in place of that of the image.
     #[arg(last = true, requires = "image", conflicts_with = "FileArgs")]
     pub(crate) command: Vec<String>,

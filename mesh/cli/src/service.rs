@@ -5,6 +5,7 @@
 
 mod choices;
 mod files;
+pub(crate) mod job;
 pub(crate) mod lifecycle;
 pub(crate) mod logs;
 pub(crate) mod placement;
@@ -38,13 +39,14 @@ pub(crate) async fn run(
     dry_run: bool,
     image: ImageArgs,
 ) -> Outcome {
-    let ImageArgs { image, name, volumes, imports, ports, env, command } = image;
+    let ImageArgs { image, name, volumes, imports, ports, env, command, job } = image;
     let build = files.build;
     let mut run = Run::new(if let Some(image) = image {
         let mut service = ImageService::default();
         (service.image, service.name) = (image, name);
         (service.volumes, service.ports) = (volumes, ports);
         (service.env, service.command) = (env, command);
+        job.apply(&mut service);
         Source::Image(service)
     } else {
         files.source()?
@@ -150,6 +152,7 @@ fn done(context: &Context, word: &str, name: &str, sentence: &str) -> Outcome {
 fn for_people(instance: &InstanceView) -> String {
     let InstanceView { instance: name, state, active, epoch, .. } = instance;
     let head = match *state {
+        _ if instance.job.is_some() && instance.is_up() => job::sentence(instance),
         "running" => format!("{name} runs on {active}, epoch {epoch}."),
         state => format!("{name} was placed on {active}, epoch {epoch}; it is {state}."),
     };

@@ -143,6 +143,11 @@ impl Group {
             .map(|it| &*it.name)
     }
 
+    /// Whether the run of a job ends with this container. The containers that others depend on only help.
+    fn is_task(&self, name: &str) -> bool {
+        self.plan.is_job && self.dependents(name).next().is_none()
+    }
+
     /// Whether a container runs that does not keep failing.
     fn one_works(&self) -> bool {
         let broken = self.broken.borrow();
@@ -264,6 +269,9 @@ impl Container {
         let (mut failures, mut was_unhealthy) = (Failures::default(), false);
         loop {
             let (end, worked) = self.run(restored.take(), &failures).await;
+            if self.group.is_task(&self.runc.name) {
+                return self.end_task(&end);
+            }
             self.set(State::Waits);
             let code = match &end {
                 End::Stopped => return Ok(()),
@@ -305,6 +313,26 @@ impl Container {
                 () = self.group.stopped() => return Ok(()),
             }
         }
+    }
+
+    /// A job fails with its first task that fails, and succeeds with its last task.
+    fn end_task(&self, end: &End) -> Result<(), Failure> {
+        let name = &self.runc.name;
+        self.set(if matches!(end, End::Code(0)) { State::Ended(0) } else { State::Waits });
+        match end {
+            End::Code(0) | End::Stopped => {}
+            End::NotStarted(why) => {
+                return Err(Failure::NotStarted(format!("container {name}: {why}")));
+            }
+            _ => return Err(Failure::Ended(format!("container {name}: {}", end.text()))),
+        }
+        let is_open = |(name, state): (&String, &State)| {
+            self.group.is_task(name) && *state != State::Ended(0)
+        };
+        if !self.group.states.borrow().iter().any(is_open) {
+            self.group.stop();
+        }
+        Ok(())
     }
 
     /// Decides whether this end of the container is the end of the service.

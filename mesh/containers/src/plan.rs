@@ -38,6 +38,9 @@ pub struct Plan {
     /// Whether the service has further instances, which can take the clients of this one.
     #[serde(default)]
     pub has_siblings: bool,
+    /// Whether this is one run of a job.
+    #[serde(default)]
+    pub is_job: bool,
 }
 
 /// A container, and what its image says.

@@ -8,6 +8,7 @@ mod commands;
 mod departure;
 mod door;
 mod facts;
+mod jobs;
 mod moves;
 mod neighbours;
 mod paths;
@@ -421,6 +422,7 @@ impl Node {
             }
             Message::Support(support) => failover.on_support(&mut ctx, from, &support),
             Message::Claim(claim) => failover.on_claim(&mut ctx, &snapshot, from, claim),
+            Message::JobClaim(claim) => failover.on_job_claim(&ctx, &snapshot, from, claim),
             Message::Drilled(drilled) => failover.on_drilled(&ctx, from, drilled),
             Message::Shift(shift) => failover.on_shift(&mut ctx, &snapshot, from, &shift),
             Message::AskMoves(asked) => self.on_ask_moves(now, from, asked, out),
@@ -504,9 +506,13 @@ impl Node {
 
     fn act_on_copies(&mut self, now: Time, out: &mut Effects) {
         for notice in self.copies.take_notices() {
-            let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+            let (Parts { failover, copies, .. }, mut ctx) = self.ctx(now, out);
             match notice {
-                copies::Notice::Progress(instance) => failover.on_progress(&mut ctx, &instance),
+                copies::Notice::Progress(instance) => {
+                    let source = copies.source(&instance);
+                    failover.on_copied(&instance, source.and_then(copies::Source::confirmed_at));
+                    failover.on_progress(&mut ctx, &instance);
+                }
                 copies::Notice::Final(instance, state) => {
                     failover.on_final(&mut ctx, &instance, state);
                 }

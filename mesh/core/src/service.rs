@@ -5,6 +5,7 @@ pub mod containers;
 pub mod drill;
 pub mod exit;
 pub mod health;
+pub mod job;
 pub mod networks;
 pub mod order;
 pub mod placement;

@@ -4,6 +4,7 @@ pub mod change;
 pub mod directory;
 pub mod holdings;
 pub mod hosting;
+pub mod jobs;
 pub mod links;
 pub mod members;
 pub(crate) mod noted;

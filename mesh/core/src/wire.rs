@@ -22,8 +22,8 @@ use self::authority::{
 };
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
 use self::failover::{
-    AskMoves, Claim, Drilled, Grant, Key, Moves, Pass, Prepare, Renew, Shift, Spec, Submit,
-    Submitted, Support, WantKey, WantSpec, WantSupport, Working,
+    AskMoves, Claim, Drilled, Grant, JobClaim, Key, Moves, Pass, Prepare, Renew, Shift, Spec,
+    Submit, Submitted, Support, WantKey, WantSpec, WantSupport, Working,
 };
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
@@ -46,6 +46,8 @@ pub const WIRE_PLACES: u16 = 4;
 pub const WIRE_STARTS: u16 = 4;
 /// The first wire version in which services share networks, and a tunnel tells the address of its client.
 pub const WIRE_NETWORKS: u16 = 4;
+/// The first wire version with jobs.
+pub const WIRE_JOBS: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -200,6 +202,8 @@ messages! {
     84 WantSupport,
     /// The voter's promise.
     85 Support,
+    /// The active of a job asks the master to note a step of it.
+    86 JobClaim,
     /// The active has a complete state, for the receiver to fetch.
     96 Offer,
     /// The sender holds that state, verified and durable.

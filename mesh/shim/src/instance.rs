@@ -18,6 +18,9 @@ use super::owner::Owner;
 /// The name of the file that a shim has locked as long as it runs.
 pub(super) const LOCK: &str = "shim.lock";
 
+/// The beginning of the variables that tell a job about its run. The agent sets them.
+pub const JOB_VARIABLES: &str = "HEDGEROW_JOB_";
+
 /// What a shim runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
@@ -34,7 +37,7 @@ pub struct Instance {
     pub node: String,
     /// The program and its arguments. `${NAME}` stands for a variable of the service's environment.
     pub command: Vec<String>,
-    /// Further environment variables. They may not begin with `HEDGEROW_` or `PORT_`.
+    /// Further environment variables. They may not begin with `HEDGEROW_` or `PORT_`, apart from [`JOB_VARIABLES`].
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     /// The folder it runs in, which holds its state. Absolute; must exist.
@@ -286,7 +289,10 @@ impl Instance {
         if bytes > COMMAND_BYTES_MAX {
             return Err(self.wrong("command", format!("and env exceed {COMMAND_BYTES_MAX} bytes")));
         }
-        let reserved = |key: &str| key.starts_with("HEDGEROW_") || key.starts_with("PORT_");
+        let reserved = |key: &str| {
+            key.starts_with("HEDGEROW_") && !key.starts_with(JOB_VARIABLES)
+                || key.starts_with("PORT_")
+        };
         if let Some(key) =
             self.env.keys().find(|key| reserved(key) || key.contains('=') || key.is_empty())
         {

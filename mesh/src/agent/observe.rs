@@ -310,6 +310,9 @@ fn level(event: &Event, is_routine: bool) -> Level {
     match event {
         Event::Ended { .. } | Event::SteppedDown { .. } if is_routine => Level::INFO,
         Event::CopyFailed { .. } if is_routine => Level::DEBUG,
+        Event::JobEnded { run, .. } if run.went_wrong() || run.turn.missed > 0 => Level::WARN,
+        // A job may run each minute, and the log may be on an SD card.
+        Event::JobEnded { .. } => Level::DEBUG,
         Event::Halted { .. }
         | Event::SplitRan { .. }
         | Event::Orphaned { .. }

@@ -229,6 +229,7 @@ impl Services {
                 let on_trial = node.is_on_trial(&instance);
                 let taken_over = node.was_taken_over(&instance);
                 let start = Start {
+                    turn: node.job_turn(&instance),
                     on_trial,
                     taken_over,
                     instance,
@@ -245,6 +246,9 @@ impl Services {
                 let spec = node.decrypt(&instance, &spec);
                 let replaced = node.replaced_by(&instance, &order).cloned();
                 self.workloads.check(instance, order, spec, replaced, swarm);
+            }
+            Effect::Calendar { instance, question } => {
+                self.workloads.tell_due_times(instance, question)
             }
             Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
             Effect::KeepAside { instance, epoch } => {

@@ -100,6 +100,9 @@ pub enum Error {
     /// The order was accepted, but the service does not run as ordered. `instance` is set if it tells more than the message.
     #[error("{message}")]
     NotRunning { message: String, instance: Option<Box<InstanceView>> },
+    /// The run of a job has not succeeded.
+    #[error("{0}")]
+    JobFailed(String),
     /// The new version has not passed its trial.
     #[error(
         "the new version of {name} has failed: {why}. The old version goes on from its last state"
@@ -144,6 +147,7 @@ impl Error {
             Self::UpdateFirst { .. } => "update-first",
             Self::Conflict(_) => "conflict",
             Self::NotRunning { .. } => "not-running",
+            Self::JobFailed(_) => "job-failed",
             Self::Reverted { .. } => "reverted",
             Self::Removing { .. } => "removing",
             Self::Refused(reply) | Self::Unreachable(reply) => &reply.code,

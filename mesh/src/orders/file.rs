@@ -7,6 +7,7 @@ mod access;
 pub(super) mod compose;
 mod health;
 pub(super) mod image;
+mod job;
 mod placement;
 
 use std::collections::BTreeMap;
@@ -79,6 +80,10 @@ struct File {
     spare: Option<Spanned<u64>>,
     networks: Option<Spanned<List<Network, NETWORKS_MAX>>>,
     uses: Option<Spanned<List<Used, USES_MAX>>>,
+    schedule: Option<Spanned<String>>,
+    time_zone: Option<Spanned<String>>,
+    timeout: Option<Spanned<Millis>>,
+    reads: Option<Spanned<BTreeMap<String, String>>>,
     #[serde(default, rename = "bundle", deserialize_with = "no_bundle")]
     _bundle: (),
 }
@@ -256,11 +261,12 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
     let placement = keys.placement(Default::default()).map_err(|(span, told)| at(span, told))?;
+    let job = job::of(&file).map_err(|(span, told)| at(span, told))?;
     let spans = Spans::new(&file, keys);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
     let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
-    spec.later.placement = placement;
+    (spec.later.placement, spec.later.job) = (placement, job);
     if let Some(image) = image {
         image::contain(&mut spec, image.get_ref(), &volumes, keep)
             .map_err(|error| at(image.span(), error.to_string()))?;
@@ -302,6 +308,7 @@ struct Spans {
     address: Option<Range<usize>>,
     health: Option<Range<usize>>,
     placement: Keys,
+    job: job::Spans,
 }
 
 impl Spans {
@@ -309,6 +316,7 @@ impl Spans {
         let published = file.port.iter().find(|entry| entry.get_ref().publish.is_some());
         Self {
             placement,
+            job: job::Spans::of(file),
             name: file.name.span(),
             command: file.command.as_ref().map(Spanned::span).unwrap_or_default(),
             state: file.state.as_ref().map(Spanned::span),
@@ -337,6 +345,7 @@ impl Spans {
             }
             SpecError::Health(_) => self.health.clone().unwrap_or_default(),
             SpecError::Placement(error) => self.placement.span_of(error),
+            SpecError::Job(error) => self.job.of_error(error),
             _ => 0..0,
         }
     }
@@ -404,6 +413,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             update_by_move: file.update == Some(UpdateBy::Move),
             placement: Default::default(),
             access,
+            job: None,
             drill_ms: file.drill.map(|every| every.0),
         },
     })
@@ -436,6 +446,7 @@ fn wrong_everywhere(file: &File, placement: &Keys) -> Option<(Range<usize>, Stri
         ),
         ("`keep`", file.keep != Keep::default()),
         ("`replicate`", file.replicate.is_some()),
+        ("`schedule`", file.schedule.is_some()),
         ("`drill`", file.drill.is_some()),
         ("`update`", file.update.is_some()),
         ("`address`", file.address.is_some()),

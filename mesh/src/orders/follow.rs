@@ -85,7 +85,7 @@ impl Goal {
 
     fn is_met_by(&self, it: &InstanceView) -> bool {
         let is_reachable = !(self.needs_endpoints && it.endpoints.is_empty());
-        it.state == "running" && it.current && !it.failing && self.is_ordered(it) && is_reachable
+        it.is_up() && it.current && !is_failing(it) && self.is_ordered(it) && is_reachable
     }
 
     /// The lowest ordinal that does not serve as ordered. `count` if all do.
@@ -103,6 +103,12 @@ impl Goal {
         };
         later.filter(|it| it.state == "running").filter(is_old).map(|it| &*it.instance).collect()
     }
+}
+
+/// Whether an instance fails. The last run of a job says nothing about an order.
+fn is_failing(it: &InstanceView) -> bool {
+    let has_run_badly = it.job.as_ref().is_some_and(|job| job.went_wrong);
+    it.failing && !(has_run_badly && it.is_up())
 }
 
 impl Orders {
@@ -143,7 +149,7 @@ impl Orders {
             }
             let has_failed = awaited.is_some_and(|it| {
                 let most = if it.state == "running" { CONTAINER_WAIT } else { RUN_WAIT };
-                let fails = it.failing && goal.is_ordered(it);
+                let fails = is_failing(it) && goal.is_ordered(it);
                 fails && fails_since.get_or_insert_with(Instant::now).elapsed() > most
             });
             if has_failed || looks == 0 && reached_at.elapsed() > patience {

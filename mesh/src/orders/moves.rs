@@ -61,9 +61,9 @@ impl Orders {
         let waited = self.wait(&instance, IMAGES_WAIT, |it| {
             self.report(Progress::Instance(it));
             let is_there = it.active == board;
-            let serves = it.state == "running" && !(had_endpoints && it.endpoints.is_empty());
+            let serves = it.is_up() && !(had_endpoints && it.endpoints.is_empty());
             looks = if is_there && serves { looks + 1 } else { 0 };
-            let is_lost = !is_there || it.failing || !matches!(it.state, "running" | "starting");
+            let is_lost = !is_there || it.failing || !(it.is_up() || it.state == "starting");
             looks >= STEADY_LOOKS || is_lost && begun.elapsed() > MOVE_WAIT
         });
         match waited.await?.0 {

@@ -8,6 +8,7 @@ use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 
 use super::follow::Goal;
+use super::jobs::JobKeys;
 use super::revisions::Draft;
 use super::secrets::Secrets;
 use super::{
@@ -69,6 +70,12 @@ pub struct ImageService {
     pub env: Vec<String>,
     /// Empty: the command of the image.
     pub command: Vec<String>,
+    /// A cron expression or `once`. None: the service is no job.
+    pub schedule: Option<String>,
+    /// The time zone of the schedule. None: that of this computer.
+    pub time_zone: Option<String>,
+    /// The longest time for a run of the job.
+    pub timeout: Option<super::Millis>,
 }
 
 /// The result of an accepted order to run a service.
@@ -107,7 +114,7 @@ impl Run {
 }
 
 impl Orders {
-    /// Orders a service, and waits until it runs.
+    /// Orders a service, and waits until it runs. For a job that runs once, it waits for the result.
     ///
     /// # Errors
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
@@ -117,7 +124,15 @@ impl Orders {
             (Prepared::Placed { spec, encrypted }, draft) => {
                 let checked = self.check_data(&spec, run).await?;
                 let record = self.record(draft, (&spec, encrypted.digest()), false);
-                checked.finish(self, self.order_and_wait(*encrypted, record).await).await
+                let is_once = spec.later.job.as_ref().is_some_and(|job| job.schedule.is_none());
+                let before = if is_once { self.find(&spec.name).await? } else { None };
+                match checked.finish(self, self.order_and_wait(*encrypted, record).await).await? {
+                    Started::Running(_) if is_once && !run.is_release => {
+                        let before = before.as_ref().and_then(|it| it.job.as_ref());
+                        Ok(Started::Running(Box::new(self.finish_once(&spec.name, before).await?)))
+                    }
+                    started => Ok(started),
+                }
             }
         }
     }
@@ -170,7 +185,12 @@ impl Orders {
                 return Ok((it.spec.clone(), it.is_everywhere, it.written.clone()));
             }
             Source::Image(image) => {
-                (containers::from_image(self, image, imports, memory).await?, false)
+                let (schedule, time_zone) = (image.schedule.as_deref(), image.time_zone.as_deref());
+                let keys = JobKeys { schedule, time_zone, timeout: image.timeout, reads: None };
+                let job = keys.job().map_err(|why| Error::Usage(why.to_string()))?;
+                let mut spec = containers::from_image(self, image, imports, memory).await?;
+                spec.later.job = job;
+                (spec, false)
             }
             Source::Compose(files) => {
                 containers::from_compose(self, files, run, &mut written).await?

@@ -2,6 +2,7 @@
 //!
 //! A further way implements [`Backend`], and gets a line in [`Backends::of`].
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,6 +49,12 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// [`Shims`] does the last two for a service that is a process.
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun>;
 
+    /// Does all that comes before the run of a job, and starts no program. So the state is in the folder, and a later run can
+    /// hardly fail to start.
+    fn prepare_job(&self, _: &Thread, _: &Job, _: State) -> Result<(), NotRun> {
+        Err(StartError::NoShim.into())
+    }
+
     /// Goes on with a service that an earlier agent has left running under this shim.
     fn adopt(&self, _: &Thread, _: &instance::Instance, _: Handle) -> Exit {
         Exit::Failed { why: "its backend has no shims".to_owned() }
@@ -86,6 +93,8 @@ pub(super) struct Job {
     /// The other boards, which may have its images.
     #[cfg_attr(not(feature = "containers"), expect(dead_code, reason = "only containers need it"))]
     pub(super) swarm: Swarm,
+    /// The variables that tell a job about its run.
+    pub(super) variables: BTreeMap<String, String>,
 }
 
 impl Job {

@@ -61,13 +61,7 @@ impl Backend for Oci {
         let mut fallback = None;
         // A drill works on a copy.
         let has_data = matches!(state, State::Chosen { .. });
-        let made = |all: Containers| disks::make(&job.folder, &all.containers).map(|()| all);
-        let all = self.fitting(job).and_then(made).map_err(|error| match error {
-            OciError::NotMounted { .. } | OciError::NoDisk { .. } => {
-                NotRun::Missing(error.to_string())
-            }
-            error => error.into(),
-        })?;
+        let all = self.with_disks(job)?;
         if all.memory {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
@@ -95,6 +89,15 @@ impl Backend for Oci {
                 _ => return Ok(exit),
             }
         }
+    }
+
+    fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
+        self.images.check(&self.with_disks(job)?, &job.swarm)?;
+        state.prepare(job, None, thread.launch())?;
+        // That fills new volumes, so the standby gets their files.
+        self.images.command(job, true)?;
+        Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);
+        Ok(())
     }
 
     fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
@@ -145,6 +148,17 @@ impl Backend for Oci {
 }
 
 impl Oci {
+    /// The containers of a service that is about to start. Its folders on the disks of the board are made.
+    fn with_disks(&self, job: &Job) -> Result<Containers, NotRun> {
+        let made = |all: Containers| disks::make(&job.folder, &all.containers).map(|()| all);
+        self.fitting(job).and_then(made).map_err(|error| match error {
+            OciError::NotMounted { .. } | OciError::NoDisk { .. } => {
+                NotRun::Missing(error.to_string())
+            }
+            error => error.into(),
+        })
+    }
+
     /// The containers of a service, if this board has the devices, the paths and the CRIU that they need. It asks for
     /// their firewall rules, so that a takeover finds them in place.
     fn fitting(&self, job: &Job) -> Result<Containers, OciError> {
@@ -185,6 +199,9 @@ fn containers_of(job: &Job) -> Result<Containers, OciError> {
     if (1..COUNT_MAX).contains(&job.instance.ordinal) {
         let seeds = std::mem::take(&mut all.seeds).into_iter();
         all.seeds = seeds.filter(|(volume, _)| !all.can_write(volume)).collect();
+    }
+    for container in &mut all.containers {
+        container.env.extend(job.variables.clone());
     }
     Ok(all)
 }

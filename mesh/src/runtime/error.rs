@@ -14,6 +14,7 @@ use hedgerow_shim::owner::OwnerError;
 use hedgerow_shim::process::RuntimeError;
 
 use super::NO_CONTAINERS;
+use super::calendar::CalendarError;
 use super::hosts::HostError;
 use crate::copies::folder::FolderError;
 use crate::copies::store_worker::StoreWorkerError;
@@ -30,6 +31,10 @@ pub(super) enum StartError {
     NoShim,
     #[error("{NO_CONTAINERS}")]
     NoContainers,
+    #[error("the clock of this board is not set")]
+    NoClock,
+    #[error(transparent)]
+    Calendar(#[from] CalendarError),
     #[error("this run has no store")]
     NoStore,
     #[error("no free port: {0}")]

@@ -55,6 +55,12 @@ impl Backend for Processes {
         Ok(started.map_or(Exit::Stopped, |handle| self.adopt(thread, &what, handle)))
     }
 
+    fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
+        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group)?;
+        state.prepare(job, owner, thread.launch())?;
+        Ok(self.check(job).unwrap_or(Ok(()))?)
+    }
+
     fn adopt(&self, thread: &Thread, what: &Instance, handle: Handle) -> Exit {
         let ports = ports_of(what);
         let command = self.0.launcher.health_command(&handle);

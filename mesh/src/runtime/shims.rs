@@ -61,7 +61,7 @@ impl Shims {
             spec: run.digest.to_string(),
             node: self.node.to_string(),
             command,
-            env: given.chain(used).collect(),
+            env: given.chain(used).chain(job.variables.clone()).collect(),
             ports: ports.collect(),
             folder: job.folder.clone(),
             kill_bound_ms: u32::try_from(run.kill_bound.as_millis()).unwrap_or(u32::MAX),

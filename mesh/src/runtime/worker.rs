@@ -337,7 +337,7 @@ fn result_of(outcome: CommitOutcome) -> CommitResult {
     }
 }
 
-fn exit_of(how: &How, cause: Cause) -> Exit {
+pub(super) fn exit_of(how: &How, cause: Cause) -> Exit {
     match (cause, how) {
         (Cause::Fenced, _) => Exit::Fenced,
         (Cause::Stopped | Cause::Killed, _) => Exit::Stopped,

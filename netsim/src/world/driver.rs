@@ -219,7 +219,7 @@ impl World {
             Effect::Stop { instance, kill } => self.stop_service(board, instance, kill),
             // The folders of services that continue without a lease are not simulated, so there is nothing to
             // keep aside.
-            Effect::KeepAside { .. } => {}
+            Effect::KeepAside { .. } | Effect::Calendar { .. } => {}
             Effect::Thaw { instance } => self.thaw(board, &instance),
             Effect::Commit { instance, ticket, outcome } => {
                 self.commit_answered(board, instance, ticket, outcome);

@@ -274,6 +274,7 @@ mod tests {
     fn the_list_fits_the_screen_whatever_things_are_called() {
         let text = table(&[InstanceView {
             ordinal: 0,
+            job: None,
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-long-board-name".to_owned(),

@@ -33,6 +33,7 @@ mod forget;
 mod health;
 mod images;
 mod isolation;
+mod jobs;
 mod kv;
 mod lan;
 mod life;

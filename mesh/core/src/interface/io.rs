@@ -20,6 +20,7 @@ use crate::base::id::{Epoch, MeshId, NodeId, OpId};
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
 pub use crate::service::exit::Exit;
+use crate::service::job::{JobRun, Question};
 use crate::service::order::{Instance, SignedOrder};
 use crate::service::spec::{HISTORY_MAX, ServiceSpec};
 use crate::state::specs::SpecHash;
@@ -194,7 +195,8 @@ pub enum Effect {
         /// The record.
         record: Record,
     },
-    /// Start an instance through its shim. Answered by `Workload`.
+    /// Start an instance through its shim. Answered by `Workload`. A job without a [turn](crate::node::Node::job_turn) is only
+    /// prepared: it gets its state, and ends with exit code 0.
     Start {
         /// The instance.
         instance: Instance,
@@ -305,6 +307,13 @@ pub enum Effect {
     },
     /// Tell the outside world.
     Event(Event),
+    /// Find the due times of a job. Answered by `Workload`.
+    Calendar {
+        /// The job.
+        instance: Instance,
+        /// The question.
+        question: Question,
+    },
 }
 
 /// The state that an instance starts with.
@@ -573,6 +582,14 @@ pub enum Event {
         epoch: u64,
         /// How it ended.
         why: String,
+    },
+    /// A run of a job is over, or was missed. Every board tells of a run that went wrong or follows missed ones. Only the board
+    /// of the job tells of the others.
+    JobEnded {
+        /// The job.
+        instance: String,
+        /// The run.
+        run: JobRun,
     },
     /// A message on a topic arrived.
     Topic {

@@ -185,6 +185,15 @@ pub enum BoardReason {
 /// Why a service is not both running and protected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ServiceReason {
+    /// A job is overdue, or its last run has not succeeded.
+    JobWentWrong {
+        /// The job.
+        name: String,
+        /// Its runs.
+        job: Box<super::views::JobView>,
+        /// Another reason.
+        also: Option<Box<ServiceReason>>,
+    },
     /// The service is being removed. This board has not reported yet that it stopped.
     Removing(String),
     /// Its board is told to stop it.
@@ -330,6 +339,8 @@ pub enum Finding {
     Service(&'static str, String, Box<Reason>),
     /// What the service file says of its purpose.
     About(String),
+    /// The schedule and the runs of a job.
+    Job(Box<super::views::JobView>),
     /// The operator's key that signed its specification, and the ticket behind that key.
     Operator(PublicKey, Digest16),
     /// What the standby of a service could do.

@@ -6,6 +6,7 @@ use crate::base::bounded::List;
 use crate::base::id::{Digest16, Epoch};
 use crate::service::drill::Drill;
 use crate::service::exit::{Exit, plain};
+use crate::service::job::{DueTimes, Question};
 use crate::service::order::Condition;
 use crate::service::spec::PORTS_MAX;
 use crate::state::specs::SpecHash;
@@ -90,6 +91,25 @@ pub enum Report {
         epoch: Epoch,
         /// Bytes, without files that the kernel could drop.
         bytes: u64,
+    },
+    /// The answer to a `Calendar`.
+    DueTimes {
+        /// The question.
+        question: Question,
+        /// The due times, or why this board cannot tell them, for people.
+        answer: Result<DueTimes, String>,
+    },
+    /// The last run of a job had ended when this node started.
+    Ran {
+        /// The epoch that it ran under.
+        epoch: Epoch,
+        /// The number of the run.
+        number: u64,
+        /// How it ended.
+        #[serde(with = "plain::Exit")]
+        exit: Exit,
+        /// When it ended, unix seconds.
+        at: u64,
     },
 }
 

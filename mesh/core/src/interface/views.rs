@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::base::id::{Digest16, MeshId, NodeId};
 use crate::service::drill::Drill;
+use crate::service::job::{JobRun, Turn};
 use crate::service::order::Update;
 use crate::trust::record::Class;
 
@@ -146,7 +147,7 @@ pub struct NodeView<W = String> {
 pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
-    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`. Or `unknown`: since this node started,
+    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs). Or `unknown`: since this node started,
     /// no master has told it what runs, so the other fields are what it remembers.
     #[serde(deserialize_with = "one_of_names")]
     pub state: StateName,
@@ -182,7 +183,8 @@ pub struct InstanceView<W = String> {
     /// The purpose of the service, from its service file. Empty if the file names none.
     #[serde(default)]
     pub about: String,
-    /// Whether it has ended or could not be started, and is started again. Or it runs, and one of its containers fails.
+    /// Whether it has ended or could not be started, and is started again. Or it runs, and one of its containers fails. Or it
+    /// is a job that [went wrong](JobView::went_wrong).
     #[serde(default)]
     pub failing: bool,
     /// The ports on which every board answers, `name=port`.
@@ -206,6 +208,31 @@ pub struct InstanceView<W = String> {
     /// Its number among the replicas or shards of its service. From 1 on, `instance` ends with a dot and this number.
     #[serde(default)]
     pub ordinal: u16,
+    /// Its runs, if it is a job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobView>,
+}
+
+/// The runs of a job. Times are unix seconds.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobView {
+    /// Its cron expression. Empty: it runs once, or this node does not know its order.
+    pub schedule: String,
+    /// The time zone of that expression.
+    pub time_zone: String,
+    /// The next due time.
+    pub next: Option<u64>,
+    /// Whether a run beside the schedule waits for its start.
+    pub is_asked: bool,
+    /// The run under way.
+    pub running: Option<Turn>,
+    /// The last run that is over.
+    pub last: Option<JobRun>,
+    /// Whether `next` has passed without a run, by the clock of this node.
+    pub is_overdue: bool,
+    /// Whether it is overdue, or its last run has not succeeded.
+    pub went_wrong: bool,
 }
 
 /// A move that would spread the services better.
@@ -242,10 +269,12 @@ pub enum ServiceState {
     Running,
     /// Its board starts it, perhaps after a failure.
     Starting,
+    /// It is a job between two runs.
+    Idle,
 }
 
 impl ServiceState {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Unknown,
         Self::Removing,
         Self::Stopping,
@@ -253,6 +282,7 @@ impl ServiceState {
         Self::Down,
         Self::Running,
         Self::Starting,
+        Self::Idle,
     ];
 
     /// The value of [`InstanceView::state`].
@@ -265,6 +295,7 @@ impl ServiceState {
             Self::Down => "down",
             Self::Running => "running",
             Self::Starting => "starting",
+            Self::Idle => "idle",
         }
     }
 }
@@ -274,6 +305,11 @@ impl<W> InstanceView<W> {
     pub fn service_state(&self) -> ServiceState {
         let known = ServiceState::ALL.into_iter().find(|state| state.name() == self.state);
         known.unwrap_or(ServiceState::Unknown)
+    }
+
+    /// Whether it runs, or is a job that waits for its next run.
+    pub fn is_up(&self) -> bool {
+        matches!(self.service_state(), ServiceState::Running | ServiceState::Idle)
     }
 
     /// The name of its service.
@@ -436,9 +472,9 @@ pub struct WhyView<W = String> {
 }
 
 /// The states and paths of members and instances.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "up", "suspect", "down", "left", "self", "linked", "-", "running", "starting", "stopping",
-    "stopped", "removing",
+    "stopped", "removing", "idle",
 ];
 
 fn one_of_names<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
@@ -532,6 +568,7 @@ impl<W> InstanceView<W> {
             drill: self.drill,
             update: self.update,
             ordinal: self.ordinal,
+            job: self.job,
         }
     }
 }

@@ -60,7 +60,7 @@ impl Node {
             Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
             _ => false,
         };
-        is_allowed.then_some(()).ok_or(RequestError::NotForMembers)
+        (is_allowed || self.is_reader(from, task)).then_some(()).ok_or(RequestError::NotForMembers)
     }
 
     /// The order that the table names for a service, and the key for its secrets. None: this board lacks the order or its key.

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Node;
+use super::jobs::with_job;
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
 use crate::interface::io::InstanceView;
@@ -81,6 +82,7 @@ impl Node {
             drill: None,
             update: None,
             ordinal: instance.ordinal,
+            job: None,
         }
     }
 
@@ -92,14 +94,10 @@ impl Node {
         let serves = serving.is_some_and(|serving| serving.runs);
         let runs_here = here.is_some_and(|it| it.run == Run::Running);
         let told = self.directory.newest().is_some();
-        let state = match (row.retiring, self.members.is_up(&row.active)) {
-            _ if !told && !runs_here => Phase::Unknown,
-            (true, _) if row.removing => Phase::Removing,
-            (true, true) if serves || runs_here => Phase::Stopping,
-            (true, _) => Phase::Stopped,
-            (false, false) => Phase::Down,
-            (false, true) if serves || runs_here => Phase::Running,
-            (false, true) => Phase::Starting,
+        let state = if told || runs_here {
+            self.state_of(row, serves || runs_here)
+        } else {
+            Phase::Unknown
         };
         // The endpoints of a board that is down help nobody.
         let there = serving.filter(|_| state != Phase::Down && state != Phase::Unknown);
@@ -113,9 +111,12 @@ impl Node {
         let containers = current.map(|serving| &serving.later.containers);
         let failing = containers.map(|it| &*it.failing);
         let failing = failing.filter(|it| state == Phase::Running && !it.is_empty());
+        let why =
+            self.with_failing(row, failing, self.instance_why(now, row, state, here, serving));
+        let job = self.job_view(now, row);
         InstanceView {
             instance: instance.to_string(),
-            state: state.name(),
+            state: self.with_runs(row, state).name(),
             active: self.name_of(&row.active),
             standby: row.standby.as_ref().map(|standby| self.name_of(standby)),
             epoch: row.epoch.0,
@@ -132,8 +133,9 @@ impl Node {
                 .and_then(Source::confirmed_at)
                 .map(|at| now.since(at).as_millis() as u64),
             spec: self.specs.get(&row.spec).map(ServiceSpec::digest),
-            current: containers.is_some_and(|it| !it.is_starting) && !self.awaits_version(row),
-            why: self.with_failing(row, failing, self.instance_why(now, row, state, here, serving)),
+            current: containers.is_some_and(|it| !it.is_starting || job.is_some())
+                && !self.awaits_version(row),
+            why: with_job(row, job.as_ref(), why),
             about: self
                 .specs
                 .get(&row.spec)
@@ -141,6 +143,7 @@ impl Node {
                 .unwrap_or_default(),
             // The end of the run with the former specification is no failure of the present one.
             failing: failing.is_some()
+                || job.as_ref().is_some_and(|job| job.went_wrong && !row.retiring)
                 || state == Phase::Starting
                     && there
                         .is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
@@ -157,6 +160,27 @@ impl Node {
             drill: there
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
+            job,
+        }
+    }
+
+    fn state_of(&self, row: &Row, runs: bool) -> Phase {
+        match (row.retiring, self.members.is_up(&row.active)) {
+            (true, _) if row.removing => Phase::Removing,
+            (true, true) if runs => Phase::Stopping,
+            (true, _) => Phase::Stopped,
+            (false, false) => Phase::Down,
+            (false, true) if runs => Phase::Running,
+            (false, true) => Phase::Starting,
+        }
+    }
+
+    /// The active of a job says that it runs for as long as it is ready for the due times.
+    fn with_runs(&self, row: &Row, state: Phase) -> Phase {
+        match self.job_record(row).filter(|job| state == Phase::Running && job.running.is_none()) {
+            Some(job) if job.next == 0 => Phase::Starting,
+            Some(_) => Phase::Idle,
+            None => state,
         }
     }
 
@@ -469,6 +493,7 @@ impl Node {
         if !view.about.is_empty() {
             findings.push(Finding::About(view.about));
         }
+        findings.extend(view.job.map(Box::new).map(Finding::Job));
         findings.extend(standby);
         findings.extend(self.instance_use(row).filter(|_| !row.retiring).map(Finding::InstanceUse));
         findings.extend(self.wishes(row));

@@ -24,6 +24,7 @@
 //! - `ability`: whether this board could start the instances that it stands by for.
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
 //! - `without_data`: a service without data starts elsewhere when both of its boards are dead.
+//! - `jobs`: a job claims each due time in the table before it runs.
 //! - `keys`: the keys for the secrets of instances.
 //! - [`orders`]: from an operator's signed order to a changed row, on the master.
 //! - `preparation`: a board gets ready for a new version while the old one runs.
@@ -42,6 +43,7 @@ pub mod claims;
 mod forget;
 pub mod grantor;
 pub mod handover;
+mod jobs;
 mod keys;
 mod neighbours;
 mod order_decisions;
@@ -126,6 +128,7 @@ pub struct Failover {
     watched: without_data::Watched,
     proving: rolling::Proving,
     repairs: repair::Repairs,
+    jobs: jobs::Jobs,
     keys: keys::Keys,
     order_queue: OrderQueue,
     carried_out: CarriedOut,
@@ -271,6 +274,7 @@ impl Failover {
             watched: without_data::Watched::default(),
             proving: BTreeMap::new(),
             repairs: repair::Repairs::default(),
+            jobs: jobs::Jobs::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
             carried_out: CarriedOut::default(),
@@ -303,6 +307,7 @@ impl Failover {
                 super::ops::Purpose::Memory,
             );
         }
+        self.follow_jobs(ctx);
         self.follow_abilities(ctx);
         self.note_forgotten(ctx);
         self.keys.follow_table(ctx);

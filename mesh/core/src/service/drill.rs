@@ -37,6 +37,8 @@ impl ServiceSpec {
     /// its devices.
     pub fn drill_every(&self) -> Option<Duration> {
         match self.later.drill_ms {
+            // A drill of a job would be a second run.
+            _ if self.later.job.is_some() => None,
             Some(0) => None,
             Some(ms) => Some(Duration::from_millis(ms.into())),
             None => self.containers()?.containers.iter().all(is_enclosed).then_some(EVERY),

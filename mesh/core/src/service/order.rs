@@ -127,6 +127,8 @@ pub enum Action {
         /// Its last incarnation. The order says nothing about a later one.
         incarnation: Incarnation,
     },
+    /// Run this job once more, beside its schedule.
+    RunJob(Name),
     /// Start the stopped instances of a service, each with the specification that it had.
     Start(Name),
 }

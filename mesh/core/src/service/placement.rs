@@ -205,6 +205,9 @@ pub enum PlacementError {
         "`{0}` is no constraint: write node.labels.KEY, node.hostname, node.id, node.platform.arch or node.platform.os, then `==` or `!=`, then a value"
     )]
     Constraint(String),
+    /// Each instance would run at each due time.
+    #[error("a job has one instance")]
+    Job,
 }
 
 impl ServiceSpec {
@@ -224,6 +227,7 @@ impl ServiceSpec {
         match count {
             1 => Ok(()),
             _ if count == 0 || count > COUNT_MAX => Err(PlacementError::Count(count.into())),
+            _ if self.later.job.is_some() => Err(PlacementError::Job),
             _ if !self.later.placement.is_sharded && !self.may_lack_data() => {
                 Err(PlacementError::ReplicasWithData)
             }

@@ -11,6 +11,7 @@ use super::containers::{
 };
 use super::exit::Exit;
 use super::health::{Health, HealthError};
+use super::job::{Job, JobError};
 use super::networks::Access;
 use super::placement::{Placement, PlacementError};
 use crate::base::bounded::{List, Text};
@@ -109,12 +110,15 @@ pub struct Later {
     pub drill_ms: Option<u32>,
     /// Whether the standby tries this specification, so that the one before can go on if this one fails.
     pub update_by_move: bool,
-    /// How many instances the service has, and where they run. Wire version 4 added this field and the next one.
+    /// How many instances the service has, and where they run. Wire version 4 added this field and the next ones.
     #[serde(default)]
     pub placement: Placement,
     /// The networks of a process, and how boards connect clients to it.
-    #[serde(default, skip_serializing_if = "Access::is_empty")]
+    #[serde(default)]
     pub access: Access,
+    /// When the program runs, if it is not to run all the time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<Job>,
 }
 
 impl Later {
@@ -277,6 +281,9 @@ pub enum SpecError {
     /// The instances cannot be placed as the file says.
     #[error(transparent)]
     Placement(#[from] PlacementError),
+    /// A setting does not fit a job.
+    #[error(transparent)]
+    Job(#[from] JobError),
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -315,6 +322,7 @@ impl ServiceSpec {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
+            later if later.job.is_some() => crate::wire::WIRE_JOBS,
             later if later.is_empty() => 1,
             later if *later == only_about => 2,
             later if later.placement.is_empty() => 3,
@@ -416,6 +424,7 @@ impl ServiceSpec {
         if self.later.engine != Engine::Auto && self.state.is_none() {
             return Err(SpecError::EngineOfNothing);
         }
+        self.check_job()?;
         self.check_published()?;
         self.check_placement()?;
         // A container is asked in its own network, where no board answers.

@@ -1,8 +1,10 @@
 //! A change of the table, which other parts ask the authority for, and its result. Data without behaviour.
 
+use super::jobs::JobStep;
 use super::table::Row;
-use crate::base::id::NodeId;
+use crate::base::id::{Epoch, NodeId};
 use crate::service::order::Instance;
+use crate::trust::record::Name;
 
 /// A change of the table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,6 +46,15 @@ pub enum ChangeOf {
     },
     /// Several rows change, all or none.
     Rows(Vec<RowChange>),
+    /// The record of a job changes.
+    Job {
+        /// The job.
+        service: Name,
+        /// The epoch of the active that asks for it. None: an operator does.
+        epoch: Option<Epoch>,
+        /// The change.
+        step: JobStep,
+    },
 }
 
 /// The change of one row, with the fields of [`ChangeOf::Row`].
@@ -84,7 +95,7 @@ impl ChangeOf {
             Self::Rows(all) => {
                 all.iter().map(|it| (&it.instance, it.made_for, it.row.as_ref())).collect()
             }
-            Self::Drain { .. } | Self::Leave { .. } => Vec::new(),
+            Self::Drain { .. } | Self::Leave { .. } | Self::Job { .. } => Vec::new(),
         }
     }
 }

@@ -27,6 +27,8 @@ pub struct Hosting {
     pub restoring: Option<CheckpointId>,
     /// Whether the service runs, so that there is something to capture.
     pub runs: bool,
+    /// Whether it is a job between two runs. Its state is captured, but does not change.
+    pub rests: bool,
     /// Whether it is durable that the service began (rule `began-before-capture`). A board that forgets it in
     /// a power cut would start anew, and give another state the name of one that other boards hold.
     pub began_is_durable: bool,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::jobs::{JOBS_MAX, JobRecord};
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId, Term};
 use crate::service::order::Instance;
@@ -116,6 +117,8 @@ pub struct Table {
     pub drained: Vec<NodeId>,
     /// Boards that said that they leave the mesh, sorted by id. The others no longer count on them.
     pub leaving: Vec<NodeId>,
+    /// The records of the services that are jobs, sorted by service.
+    pub jobs: Vec<JobRecord>,
 }
 
 /// One instance of a service. A journal holds it in full; a table writes it in compact form.
@@ -272,12 +275,21 @@ impl Table {
 struct Compact {
     version: Version,
     voters: List<u16, VOTERS_MAX>,
-    incoming: Option<List<u16, VOTERS_MAX>>,
+    optional: Optional,
     nodes: List<NodeId, TABLE_NODES_MAX>,
     rows: List<CompactRow, ROWS_MAX>,
     orders: List<(u64, u64), ORDERS_MAX>,
     drained: List<u16, DRAINED_MAX>,
     leaving: List<u16, DRAINED_MAX>,
+}
+
+/// The next voters, and the jobs. A table cannot grow at its end, because its signatures follow it. Without jobs, this has the
+/// bytes of the `Option` that boards below wire version 4 expect.
+#[derive(Serialize, Deserialize)]
+enum Optional {
+    None,
+    Incoming(List<u16, VOTERS_MAX>),
+    Jobs(Option<List<u16, VOTERS_MAX>>, List<JobRecord, JOBS_MAX>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -329,7 +341,12 @@ impl From<Table> for Compact {
         Self {
             version: table.version,
             voters: side(&table.voters),
-            incoming: table.incoming.as_ref().map(side),
+            optional: match table.incoming.as_ref().map(side) {
+                incoming if !table.jobs.is_empty() => {
+                    Optional::Jobs(incoming, List::capped(table.jobs))
+                }
+                incoming => incoming.map_or(Optional::None, Optional::Incoming),
+            },
             rows: List::capped(rows),
             nodes: List::capped(nodes.iter().copied()),
             orders: List::capped(table.orders),
@@ -352,6 +369,11 @@ impl TryFrom<Compact> for Table {
         let side = |side: &List<u16, VOTERS_MAX>| {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
             Ok(List::capped(nodes))
+        };
+        let (incoming, jobs) = match compact.optional {
+            Optional::None => (None, Vec::new()),
+            Optional::Incoming(incoming) => (Some(incoming), Vec::new()),
+            Optional::Jobs(incoming, jobs) => (incoming, jobs.into_vec()),
         };
         let mut rows = Vec::with_capacity(compact.rows.len());
         for row in &compact.rows {
@@ -381,12 +403,13 @@ impl TryFrom<Compact> for Table {
                 spec: row.spec,
             });
         }
-        let sorted = rows.windows(2).all(|w| key(&w[0]) < key(&w[1]));
+        let sorted = rows.windows(2).all(|w| key(&w[0]) < key(&w[1]))
+            && jobs.is_sorted_by(|one, next| one.service < next.service);
         let voters: Voters = side(&compact.voters)?;
         if !sorted || voters.is_empty() {
             return Err(InvalidTable);
         }
-        let incoming = compact.incoming.as_ref().map(side).transpose()?;
+        let incoming = incoming.as_ref().map(side).transpose()?;
         if incoming.as_ref().is_some_and(|incoming| incoming.is_empty()) {
             return Err(InvalidTable);
         }
@@ -396,7 +419,16 @@ impl TryFrom<Compact> for Table {
         };
         let drained = nodes(&compact.drained)?;
         let leaving = nodes(&compact.leaving)?;
-        Ok(Self { version: compact.version, voters, incoming, rows, orders, drained, leaving })
+        Ok(Self {
+            version: compact.version,
+            voters,
+            incoming,
+            rows,
+            orders,
+            drained,
+            leaving,
+            jobs,
+        })
     }
 }
 
@@ -456,6 +488,7 @@ mod tests {
             orders: vec![(7, 1_800_000_000)],
             drained: vec![node(9)],
             leaving: vec![node(8)],
+            jobs: Vec::new(),
         }
     }
 

@@ -7,6 +7,7 @@ use crate::base::id::{Digest16, Epoch, Incarnation, NodeId};
 use crate::policy::rebalance::{MOVES_MAX, Move};
 use crate::service::drill::Drill;
 use crate::service::order::{Instance, SignedOrder};
+use crate::state::jobs::JobStep;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Voters};
 use crate::trust::secrets::SecretsKey;
@@ -227,6 +228,25 @@ pub struct Claim {
     pub revision: u64,
     /// The statement about the row.
     pub claim: Claimed,
+}
+
+/// The active of a job asks the master to change the record of the job. It repeats that until the table has changed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobClaim {
+    /// The job.
+    pub instance: Instance,
+    /// The epoch of the sender.
+    pub epoch: Epoch,
+    /// The change.
+    pub step: JobStep,
+}
+
+impl JobClaim {
+    /// A claim of the active of this epoch.
+    pub fn new(instance: Instance, epoch: Epoch, step: JobStep) -> Self {
+        Self { instance, epoch, step }
+    }
 }
 
 /// A statement of a board about a row, for the master.

@@ -73,6 +73,7 @@ impl Names<'_> {
             | Event::Orphaned { .. }
             | Event::Appointed { .. }
             | Event::Protected { .. } => self.about_instance(event),
+            Event::JobEnded { instance, run } => format!("{instance}: {run}"),
             Event::SteppedDown { term, why } => {
                 format!("this board stopped being master of term {term}: {why}")
             }

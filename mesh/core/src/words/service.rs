@@ -15,6 +15,14 @@ impl Explain for ServiceReason {
                 "waiting until {active} reports that the service has stopped. If that board and \
                  its standby are gone for good: `{hedgerow} rm --force`"
             ),
+            Self::JobWentWrong { name, job, also } => {
+                match (job.next.filter(|_| job.is_overdue), &job.last) {
+                    (Some(due), _) => write!(f, "it was due at {} UTC, and has not run", super::plain::date(due))?,
+                    (None, Some(last)) => write!(f, "{last}; `{hedgerow} start {name}` runs it now")?,
+                    (None, None) => {}
+                }
+                also.iter().try_for_each(|also| write!(f, "; {}", also.in_terms(terms)))
+            }
             Self::Moving => f.write_str(
                 "it moves to its standby: it ends here, and the standby gets its last state",
             ),

@@ -99,7 +99,7 @@ impl Client {
     async fn unused_images(&self, remove: bool) -> Result<Result<u64, String>, Gone> {
         // Until a service runs as ordered and is protected, its boards may fetch parts that only this board has.
         let is_settled = |it: &InstanceView| {
-            let runs = it.state == "running" && it.current && it.update != Some(Update::OnTrial);
+            let runs = it.is_up() && it.current && it.update != Some(Update::OnTrial);
             it.state == "stopped" || runs && it.fill.is_none() && (it.ready || it.standby.is_none())
         };
         let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));

@@ -64,11 +64,17 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     (containers.disk, containers.memory) = (file.keep == Keep::Disk, file.keep == Keep::Memory);
     let json = containers.to_json().map_err(|error| whole(error.to_string()))?;
     let placement = keys.placement(spec.later.placement.clone()).map_err(at)?;
+    let job = super::job::of(&file).map_err(at)?;
     let spans = Spans::new(&file, keys);
     let own = specification(file).map_err(|error| whole(error.to_string()))?;
     let ServiceSpec { name, command, state, ports, later, .. } = spec.clone();
-    let later =
-        Later { publish: later.publish, containers: Text::capped(&json), placement, ..own.later };
+    let later = Later {
+        publish: later.publish,
+        containers: Text::capped(&json),
+        placement,
+        job,
+        ..own.later
+    };
     *spec = ServiceSpec { name, command, state, ports, later, ..own };
     spec.check().map(|()| given).map_err(|error| at((spans.of(&error), error.to_string())))
 }

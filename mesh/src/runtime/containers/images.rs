@@ -204,6 +204,7 @@ impl Images {
             memory: containers.memory,
             disk: containers.disk,
             ordinal: instance.ordinal,
+            is_job: job.spec.later.job.is_some(),
             has_siblings: (1..COUNT_MAX).contains(&instance.ordinal)
                 || job.spec.later.placement.instances() > 1,
         };

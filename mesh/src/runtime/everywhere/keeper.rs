@@ -190,8 +190,13 @@ impl Keeper {
             self.backends.of(&spec),
             Run { epoch: Epoch(1), until: until(), kill_bound: KILL_BOUND, digest },
         );
-        let job =
-            Job { instance: instance.clone(), spec: spec.into(), folder, swarm: swarm.clone() };
+        let job = Job {
+            instance: instance.clone(),
+            spec: spec.into(),
+            folder,
+            swarm: swarm.clone(),
+            variables: Default::default(),
+        };
         self.running
             .insert(instance.clone(), Running { digest: Some(digest), ..Running::default() });
         self.workers.spawn((instance, run.epoch), false, move |thread| {

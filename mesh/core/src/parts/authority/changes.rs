@@ -12,7 +12,9 @@ use crate::state::change::ChangeOf;
 /// Release 0.1.0 has these types here.
 #[doc(hidden)]
 pub use crate::state::change::{Change, ChangeOf as What, Verdict};
+use crate::state::jobs::JOBS_MAX;
 use crate::state::noted;
+use crate::state::specs::Specs;
 use crate::state::table::{DRAINED_MAX, ROWS_MAX, Row, Table};
 
 /// Changes that wait for the next version.
@@ -79,8 +81,11 @@ impl Authority {
             let is_promised = change.what.rows().into_iter().any(|(instance, _, next)| {
                 self.table.row(instance).is_some_and(|row| self.must_keep(row, next, ctx.now))
             });
-            let applied =
-                if is_promised { Err(Verdict::Conflict) } else { apply(&mut table, &change, unix) };
+            let applied = if is_promised {
+                Err(Verdict::Conflict)
+            } else {
+                apply(&mut table, ctx.specs, &change, unix)
+            };
             match applied {
                 Ok(()) => self.in_flight.push((change.id, moving)),
                 Err(verdict) => self.verdicts.push((change.id, verdict)),
@@ -106,7 +111,7 @@ impl Authority {
     }
 }
 
-fn apply(table: &mut Table, change: &Change, unix: u64) -> Result<(), Verdict> {
+fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result<(), Verdict> {
     if let Some((nonce, _)) = change.order
         && table.orders.iter().any(|(known, _)| *known == nonce)
     {
@@ -116,7 +121,10 @@ fn apply(table: &mut Table, change: &Change, unix: u64) -> Result<(), Verdict> {
         return Err(Verdict::Full);
     }
     match &change.what {
-        ChangeOf::Row { .. } | ChangeOf::Rows(_) => change_rows(table, &change.what)?,
+        ChangeOf::Row { .. } | ChangeOf::Rows(_) => change_rows(table, specs, &change.what)?,
+        ChangeOf::Job { service, epoch, step } => {
+            table.put_job(table.job_after(service, *epoch, step).ok_or(Verdict::Conflict)?);
+        }
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
@@ -126,7 +134,7 @@ fn apply(table: &mut Table, change: &Change, unix: u64) -> Result<(), Verdict> {
     Ok(())
 }
 
-fn change_rows(table: &mut Table, change: &ChangeOf) -> Result<(), Verdict> {
+fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<(), Verdict> {
     let rows = change.rows();
     for (instance, made_for, row) in &rows {
         let revision = table.row(instance).map(|known| known.revision);
@@ -135,10 +143,16 @@ fn change_rows(table: &mut Table, change: &ChangeOf) -> Result<(), Verdict> {
         }
     }
     let added = rows.iter().filter(|(_, made_for, _)| made_for.is_none()).count();
-    if table.rows.len() + added > ROWS_MAX {
+    let job_of = |row: Option<&Row>| specs.get(&row?.spec)?.later.job.as_ref();
+    let is_new_job = |(instance, _, row): &&(&Instance, _, _)| {
+        job_of(*row).is_some() && table.job(&instance.service).is_none()
+    };
+    let jobs = table.jobs.len() + rows.iter().filter(is_new_job).count();
+    if table.rows.len() + added > ROWS_MAX || jobs > JOBS_MAX {
         return Err(Verdict::Full);
     }
     for (instance, _, row) in rows {
+        let before = job_of(table.row(instance));
         match (table.place_of(instance), row.cloned()) {
             (Ok(at), Some(row)) => {
                 table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
@@ -146,6 +160,10 @@ fn change_rows(table: &mut Table, change: &ChangeOf) -> Result<(), Verdict> {
             (Ok(at), None) => drop(table.rows.remove(at)),
             (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
             (Err(_), None) => {}
+        }
+        // A record stays if the master lacks the order of its row.
+        if instance.ordinal == 0 && row.is_none_or(|row| specs.get(&row.spec).is_some()) {
+            table.follow_job(&instance.service, before, job_of(row));
         }
     }
     Ok(())

@@ -49,6 +49,9 @@ const STANDS_PART: u32 = 20;
 /// The shortest time between two captures, whatever a service file says.
 const EVERY_MIN: Duration = Duration::from_millis(10);
 
+/// The time between two captures of a job that rests. They find nothing new, but show whether its copies are still there.
+const RESTING_EVERY: Duration = Duration::from_secs(60);
+
 /// An instance whose active is this board.
 #[derive(Debug)]
 pub struct Source {
@@ -237,7 +240,8 @@ impl Source {
         self.stretched = Some(least).filter(|least| *least > self.every());
         // Somebody who waits has set an earlier time.
         let waits = self.commits.iter().any(|commit| commit.part_of.is_none());
-        if !waits && !self.closing && !self.by_hand && !self.has_new_reader() {
+        let hurries = self.closing || self.by_hand || self.has_new_reader() || self.hosting.rests;
+        if !waits && !hurries {
             self.next_at = self.next_at.max(since + least);
         }
     }
@@ -252,7 +256,8 @@ impl Source {
     }
 
     fn every(&self) -> Duration {
-        Duration::from_millis(u64::from(self.replicate.every_ms)).max(EVERY_MIN)
+        let least = if self.hosting.rests { RESTING_EVERY } else { EVERY_MIN };
+        Duration::from_millis(u64::from(self.replicate.every_ms)).max(least)
     }
 }
 
@@ -277,8 +282,14 @@ impl Copies {
                 source.offered.retain(|node, _| hosting.targets.contains(node));
                 source.asked.retain(|node, _| hosting.targets.contains(node));
                 ctx.holdings.forget_unable(&instance, |node| !hosting.targets.contains(node));
+                let has_turned = source.hosting.rests != hosting.rests;
                 source.hosting = hosting;
                 source.replicate = replicate;
+                if has_turned && !source.has_new_reader() {
+                    // The state of a job is captured when its run ends, and during a long run.
+                    let wait = if source.hosting.rests { Duration::ZERO } else { source.every() };
+                    source.next_at = ctx.now + if source.closing { Duration::ZERO } else { wait };
+                }
                 if !source.hosting.runs {
                     source.failed = 0;
                 }

@@ -59,6 +59,7 @@ fn runs(board: &mut Surroundings) -> (NodeId, Hosting) {
         restoring: None,
         began_is_durable: true,
         runs: true,
+        rests: false,
         resumed: false,
     };
     (standby, hosting)

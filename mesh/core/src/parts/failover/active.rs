@@ -10,6 +10,7 @@ use core::time::Duration;
 
 pub use super::assignment::{Assignment, Run};
 use super::handover::Handover;
+use super::jobs::Phase;
 use super::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
@@ -221,6 +222,9 @@ impl Failover {
         let spec = ctx.specs.get(&assignment.row.spec);
         assignment.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
         let wanted = spec.map(ServiceSpec::digest);
+        if spec.is_some_and(|spec| spec.later.job.is_some()) && found.spec == wanted {
+            assignment.job.enter(Phase::Found);
+        }
         if found.spec.is_some() && wanted.is_some() && found.spec != wanted {
             // The former agent died after it learnt of another specification, and before it restarted the
             // service.
@@ -296,7 +300,24 @@ impl Failover {
         if !spec.later.update_by_move {
             assignment.end_trial();
         }
+        let phase = spec.later.job.as_ref().map(|_| assignment.job.next_phase(&hash, ctx.now));
+        let Some(phase) = phase.unwrap_or(Some(Phase::Rests)) else { return };
         let spec = Box::new(spec.clone());
+        if phase != Phase::Prepares || !self.refuses_job(ctx, instance) {
+            self.start(ctx, instance, spec, phase);
+        }
+    }
+
+    /// Starts an instance that may start, unless its state is lost.
+    fn start(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        spec: Box<ServiceSpec>,
+        phase: Phase,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let goes_on = assignment.began == Some(assignment.row.epoch);
         // A service that commits relies on copies, not on its own syncs.
         let commits = spec.replicate.commit == Commit::Standby;
         let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
@@ -325,17 +346,21 @@ impl Failover {
         };
         assignment.run = Run::Starting;
         assignment.run_epoch = assignment.row.epoch;
-        assignment.started_by = hash;
+        assignment.started_by = assignment.row.spec;
+        assignment.job.enter(phase);
         assignment.stop_grace = spec.stop_grace();
         assignment.starts += 1;
         ctx.out.push(Effect::Start {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
-            until: lease_until,
+            until: assignment.lease.until(),
             kill_bound: self.preset.kill_bound,
             spec,
             begin,
         });
+        if phase != Phase::Rests {
+            self.tell_copies(instance);
+        }
     }
 
     /// Continues with the instances that waited for this specification.
@@ -404,6 +429,12 @@ impl Failover {
             Report::Containers { condition, .. } => self.on_containers(ctx, instance, condition),
             Report::Memory { bytes, .. } => self.on_memory(ctx, instance, bytes),
             Report::Drilled(drill) => self.on_own_drill(ctx, instance, drill),
+            Report::DueTimes { question, answer } => {
+                self.on_due_times(ctx.now, instance, (question, answer))
+            }
+            Report::Ran { epoch, number, exit, at } => {
+                self.on_ended_alone(instance, (epoch, number, exit, at))
+            }
             // The `copies` part answers commits.
             Report::Commit { .. } => {}
         }
@@ -469,12 +500,17 @@ impl Failover {
         assignment.missing_since = None;
         assignment.note_began(ctx, instance);
         let epoch = assignment.row.epoch.0;
-        ctx.event(Event::Runs { instance: instance.to_string(), epoch });
+        if !assignment.job.has_program() {
+            ctx.event(Event::Runs { instance: instance.to_string(), epoch });
+        }
         self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
         self.tell_copies(instance);
     }
 
-    fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
+    pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
+        if self.on_job_ended(ctx, instance, &exit) {
+            return;
+        }
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let restart = ctx
             .specs
@@ -568,7 +604,7 @@ impl Failover {
     }
 
     /// Gives the standby what a stopped instance has written when it ended. Its board may be gone before the next start.
-    fn copy_what_was_saved(&mut self, instance: &Instance) {
+    pub(super) fn copy_what_was_saved(&mut self, instance: &Instance) {
         let Some(it) = self.assignments.get(instance) else { return };
         let is_stopped = (it.row.retiring || self.is_closed) && !it.row.removing && !it.has_shim();
         let is_kept = !it.is_unused() && !it.trial.is_pending() && !it.is_released();
@@ -603,7 +639,9 @@ impl Failover {
             required,
             restoring: assignment.restoring.map(|(at, _)| at),
             // No board shall get a state with half a migration.
-            runs: assignment.run == Run::Running && !assignment.trial.is_pending(),
+            runs: assignment.run == Run::Running && !assignment.trial.is_pending()
+                || assignment.rests(),
+            rests: assignment.rests(),
             began_is_durable: assignment.began == assignment.began_kept,
             resumed: assignment.resumed,
         };

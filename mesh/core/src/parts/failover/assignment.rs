@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::handover::Handover;
+use super::jobs::Duty;
 use super::peak::Peak;
 use super::renewal::Lease;
 use super::trial::Trial;
@@ -81,6 +82,7 @@ pub struct Assignment {
     /// The order for which the last handover began.
     pub(super) moved_for: Option<Noted>,
     pub(super) trial: Trial,
+    pub(super) job: Duty,
     /// The state from which an operator wants the instance started again. The operator's request fails at
     /// this time.
     pub(super) restoring: Option<(CheckpointId, Time)>,
@@ -168,6 +170,7 @@ impl Assignment {
             captures_fail: false,
             moved_for: None,
             trial: Trial::None,
+            job: Duty::default(),
             restoring: None,
             hand_over_after: now,
             former_until: now,
@@ -207,8 +210,11 @@ impl Assignment {
             |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
         // An instance that does not run well here goes back to that standby.
         let since = self.learnt.max(self.runs_since);
-        let has_waited =
-            !row.retiring && self.run == Run::Running && ctx.now.since(since) >= SHED_AFTER;
+        let (runs, since) = match self.is_on_duty() {
+            true => (true, self.learnt),
+            false => (self.run == Run::Running, since),
+        };
+        let has_waited = !row.retiring && runs && ctx.now.since(since) >= SHED_AFTER;
         (has_waited || ctx.is_forgotten(row.standby))
             && row.standby.is_some_and(is_settled)
             && !ctx.keeps_standby(row)
@@ -328,7 +334,10 @@ impl Assignment {
 
     pub(super) fn due(&self) -> Time {
         if self.row.retiring && !self.is_saving(self.lease.renew_at) {
-            let claims = self.row.removing || self.names_forgotten;
+            let claims = self.row.removing
+                || self.names_forgotten
+                || self.job.is_busy()
+                || self.job.is_announced;
             return if claims { self.claim_at } else { Time::NEVER };
         }
         let renew =

@@ -51,12 +51,14 @@ impl Failover {
             let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
             drained(&ctx.me.id()) && !row.standby.is_some_and(|standby| drained(&standby))
         });
-        let moves = moves && !assignment.standby_gave_it_back(ctx.now);
+        // A job finishes its run first.
+        let moves = moves && !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
         if rested && (moves || assignment.standby_should_try(ctx.now)) {
             // An error means that no other board is ready to carry on yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
         self.switch_if_filled(ctx, snapshot, instance);
+        self.tend_job(ctx, snapshot, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
         if let Some(claimed) = self.claim_of(ctx, assignment) {
             self.claim(ctx, snapshot, &row, claimed);
@@ -85,8 +87,9 @@ impl Failover {
             && epoch == row.epoch
         {
             // This waits until it is durable: a master may act on the message long after it was sent (rule
-            // `durable-before-sent`).
-            return assignment.handover.is_none().then_some(Claimed::Release { to, last });
+            // `durable-before-sent`). The next active of a job would not know the result of its run.
+            let is_done = assignment.handover.is_none() && !assignment.job.is_busy();
+            return is_done.then_some(Claimed::Release { to, last });
         }
         if let Some(order) = assignment.trial.goes_back_to(row) {
             return Some(Claimed::Revert(order));

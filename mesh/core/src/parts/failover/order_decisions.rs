@@ -7,6 +7,7 @@ use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Action;
 use crate::state::change::{ChangeOf, RowChange};
+use crate::state::jobs::JobStep;
 use crate::state::table::{DRAINED_MAX, Row, Table};
 use crate::trust::record::Name;
 
@@ -52,6 +53,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Scale { .. }
         | Action::Start(_)
         | Action::Stop(_)
+        | Action::RunJob(_)
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
         | Action::Forget { .. }
@@ -69,6 +71,7 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::MoveTo { service, .. }
         | Action::Scale { service, .. }
         | Action::Start(service)
+        | Action::RunJob(service)
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),
@@ -122,6 +125,18 @@ pub(super) fn who_carries_out(
         _ => (row.active, Done::Moved),
     };
     Ok(Passed { instance, epoch: row.epoch, by, done })
+}
+
+pub(super) fn decide_job_run(ctx: &CallContext<'_>, name: &Name) -> Decided {
+    let table = chosen(ctx);
+    match table.rows_of(name).first() {
+        None => Err(CommandError::NoService(name.to_string())),
+        Some(row) if row.retiring => Err(CommandError::Stopped(name.to_string())),
+        Some(_) if table.job(name).is_none() => {
+            Err(CommandError::Refused(format!("`{name}` is no job")))
+        }
+        Some(_) => Ok(ChangeOf::Job { service: name.clone(), epoch: None, step: JobStep::Ask }),
+    }
 }
 
 pub(super) fn decide_drain(ctx: &CallContext<'_>, node: NodeId, drained: bool) -> Decided {

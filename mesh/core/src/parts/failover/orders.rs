@@ -11,7 +11,9 @@ pub use self::queue::ORDER_TIME_MAX;
 use self::queue::{Answer, ORDER_PATIENCE, OnItsWay, Open, Stage};
 pub(super) use self::queue::{Asker, Done, OrderQueue, PASSED_PATIENCE, Passed, Progress};
 use super::forget::{all_can_forget, may_forget};
-use super::order_decisions::{decide_drain, decide_rows, is_passed, who_carries_out};
+use super::order_decisions::{
+    decide_drain, decide_job_run, decide_rows, is_passed, who_carries_out,
+};
 use super::preparation::who_prepares;
 use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
 use super::trial::needs_move;
@@ -33,7 +35,7 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
-use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES, WIRE_STARTS};
+use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_STARTS};
 
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
@@ -87,6 +89,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
         Action::Run(spec) => (&spec.name, spec.wire_version()),
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
         Action::Start(service) => (service, WIRE_STARTS),
+        Action::RunJob(service) => (service, WIRE_JOBS),
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
@@ -495,6 +498,7 @@ impl Failover {
                 (!force).then_some(Row { retiring: true, removing: true, ..row })
             })
             .map(Some),
+            Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
             Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
             Action::Forget { node, .. } => {
                 Ok(Some(ChangeOf::Drain { node: *node, drained: false }))

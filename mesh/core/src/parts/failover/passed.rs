@@ -103,6 +103,7 @@ impl Failover {
             | Action::Run(_)
             | Action::Start(_)
             | Action::Stop(_)
+            | Action::RunJob(_)
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }
             | Action::Forget { .. }

@@ -195,8 +195,9 @@ impl Failover {
         shift: &Shift,
     ) {
         let Some(assignment) = self.assignments.get(&shift.instance) else { return };
-        let is_meant =
-            assignment.row.epoch == shift.epoch && assignment.row.standby == Some(shift.to);
+        let is_meant = assignment.row.epoch == shift.epoch
+            && assignment.row.standby == Some(shift.to)
+            && !assignment.job.is_busy();
         if snapshot.masters().contains(&from) && is_meant && ctx.now >= assignment.hand_over_after {
             // After an error, the master asks again.
             let _ = self.begin_handover(ctx, &shift.instance, Pace::Graceful);

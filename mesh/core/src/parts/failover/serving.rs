@@ -83,7 +83,10 @@ impl Failover {
         instance: &Instance,
         amend: impl FnOnce(&mut Serving),
     ) {
-        let runs = self.assignments.get(instance).is_some_and(|it| it.run == Run::Running);
+        let runs = self
+            .assignments
+            .get(instance)
+            .is_some_and(|it| it.run == Run::Running || it.is_on_duty());
         let told = ctx.directory.serving(instance);
         let Some(told) = told.filter(|told| runs && told.node == ctx.me.id()) else { return };
         let mut serving = Serving { stamp: ctx.now.0, ..told.clone() };
@@ -100,7 +103,8 @@ impl Failover {
         instance: &Instance,
         ports: &List<(Name, u16), PORTS_MAX>,
     ) {
-        let Some(assignment) = self.assignments.get(instance) else { return };
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        assignment.job.is_announced = assignment.is_on_duty();
         let host = host_of(ctx);
         let endpoints = ports.iter().map(|(name, port)| Endpoint {
             name: name.clone(),
@@ -124,10 +128,10 @@ impl Failover {
             life: ctx.me.record().incarnation,
             stamp: ctx.now.0,
             node: ctx.me.id(),
-            runs: assignment.run == Run::Running,
+            runs: assignment.run == Run::Running || assignment.is_on_duty(),
             spec: assignment.started_by,
             why: match &assignment.last_exit {
-                _ if assignment.finishes_clients => Text::default(),
+                _ if assignment.finishes_clients || assignment.is_on_duty() => Text::default(),
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
                 // It was restarted.
                 Some(Exit::Stopped)

@@ -1,0 +1,56 @@
+//! Jobs: the options of `run`, and their runs for people.
+
+use hedgerow::orders::{ImageService, Millis};
+use hedgerow_core::interface::io::InstanceView;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct JobArgs {
+    /// Run the image as a job: at the times of a cron expression such as "0 3 * * *", or `once`.
+    #[arg(long, value_name = "WHEN", requires = "image", conflicts_with = "FileArgs")]
+    schedule: Option<String>,
+    /// The time zone of the schedule, such as Europe/Berlin [default: that of this computer].
+    #[arg(long, value_name = "ZONE", requires = "schedule")]
+    time_zone: Option<String>,
+    /// Stop a run of the job after this time, such as 30m.
+    #[arg(long, value_name = "TIME", requires = "schedule")]
+    timeout: Option<Millis>,
+}
+
+impl JobArgs {
+    pub(super) fn apply(self, service: &mut ImageService) {
+        (service.schedule, service.time_zone) = (self.schedule, self.time_zone);
+        service.timeout = self.timeout;
+    }
+}
+
+/// The runs of a job in a few words each. Empty for another service.
+pub(crate) fn lines(instance: &InstanceView) -> Vec<String> {
+    let Some(job) = &instance.job else { return Vec::new() };
+    let last = job.last.as_ref().map(|run| {
+        let took = run.took().map(|took| format!(" after {took}")).unwrap_or_default();
+        let missed = match run.turn.missed {
+            0 => String::new(),
+            missed => format!(", {missed} missed before it"),
+        };
+        format!("last run {}: {}{took}{missed}", local(run.turn.due), run.outcome)
+    });
+    let running = job.running.map(|turn| format!("runs since {}", local(turn.started)));
+    let next = job.next.map(|next| format!("next run {}", local(next)));
+    [running, last, next].into_iter().flatten().collect()
+}
+
+/// A job that is ready, or has run.
+pub(super) fn sentence(instance: &InstanceView) -> String {
+    let InstanceView { instance: name, active, .. } = instance;
+    format!("{name} is a job on {active}: {}.", lines(instance).join("; "))
+}
+
+/// A time in the zone of this computer.
+fn local(unix: u64) -> String {
+    let time = i64::try_from(unix).ok().and_then(|unix| Timestamp::from_second(unix).ok());
+    let time = time.unwrap_or(Timestamp::MAX).to_zoned_datetime(TimeZone::system());
+    let format = if time.second() == 0 { "%Y-%m-%d %H:%M %Z" } else { "%Y-%m-%d %H:%M:%S %Z" };
+    time.strftime(format).to_string()
+}

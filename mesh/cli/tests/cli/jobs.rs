@@ -1,0 +1,134 @@
+//! Jobs: never twice for one due time, and each run that went wrong is told.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::harness::board::{Board, Place, until};
+use crate::health::file;
+
+/// Notes each run outside, and in its state. A run hangs while the file `hang` is there.
+const TICK: &str = r#"
+name = "tick"
+command = ["sh", "-c", """
+echo $HEDGEROW_JOB_DUE_UNIX >> state/runs
+echo $HEDGEROW_JOB_DUE_UNIX >> OUTSIDE/runs
+while [ -e OUTSIDE/hang ]; do touch OUTSIDE/hangs; sleep 0.1; done
+"""]
+state = "state"
+schedule = "* * * * * *"
+time_zone = "UTC"
+"#;
+
+/// Succeeds only if the file `good` is there.
+const ONCE: &str = r#"
+name = "once"
+command = ["sh", "-c", """
+echo $HEDGEROW_JOB_RUN >> OUTSIDE/runs
+while [ -e OUTSIDE/hang ]; do touch OUTSIDE/hangs; sleep 0.1; done
+[ -e OUTSIDE/good ] || exit 3
+"""]
+schedule = "once"
+"#;
+
+/// A folder that jobs write to.
+struct Outside(Place);
+
+impl Outside {
+    fn file(&self, board: &Board, text: &str) -> String {
+        file(board, &text.replace("OUTSIDE", self.0.0.to_str().unwrap()))
+    }
+
+    fn runs(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.0.0.join("runs")).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    fn set(&self, name: &str, is_there: bool) {
+        let path = self.0.0.join(name);
+        if is_there { fs::write(path, "") } else { fs::remove_file(path) }.unwrap();
+    }
+
+    fn until_it_hangs(&self) {
+        until("a run hangs", || self.0.0.join("hangs").exists());
+    }
+}
+
+fn seen(board: &Board, name: &str) -> Value {
+    let all = board.ps();
+    all.as_array().unwrap().iter().find(|it| it["instance"] == name).cloned().unwrap_or_default()
+}
+
+fn kill(board: &mut Board) {
+    board.signal(Signal::KILL);
+    board.ends();
+}
+
+#[test]
+fn no_due_time_runs_twice_while_boards_die() {
+    let (founder, outside) = (Board::founder(), Outside(Place::new()));
+    let guests = ["b", "c"].map(|name| Board::guest(&founder, name));
+    let mut boards: Vec<Board> = [founder].into_iter().chain(guests).collect();
+    until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
+    let ran = boards[0].json(&["run", &outside.file(&boards[0], TICK)]);
+    assert!(ran["job"]["next"].is_u64(), "{ran}");
+    until("it has run, and is protected", || {
+        let it = seen(&boards[0], "tick");
+        it["ready"] == true && it["job"]["last"]["outcome"] == "succeeded"
+    });
+
+    outside.set("hang", true);
+    outside.until_it_hangs();
+    let before = outside.runs();
+    let at = boards.iter().position(|it| it.status().unwrap()["name"] == ran["active"]).unwrap();
+    let mut dead = boards.remove(at);
+    kill(&mut dead);
+    until("both boards tell of the run", || {
+        boards.iter().all(|it| it.events().contains("cut-off"))
+    });
+    outside.set("hang", false);
+    until("it runs again", || {
+        let it = seen(&boards[0], "tick");
+        it["job"]["last"]["outcome"] == "succeeded" && it["failing"] == false
+    });
+    assert!(boards[0].log().contains("missed"), "{}", boards[0].log());
+
+    let active = seen(&boards[0], "tick")["active"].clone();
+    let active = boards.iter().find(|it| it.status().unwrap()["name"] == active).unwrap();
+    let kept = fs::read_to_string(active.home.join("services/tick/state/runs")).unwrap();
+    let succeeded = before[..before.len() - 1].join("\n");
+    assert!(kept.starts_with(&succeeded), "the state has each run that has succeeded: {kept}");
+    let runs = outside.runs();
+    assert_eq!(runs.iter().collect::<BTreeSet<_>>().len(), runs.len(), "{runs:?}");
+}
+
+#[test]
+fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
+    let (mut board, outside) = (Board::founder(), Outside(Place::new()));
+    until("a master reigns", || board.status().unwrap()["master"]["reigns"] == true);
+    let path = outside.file(&board, ONCE);
+    let told = board.ask(&["run", &path]).failure(1, "job-failed");
+    assert!(told.contains("exit code 3"), "{told}");
+    let it = seen(&board, "once");
+    assert!(
+        it["state"] == "idle" && it["failing"] == true && it["job"]["went_wrong"] == true,
+        "{it}"
+    );
+    assert!(board.text(&["why", "once"]).prose().contains("failed after"));
+
+    outside.set("good", true);
+    assert_eq!(board.json(&["run", &path])["job"]["last"]["outcome"], "succeeded");
+    let name = board.status().unwrap()["name"].as_str().unwrap().to_owned();
+    kill(&mut board);
+    board.up(&name);
+    until("it rests again", || seen(&board, "once")["state"] == "idle");
+    assert_eq!(board.json(&["run", &path])["failing"], false);
+    assert_eq!(outside.runs(), ["1", "2"]);
+
+    outside.set("hang", true);
+    let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");
+    let told = board.ask(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
+    assert!(told.contains("timed out"), "{told}");
+}

@@ -1,0 +1,83 @@
+//! The answers to questions about jobs.
+
+use super::Node;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::reason::{Reason, ServiceReason};
+use crate::interface::views::JobView;
+use crate::service::job::{JobRun, NEVER, Turn};
+use crate::service::order::Instance;
+use crate::state::jobs::JobRecord;
+use crate::state::table::Row;
+use crate::trust::remote::{ServiceTask, Verb};
+
+/// A due time without a run is told after so many seconds. The clocks of boards may differ.
+const OVERDUE_SECONDS: u64 = 120;
+
+impl Node {
+    /// The run for which a `Start` of a job is meant. None: the job is only to be prepared.
+    pub fn job_turn(&self, instance: &Instance) -> Option<Turn> {
+        self.failover.turn(instance)
+    }
+
+    /// Whether this board is the active of a job of this name that may read all services.
+    pub fn job_reads_all(&self, service: &str) -> bool {
+        self.jobs_of(self.id()).any(|job| job.reads_all && *job.service == *service)
+    }
+
+    /// Whether a member is the active of a job that may ask this (rule `jobs-read-by-order`).
+    pub(super) fn is_reader(&self, from: NodeId, task: &ServiceTask) -> bool {
+        let row = self.directory.newest().and_then(|newest| newest.table.find(&task.service));
+        let names = || [&task.service].into_iter().chain(row.map(|row| &row.service));
+        self.jobs_of(from).any(|job| match task.verb {
+            Verb::GetState => job.reads_all || names().any(|name| job.reads(name)),
+            Verb::GetRevisions | Verb::GetPart => job.reads_all,
+            _ => false,
+        })
+    }
+
+    /// The jobs that are not stopped, and whose active is this board.
+    fn jobs_of(&self, active: NodeId) -> impl Iterator<Item = &JobRecord> {
+        self.directory.newest().into_iter().flat_map(move |newest| {
+            let is_there = move |row: &Row| row.active == active && !row.retiring;
+            let jobs = newest.table.jobs.iter();
+            jobs.filter(move |job| newest.table.rows_of(&job.service).first().is_some_and(is_there))
+        })
+    }
+
+    pub(super) fn job_record(&self, row: &Row) -> Option<&JobRecord> {
+        self.directory.newest()?.table.job(&row.service)
+    }
+
+    pub(super) fn job_view(&self, now: Time, row: &Row) -> Option<JobView> {
+        let record = self.job_record(row)?;
+        let job = self.specs.get(&row.spec).and_then(|spec| spec.later.job.as_ref());
+        let schedule = job.and_then(|job| job.schedule.clone()).unwrap_or_default();
+        let next = Some(record.next).filter(|next| !matches!(*next, 0 | NEVER));
+        // A due time waits for the run before it.
+        let end = |run: &JobRun| run.turn.started.saturating_add((run.took_ms / 1000).into());
+        let free_since = record.last.as_ref().map_or(0, end);
+        let is_late = |next: u64| {
+            next.max(free_since).saturating_add(OVERDUE_SECONDS) < self.clock.shown(now)
+        };
+        let is_overdue = record.running.is_none() && next.is_some_and(is_late);
+        Some(JobView {
+            schedule: schedule.cron.to_string(),
+            time_zone: schedule.time_zone.to_string(),
+            next,
+            is_asked: record.is_asked,
+            running: record.running.map(|(turn, _)| turn),
+            last: record.last.clone(),
+            is_overdue,
+            went_wrong: is_overdue || record.last.as_ref().is_some_and(JobRun::went_wrong),
+        })
+    }
+}
+
+/// Puts what went wrong with a job before another reason.
+pub(super) fn with_job(row: &Row, job: Option<&JobView>, other: Reason) -> Reason {
+    let Some(job) = job.filter(|job| job.went_wrong && !row.retiring) else { return other };
+    let also = if let Reason::Service(also) = other { Some(Box::new(also)) } else { None };
+    let (name, job) = (row.service.to_string(), Box::new(job.clone()));
+    ServiceReason::JobWentWrong { name, job, also }.into()
+}

@@ -1,0 +1,148 @@
+//! The due times of a schedule, with the time zones of this computer.
+
+use croner::Cron;
+use croner::errors::CronError;
+use croner::parser::{CronParser, FixedTimeRule};
+use hedgerow_core::service::job::{DueTimes, NEVER, Question, Schedule};
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+
+/// The only zone that needs no database.
+pub(crate) const UTC: &str = "UTC";
+
+/// A schedule that can be read here.
+#[derive(Debug)]
+pub(crate) struct Calendar {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+/// Why this computer cannot read a schedule.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CalendarError {
+    #[error("`{0}` is no schedule ({1}): write for instance \"0 3 * * *\", \"@daily\" or \"once\"")]
+    Cron(String, CronError),
+    #[error("the time zone `{0}` is unknown here: check the name, or install the package tzdata")]
+    Zone(String),
+}
+
+impl Calendar {
+    /// May read a file.
+    pub(crate) fn of(Schedule { cron, time_zone, .. }: &Schedule) -> Result<Self, CalendarError> {
+        // As in cron, `30 2,14 * * *` runs once in a night in which the clocks change.
+        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let zone = match &**time_zone {
+            UTC => Some(TimeZone::UTC),
+            name => TimeZone::get(name).ok().filter(|zone| !zone.is_unknown()),
+        };
+        Ok(Self {
+            cron: parser.parse(cron).map_err(|why| CalendarError::Cron(cron.to_string(), why))?,
+            zone: zone.ok_or_else(|| CalendarError::Zone(time_zone.to_string()))?,
+        })
+    }
+
+    pub(super) fn answer(question: &Question) -> Result<DueTimes, CalendarError> {
+        let calendar = Self::of(&question.schedule)?;
+        Ok(question.answer(|after| calendar.next_after(after)))
+    }
+
+    /// The first due time after this one, or [`NEVER`]. Both are unix seconds.
+    pub(crate) fn next_after(&self, after: u64) -> u64 {
+        let next = self.local(after).and_then(|it| self.cron.find_next_occurrence(&it, false).ok());
+        let next = next.and_then(|next| u64::try_from(next.timestamp().as_second()).ok());
+        next.filter(|next| *next > after).unwrap_or(NEVER)
+    }
+
+    /// A time as `2026-12-27T03:00:00+01:00`.
+    pub(super) fn text(calendar: Option<&Self>, unix: u64) -> String {
+        let time = timestamp(unix).unwrap_or(Timestamp::MAX);
+        let zone = calendar.map_or(TimeZone::UTC, |it| it.zone.clone());
+        time.to_zoned_datetime(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+    }
+
+    fn local(&self, unix: u64) -> Option<ZonedDateTime> {
+        Some(timestamp(unix)?.to_zoned_datetime(self.zone.clone()))
+    }
+}
+
+fn timestamp(unix: u64) -> Option<Timestamp> {
+    Timestamp::from_second(unix.try_into().ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::bounded::Text;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Rules in place of names, so that the tests need no database: Berlin, Lord Howe Island, and Santiago, where midnight
+    /// is left out.
+    const ZONES: [&str; 3] = [
+        "CET-1CEST,M3.5.0,M10.5.0/3",
+        "<+1030>-10:30<+11>-11,M10.1.0,M4.1.0",
+        "<-04>4<-03>,M9.1.6/24,M4.1.6/24",
+    ];
+    /// 2027-01-01 00:00 UTC.
+    const NEW_YEAR: u64 = 1_798_761_600;
+    const DAY: u64 = 86_400;
+
+    fn calendar(cron: &str, zone: &str) -> Calendar {
+        let calendar = Calendar::of(&Schedule::new(Text::capped(cron), Text::capped(UTC))).unwrap();
+        Calendar { zone: TimeZone::posix(zone).unwrap(), ..calendar }
+    }
+
+    fn due_times(calendar: &Calendar, after: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(after), |due| Some(calendar.next_after(*due))).skip(1)
+    }
+
+    #[test]
+    fn half_past_two_runs_once_in_the_nights_in_which_the_clocks_change() {
+        let calendar = calendar("30 2 * * *", ZONES[0]);
+        let texts = |day: u64| {
+            let all = due_times(&calendar, NEW_YEAR + day * DAY).take(3);
+            all.map(|due| Calendar::text(Some(&calendar), due)).collect::<Vec<_>>().join(" ")
+        };
+        let spring =
+            "2027-03-27T02:30:00+01:00 2027-03-28T03:00:00+02:00 2027-03-29T02:30:00+02:00";
+        let autumn =
+            "2027-10-30T02:30:00+02:00 2027-10-31T02:30:00+02:00 2027-11-01T02:30:00+01:00";
+        assert_eq!([texts(85), texts(302)], [spring, autumn]);
+    }
+
+    #[test]
+    fn a_job_of_each_minute_ignores_the_change_of_the_clocks() {
+        let calendar = calendar("* * * * *", ZONES[0]);
+        for night in [NEW_YEAR + 86 * DAY, NEW_YEAR + 303 * DAY] {
+            let minutes = (1..=180).map(|minute| night + minute * 60);
+            assert!(due_times(&calendar, night).take(180).eq(minutes));
+        }
+    }
+
+    #[test]
+    fn a_zone_that_is_missing_is_not_guessed() {
+        for zone in ["Europe/Atlantis", "", "Etc/Unknown", "../../etc/passwd"] {
+            let schedule = Schedule::new(Text::capped("@daily"), Text::capped(zone));
+            assert!(matches!(Calendar::of(&schedule), Err(CalendarError::Zone(_))), "{zone}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        /// Another board asks at another moment, and must not find another due time.
+        #[test]
+        fn a_time_of_day_is_due_once_a_day_whenever_a_board_asks(
+            zone in 0..ZONES.len(), hour in prop::sample::select(&[0, 1, 2, 3, 23][..]), minute in 0..60, asks in 0..7200_u64,
+        ) {
+            let calendar = calendar(&format!("{minute} {hour} * * *"), ZONES[zone]);
+            let all: Vec<u64> = due_times(&calendar, NEW_YEAR).take(366).collect();
+            for pair in all.windows(2) {
+                prop_assert!((DAY - 3600..=DAY + 3600).contains(&(pair[1] - pair[0])), "{pair:?}");
+                for asked in [pair[0] + asks, pair[1] - 1 - asks] {
+                    prop_assert_eq!(calendar.next_after(asked), pair[1]);
+                }
+            }
+        }
+    }
+}
