@@ -69,6 +69,7 @@ use self::error::StartError;
 use self::everywhere::Everywhere;
 use self::gate::Gate;
 use self::hosts::Hosts;
+pub(crate) use self::jobs::reads::Reader;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
 use self::shims::{Shims, ports_of};
@@ -100,6 +101,7 @@ pub(crate) struct Workloads {
     versions: Versions,
     pub(super) everywhere: Everywhere,
     drills: Arc<Drills>,
+    reader: Option<Reader>,
 }
 
 /// The parameters of a start.
@@ -177,6 +179,7 @@ impl Workloads {
             checks: Checks::default(),
             versions: Versions::default(),
             drills,
+            reader: None,
         };
         let all = workloads.backends.shims.launcher.adopt()?;
         links::review(&workloads.services, |name| all.iter().any(|found| may_run(found, name)));
@@ -270,13 +273,14 @@ impl Workloads {
         let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin, taken_over };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
         let workers = self.workers.clone();
+        let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks: tasks.clone() };
         self.workers.spawn((instance, epoch), false, move |thread| {
             let (backend, job) = job?;
             let _gate = (on_trial && !job.spec.later.health.is_given())
                 .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
             let (folder, run) = (job.folder.clone(), Run { epoch, until, kill_bound, digest });
             let ended = match job.spec.later.job {
-                Some(_) => jobs::run(&*backend, thread, (job, &run), turn, state),
+                Some(_) => jobs::run(&*backend, thread, (job, &run), start, state),
                 None => backend.run(thread, &job, &run, state),
             };
             links::ended(&folder);

@@ -168,6 +168,7 @@ impl Services {
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         self.given.start(client.clone());
+        self.workloads.read_through(client.reader());
         self.duties.start(client);
     }
 

@@ -31,6 +31,8 @@ pub(super) enum StartError {
     NoShim,
     #[error("{NO_CONTAINERS}")]
     NoContainers,
+    #[error("no copy of {service}: {why}")]
+    NotRead { service: String, why: String },
     #[error("the clock of this board is not set")]
     NoClock,
     #[error(transparent)]

@@ -1,4 +1,6 @@
-//! What a job needs beyond a service: its due times, and the variables of a run.
+//! What a job needs beyond a service: its due times, and the variables and copies of a run.
+
+pub(super) mod reads;
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -14,6 +16,7 @@ use hedgerow_shim::instance::JOB_VARIABLES;
 use hedgerow_shim::{instance, wire};
 use hedgerow_sys::clock::unix_now;
 
+use self::reads::Reader;
 use super::Workloads;
 use super::backend::{Backend, Job, NotRun, Run};
 use super::calendar::Calendar;
@@ -25,6 +28,11 @@ use super::worker::{Thread, exit_of};
 const NUMBER: &str = "RUN";
 
 impl Workloads {
+    /// Lets jobs read the data of other services.
+    pub(crate) fn read_through(&mut self, reader: Reader) {
+        self.reader = Some(reader);
+    }
+
     /// Reports the due times of a job. The node repeats a question that is lost.
     pub(crate) fn tell_due_times(&self, instance: Instance, question: Question) {
         let workers = self.workers();
@@ -54,20 +62,35 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
     }
 }
 
-/// Runs a job once. Without a turn, the job is only prepared.
+/// One start of a job.
+pub(super) struct JobStart {
+    /// None: the job is only prepared.
+    pub(super) turn: Option<Turn>,
+    pub(super) reader: Option<Reader>,
+    pub(super) tasks: tokio::runtime::Handle,
+}
+
+/// Prepares a job, or runs it once.
 pub(super) fn run(
     backend: &dyn Backend,
     thread: &Thread,
     (mut job, run): (Job, &Run),
-    turn: Option<Turn>,
+    JobStart { turn, reader, tasks }: JobStart,
     state: State,
 ) -> Result<Exit, NotRun> {
     let Some(turn) = turn else {
+        reads::remove(&job);
         backend.prepare_job(thread, &job, state)?;
         return Ok(if thread.was_stopped() { Exit::Stopped } else { Exit::Code { code: 0 } });
     };
     job.variables = variables(calendar_of(&job.spec)?.as_ref(), turn);
-    backend.run(thread, &job, run, state)
+    let ended = match reads::fetch(reader.as_ref(), (thread, &tasks), &job) {
+        Ok(true) => backend.run(thread, &job, run, state),
+        Ok(false) => Ok(Exit::Stopped),
+        Err(why) => Err(why.into()),
+    };
+    reads::remove(&job);
+    ended
 }
 
 fn calendar_of(spec: &ServiceSpec) -> Result<Option<Calendar>, StartError> {

@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::board::{Board, Place, until};
+use crate::harness::loopback::{mesh_of, own_network};
 use crate::health::file;
 
 /// Notes each run outside, and in its state. A run hangs while the file `hang` is there.
@@ -68,9 +69,8 @@ fn kill(board: &mut Board) {
 
 #[test]
 fn no_due_time_runs_twice_while_boards_die() {
-    let (founder, outside) = (Board::founder(), Outside(Place::new()));
-    let guests = ["b", "c"].map(|name| Board::guest(&founder, name));
-    let mut boards: Vec<Board> = [founder].into_iter().chain(guests).collect();
+    let Some(_network) = own_network() else { return };
+    let (mut boards, outside) = (mesh_of(3), Outside(Place::new()));
     until("three boards vote", || boards[0].status().unwrap()["master"]["voters_up"] == 3);
     let ran = boards[0].json(&["run", &outside.file(&boards[0], TICK)]);
     assert!(ran["job"]["next"].is_u64(), "{ran}");

@@ -21,6 +21,7 @@ use crate::agent::{AskError, Client};
 use crate::copies::earlier::Earlier;
 use crate::copies::folder::adopt_after_reboot;
 use crate::copies::lent::Lent;
+use crate::runtime::Reader;
 
 /// How often a capture is tried. It fails while the service is being started.
 const CAPTURES_MAX: u32 = 10;
@@ -127,7 +128,6 @@ impl Client {
     ///
     /// # Errors
     /// No board gives the state, or the disk is full. The folder is unchanged then.
-    #[allow(dead_code)]
     pub(crate) async fn copy_state(
         &self,
         instance: &str,
@@ -154,6 +154,18 @@ impl Client {
             Some((board, why)) => error(&why.code, format!("{board}: {}", why.message)),
             None => error(NO_STATE, format!("no board that is up has a state of {instance}")),
         })
+    }
+
+    /// [`Client::copy_state`] for the jobs of this board.
+    pub(super) fn reader(&self) -> Reader {
+        let client = self.clone();
+        Reader(std::sync::Arc::new(move |read, into| {
+            let client = client.clone();
+            Box::pin(async move {
+                let volume = Some(&*read.volume).filter(|volume| !volume.is_empty());
+                client.copy_state(&read.service, volume, into).await.map_err(|why| why.message)
+            })
+        }))
     }
 
     /// Asks a board for a state, as a member.

@@ -197,7 +197,7 @@ impl Images {
         let containers = super::containers_of(job)?;
         let images = self.get(&containers, swarm)?;
         let store = self.store()?;
-        let plan = Plan {
+        let mut plan = Plan {
             service: instance.to_string(),
             containers: planned(&containers, &images),
             files: containers.files.clone(),
@@ -216,6 +216,12 @@ impl Images {
         })?;
         if let Some(Err(source)) = volumes.map(|it| it.note_filled(&containers, &new)) {
             return Err(OciError::Write { path: folder.join(VOLUMES), source });
+        }
+        for (read, place) in crate::runtime::jobs::reads::places(job) {
+            let source = containers::Source::Board(folder.join(place).display().to_string());
+            let mount =
+                containers::Mount { target: read.target.to_string(), source, read_only: false };
+            plan.containers.iter_mut().for_each(|it| it.container.mounts.push(mount.clone()));
         }
         plan.save(folder)
             .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;

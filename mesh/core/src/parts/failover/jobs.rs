@@ -221,7 +221,7 @@ impl Assignment {
         };
         self.job.result = Some(Ending { outcome, why, took: now.since(since), at: now });
         // After a failed start, the preparation shows whether this board can run the job at all.
-        self.job.prepared = Some(self.started_by).filter(|_| !matches!(exit, Exit::Failed { .. }));
+        self.job.prepared.take_if(|_| matches!(exit, Exit::Failed { .. }));
     }
 }
 
