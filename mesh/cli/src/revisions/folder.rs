@@ -102,7 +102,7 @@ async fn fill(
     let imports: Vec<(&String, PathBuf)> =
         written.imports.iter().map(|(volume, path)| (volume, place(path))).collect();
     for (volume, path) in imports {
-        warnings.extend(context.orders().write_import(revision, volume, &path).await?);
+        warnings.extend(context.orders().write_import(revision, volume, (folder, &path)).await?);
     }
     Ok(())
 }

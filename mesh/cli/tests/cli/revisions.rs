@@ -184,7 +184,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     let copy = home.place.0.join("copy");
     assert!(!home.boards[0].ask(&["show", "shop"]).out.contains("tulip"));
     home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
-    //     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
+    assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
 
     command(&home, &folder, &["rollback", "shop"]).json();
     until("the image from before the failed one serves", || home.page(0, "version") == "one");
