@@ -67,7 +67,7 @@ pub(super) async fn find(
             && matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry)
         {
             let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
-            match images::find(orders, &mut one, Path::new("")).await {
+            match images::find(orders, None, &mut one, Path::new("")).await {
                 Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
                 Err(Error::Image(_)) if local.is_some() => {}
                 Err(Error::Image(why)) => {
@@ -88,10 +88,15 @@ pub(super) async fn find(
                 build.image
             )));
         }
-        let digest = match (digest, &engine) {
-            (Some(digest), _) => digest,
-            (None, Ok(engine)) => run(orders, engine, build).await?,
-            (None, Err(why)) => {
+        let context = build.arguments.last().map(Path::new);
+        let digest = match (digest, &engine, context.filter(|it| it.is_absolute() && !it.exists())) {
+            (Some(digest), ..) => digest,
+            (None, _, Some(context)) => {
+                let missing = format!("{}: the folder {} does not exist", build.at, context.display());
+                images::as_before(orders, name, &build.image, Error::Build(missing)).await?
+            }
+            (None, Ok(engine), _) => run(orders, engine, build).await?,
+            (None, Err(why), _) => {
                 return Err(Error::Build(format!(
                     "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
                     build.at, build.image

@@ -71,7 +71,7 @@ pub(super) async fn from_compose(
     imports::claim_name(orders, &compose, path).await?;
     let mut containers = Containers::parse(&spec.later.containers)?;
     builds::find(orders, &mut containers, &compose, run.build).await?;
-    images::find(orders, &mut containers, path.parent().unwrap_or(Path::new(""))).await?;
+    images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new(""))).await?;
     imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok((spec, is_everywhere))
@@ -141,7 +141,7 @@ pub(super) async fn from_image(
     }
     let mut containers =
         Containers { containers: vec![container], memory, ..Containers::default() };
-    images::find(orders, &mut containers, Path::new("")).await?;
+    images::find(orders, Some(&name), &mut containers, Path::new("")).await?;
     imports::add(orders, &mut containers, &[], given).await?;
     specification(&name, &containers, &numbers)
 }
@@ -161,7 +161,7 @@ pub(super) async fn with_images(
         return if given.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
     }
     let mut containers = Containers::parse(&spec.later.containers)?;
-    images::find(orders, &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
+    images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
     imports::add(orders, &mut containers, &[], given).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)

@@ -4,6 +4,7 @@
 //! given, and the other boards get it from here. So a running service goes on during the download of its next image.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -25,12 +26,14 @@ pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
 /// The file in the data folder with the digest that each name had when its registry answered last.
 const DIGESTS: &str = "image-digests.json";
 
-/// Finds all images that have no digest yet. Paths of files begin in `folder`.
+/// Finds all images that have no digest yet. Paths of files begin in `folder`. An image that this computer lacks stays as it is in
+/// the present revision of `service`.
 ///
 /// # Errors
 /// An image is nowhere.
 pub(super) async fn find(
     orders: &Orders,
+    service: Option<&str>,
     containers: &mut Containers,
     folder: &Path,
 ) -> Result<()> {
@@ -39,16 +42,50 @@ pub(super) async fn find(
         let image = &mut container.image;
         let digest = match known.get(&image.name) {
             Some(digest) => digest.clone(),
-            None => match is_path(&image.name) {
-                true => import(orders, &folder.join(&image.name)).await,
-                false => look_up(orders, &image.name, &mut containers.logins).await,
+            None => {
+                let found = match is_path(&image.name) {
+                    true => import(orders, &folder.join(&image.name)).await,
+                    false => look_up(orders, &image.name, &mut containers.logins).await,
+                };
+                match (found, service) {
+                    (Err(error), Some(service)) if is_absent(&error) => {
+                        as_before(orders, service, &image.name, error).await
+                    }
+                    (found, _) => found,
+                }
+                .or_else(|error| orders.refuse(error).map(|()| UNREAD.to_owned()))?
             }
-            .or_else(|error| orders.refuse(error).map(|()| UNREAD.to_owned()))?,
         };
         known.insert(image.name.clone(), digest.clone());
         image.digest = digest;
     }
     Ok(())
+}
+
+/// Whether this computer has no source of an image, as opposed to a source that is damaged.
+fn is_absent(error: &Error) -> bool {
+    match error {
+        Error::File { source, .. } => source.kind() == io::ErrorKind::NotFound,
+        Error::Image(error) => matches!(
+            error,
+            ImageError::Unreachable { .. } | ImageError::NoSuchImage { .. } | ImageError::CredentialsNeeded { .. } | ImageError::OnlyOnBoards(_)
+        ),
+        _ => false,
+    }
+}
+
+/// The digest that an image without a registry has in the present revision. So the files of a service can be run again on a
+/// computer that never had the image.
+///
+/// # Errors
+/// `missing`, if the service has no such image.
+pub(super) async fn as_before(orders: &Orders, service: &str, name: &str, missing: Error) -> Result<String> {
+    let history = orders.history(service, false).await.unwrap_or_default();
+    let present = history.present().filter(|it| !it.is_revoked && it.written.local_images.contains(name));
+    let containers = present.and_then(|it| it.spec.containers()).unwrap_or_default().containers;
+    let Some(same) = containers.into_iter().find(|it| it.image.name == name) else { return Err(missing) };
+    orders.report(Progress::Warning(&format!("{service} keeps its present image {name}: {missing}")));
+    Ok(same.image.digest)
 }
 
 /// Whether a file has the name of an archive.
