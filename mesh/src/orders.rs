@@ -179,6 +179,8 @@ pub struct Orders {
     board: Arc<dyn Board>,
     program: String,
     progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
+    /// Whether tasks are given in the name of the board, and not in that of the operator.
+    is_member: bool,
     /// If this is set, nothing is changed or stored, and what would happen is noted here.
     preview: Option<Arc<Mutex<Preview>>>,
     /// The states with which an order to run a service lets its new instances begin, by ordinal.
@@ -200,6 +202,7 @@ impl Orders {
             board,
             program: "hedgerow".to_owned(),
             progress: Arc::new(progress),
+            is_member: false,
             preview: None,
             given: Vec::new(),
         }
@@ -209,6 +212,12 @@ impl Orders {
     #[must_use]
     pub fn suggesting(self, program: String) -> Self {
         Self { program, ..self }
+    }
+
+    /// Reads revisions and states in the name of the board. That works in a job with `reads_all`, and needs no key.
+    #[must_use]
+    pub fn as_member(self) -> Self {
+        Self { is_member: true, ..self }
     }
 
     /// An instance, as the board knows it.
@@ -235,7 +244,10 @@ impl Orders {
     /// # Errors
     /// This folder has no operator's key, or the board cannot be reached.
     pub async fn begin(&self, target: NodeId, task: Task) -> Result<Channel> {
-        let asker = Asker::Operator(self.operator().await?.into());
+        let asker = match self.is_member {
+            true => Asker::Member,
+            false => Asker::Operator(self.operator().await?.into()),
+        };
         let channel = self.board.remote(target).await?;
         channel.begin(target, asker, task).await.map_err(Error::Refused)?;
         Ok(channel)

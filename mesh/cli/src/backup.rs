@@ -5,6 +5,7 @@ mod extract;
 mod make;
 mod plan;
 mod restore;
+mod schedule;
 mod upkeep;
 
 use std::fs;
@@ -25,7 +26,7 @@ use crate::passphrase::{self, Passphrase};
 use crate::service::progress;
 use crate::text;
 
-/// The file in the data folder with the folders that have had a backup, one in each line.
+/// The file, in the data folder or in the state of the job, with the folders that have had a backup, one in each line.
 const KNOWN_FOLDERS: &str = "backup-folders";
 
 /// The arguments of `backup`.
@@ -54,6 +55,8 @@ pub(crate) struct BackupArgs {
     new: bool,
     #[command(flatten)]
     keep: KeepArgs,
+    #[command(flatten)]
+    schedule: schedule::ScheduleArgs,
     /// Read the passphrase from the first line of this file.
     #[arg(long, env = "HEDGEROW_PASSPHRASE_FILE", value_name = "FILE", global = true)]
     passphrase_file: Option<PathBuf>,
@@ -96,9 +99,10 @@ impl KeepArgs {
 ///
 /// # Errors
 /// The repository or the mesh cannot be used, or the backup is incomplete.
-pub(crate) async fn backup(context: &Context, args: BackupArgs) -> Outcome {
-    let file = args.passphrase_file.as_deref();
-    let dir = match (args.command, args.dir) {
+pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
+    let file = args.passphrase_file.take();
+    let file = file.as_deref();
+    let dir = match (args.command.take(), args.dir.take()) {
         (Some(command), None) if args.keep.rule().is_all() => {
             return upkeep::run(context, command, file);
         }
@@ -110,14 +114,23 @@ pub(crate) async fn backup(context: &Context, args: BackupArgs) -> Outcome {
             return Err(Failure::new(Exit::Usage, "usage", message));
         }
     };
+    if args.schedule.is_given() {
+        return schedule::order(context, &args, &dir, file).await;
+    }
+    let job = args.schedule.job(context)?;
+    let notes = job.as_ref().map_or(&*context.home, |_| Path::new(schedule::STATE));
     let is_new = !Repository::exists(&dir);
     if is_new {
-        check_new(context, &dir, args.existing, args.new)?;
+        check_new(context, (&dir, notes), args.existing, args.new)?;
     }
     let mesh = context.client().status().await?.mesh.to_string();
-    let passphrase = match is_new {
-        true => new_passphrase(file, &format!("Passphrase for new backups in {dir:?}"))?,
-        false => old_passphrase(file, &dir)?,
+    let (orders, passphrase) = match job {
+        Some(job) => job,
+        None if is_new => (
+            context.orders(),
+            new_passphrase(file, &format!("Passphrase for new backups in {dir:?}"))?,
+        ),
+        None => (context.orders(), old_passphrase(file, &dir)?),
     };
     let options = Options {
         dir: dir.clone(),
@@ -128,25 +141,29 @@ pub(crate) async fn backup(context: &Context, args: BackupArgs) -> Outcome {
         must_exist: !is_new,
         keep: args.keep.rule(),
     };
-    let made =
-        make(&context.orders(), &passphrase, &options, &progress::printer(context.clone())).await?;
+    let made = make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
     if is_new {
         context.note(
             "Keep the passphrase outside the mesh. Without it, nobody can read these backups.",
         );
     }
-    remember(context, &dir);
+    remember(notes, &dir);
     context.show(&made, |made| for_people(made, &dir))?;
     made.outcome()
 }
 
 /// A folder without backups may be the place of a disk that is not mounted.
-fn check_new(context: &Context, dir: &Path, must_exist: bool, begins_again: bool) -> Outcome {
+fn check_new(
+    context: &Context,
+    (dir, notes): (&Path, &Path),
+    must_exist: bool,
+    begins_again: bool,
+) -> Outcome {
     let gone = Failure::from(Error::NoRepository(dir.to_owned()));
     if must_exist {
         return Err(gone);
     }
-    if !begins_again && is_known(context, dir) {
+    if !begins_again && is_known(notes, dir) {
         let message =
             format!("{} It had backups before. To begin again there, add --new", gone.message);
         return Err(Failure { message, ..gone });
@@ -162,15 +179,14 @@ fn check_new(context: &Context, dir: &Path, must_exist: bool, begins_again: bool
     Ok(())
 }
 
-fn is_known(context: &Context, dir: &Path) -> bool {
-    let known = fs::read_to_string(context.home.join(KNOWN_FOLDERS)).unwrap_or_default();
+fn is_known(notes: &Path, dir: &Path) -> bool {
+    let known = fs::read_to_string(notes.join(KNOWN_FOLDERS)).unwrap_or_default();
     known.lines().any(|line| line == dir.to_string_lossy())
 }
 
-fn remember(context: &Context, dir: &Path) {
-    if !is_known(context, dir) {
-        let file =
-            fs::File::options().append(true).create(true).open(context.home.join(KNOWN_FOLDERS));
+fn remember(notes: &Path, dir: &Path) {
+    if !is_known(notes, dir) {
+        let file = fs::File::options().append(true).create(true).open(notes.join(KNOWN_FOLDERS));
         // The backup is made. Only a later warning needs the note.
         let _ = file.and_then(|mut file| writeln!(file, "{}", dir.display()));
     }

@@ -55,6 +55,8 @@ pub(crate) struct Client {
     /// The command that starts the daemon, for messages.
     start: String,
     gateway: Option<Arc<Gateway>>,
+    /// The header by which a job proves itself.
+    authorization: Option<String>,
 }
 
 /// A stream of lines.
@@ -68,12 +70,17 @@ pub(crate) struct Lines {
 impl Client {
     /// A client that has opened no connection yet.
     pub(crate) fn new(home: PathBuf, start: String) -> Self {
-        Self { home, start, gateway: None }
+        Self { home, start, gateway: None, authorization: None }
     }
 
     /// The same, but through a gateway if there is one.
     pub(crate) fn through(self, gateway: Option<Arc<Gateway>>) -> Self {
         Self { gateway, ..self }
+    }
+
+    /// The same, for a job that may read all services.
+    pub(crate) fn of_job(self, name: &str, token: &str) -> Self {
+        Self { authorization: Some(format!("Job {name} {token}")), ..self }
     }
 
     /// Asks for `path` and reads the answer.
@@ -152,8 +159,11 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn upgrade(&self, path: &str) -> Outcome<TokioIo<Upgraded>> {
-        let head =
-            || Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
+        let head = || {
+            let head =
+                Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
+            self.authorization.iter().fold(head, |head, value| head.header("authorization", value))
+        };
         let open = || self.send(head(), full(Vec::new()));
         let response = self.within_time(UPGRADE_PATIENCE, self.again(open)).await?;
         hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| broken(&error))

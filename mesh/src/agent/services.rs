@@ -47,6 +47,9 @@ use crate::runtime::usage::Metering;
 use crate::runtime::{Reported, Start, Workloads};
 use crate::updates::{self, Program, Updates};
 
+/// The variable with the secret by which a job with `reads_all` proves itself.
+#[cfg(feature = "control")]
+pub(crate) const READER_TOKEN: &str = "READER_TOKEN";
 /// Questions about data that wait for the driver.
 const LOOKS_MAX: usize = 16;
 

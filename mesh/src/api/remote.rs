@@ -1,7 +1,7 @@
 //! `POST /v1/remote/{node}`: turns the connection into a stream for one [remote command](crate::agent::remote).
 
 use axum::extract::Request;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hedgerow_core::base::id::NodeId;
 use hyper_util::rt::TokioIo;
@@ -15,6 +15,15 @@ use crate::agent::Client;
 static STREAMS: Semaphore = Semaphore::const_new(64);
 /// The bytes that are passed on at once.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// Whether a request comes from a job of this board that may read all services (rule `jobs-read-by-order`).
+pub(super) async fn is_of_reader(node: &Client, headers: &HeaderMap) -> bool {
+    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+    match given.and_then(|value| value.strip_prefix("Job ")?.split_once(' ')) {
+        Some((job, token)) => node.is_reader_job(job, token).await,
+        None => false,
+    }
+}
 
 pub(super) async fn upgrade(
     node: &Client,

@@ -310,7 +310,7 @@ async fn remote(
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    if board.for_services {
+    if board.for_services && !super::remote::is_of_reader(&board.node, request.headers()).await {
         let message = "a service may not give commands to boards";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
     }

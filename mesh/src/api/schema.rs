@@ -15,6 +15,9 @@ use serde_json::{Map, Value};
 use crate::agent::Stamped;
 pub use crate::agent::{Detail, Status};
 
+/// The secret by which a job with `reads_all` proves itself to its board: `Authorization: Job NAME SECRET`.
+pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;
+
 /// One line of `GET /v1/events` and of `hedgerow events`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct EventLine {

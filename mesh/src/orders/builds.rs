@@ -89,10 +89,12 @@ pub(super) async fn find(
             )));
         }
         let context = build.arguments.last().map(Path::new);
-        let digest = match (digest, &engine, context.filter(|it| it.is_absolute() && !it.exists())) {
+        let digest = match (digest, &engine, context.filter(|it| it.is_absolute() && !it.exists()))
+        {
             (Some(digest), ..) => digest,
             (None, _, Some(context)) => {
-                let missing = format!("{}: the folder {} does not exist", build.at, context.display());
+                let missing =
+                    format!("{}: the folder {} does not exist", build.at, context.display());
                 images::as_before(orders, name, &build.image, Error::Build(missing)).await?
             }
             (None, Ok(engine), _) => run(orders, engine, build).await?,

@@ -32,7 +32,7 @@ pub(super) fn files_of(source: &Source) -> Result<Option<Files>> {
     Ok(match source {
         Source::Compose(files) => Some(files.clone()),
         Source::File(path) if is_compose(path) => Some(Files::at(path, &variable)?),
-        Source::File(_) | Source::Image(_) | Source::Revision(_) => None,
+        Source::File(_) | Source::Image(_) | Source::Text(_) | Source::Revision(_) => None,
     })
 }
 
@@ -71,7 +71,8 @@ pub(super) async fn from_compose(
     imports::claim_name(orders, &compose, path).await?;
     let mut containers = Containers::parse(&spec.later.containers)?;
     builds::find(orders, &mut containers, &compose, run.build).await?;
-    images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new(""))).await?;
+    images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new("")))
+        .await?;
     imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok((spec, is_everywhere))
@@ -161,7 +162,8 @@ pub(super) async fn with_images(
         return if given.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
     }
     let mut containers = Containers::parse(&spec.later.containers)?;
-    images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new(""))).await?;
+    images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new("")))
+        .await?;
     imports::add(orders, &mut containers, &[], given).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)

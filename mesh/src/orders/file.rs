@@ -84,6 +84,7 @@ struct File {
     time_zone: Option<Spanned<String>>,
     timeout: Option<Spanned<Millis>>,
     reads: Option<Spanned<BTreeMap<String, String>>>,
+    reads_all: Option<Spanned<bool>>,
     #[serde(default, rename = "bundle", deserialize_with = "no_bundle")]
     _bundle: (),
 }
@@ -241,7 +242,11 @@ impl ServiceFile {
     /// The file is wrong. The message has the file, line and column, and says what to write instead.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let (file, text) = read_text(path)?;
-        parse(&text).map_err(|mistake| Error::ServiceFile { file, mistake })
+        Self::of_text(file, &text)
+    }
+
+    pub(super) fn of_text(file: String, text: &str) -> Result<Self, Error> {
+        parse(text).map_err(|mistake| Error::ServiceFile { file, mistake })
     }
 }
 

@@ -68,7 +68,10 @@ fn is_absent(error: &Error) -> bool {
         Error::File { source, .. } => source.kind() == io::ErrorKind::NotFound,
         Error::Image(error) => matches!(
             error,
-            ImageError::Unreachable { .. } | ImageError::NoSuchImage { .. } | ImageError::CredentialsNeeded { .. } | ImageError::OnlyOnBoards(_)
+            ImageError::Unreachable { .. }
+                | ImageError::NoSuchImage { .. }
+                | ImageError::CredentialsNeeded { .. }
+                | ImageError::OnlyOnBoards(_)
         ),
         _ => false,
     }
@@ -79,12 +82,21 @@ fn is_absent(error: &Error) -> bool {
 ///
 /// # Errors
 /// `missing`, if the service has no such image.
-pub(super) async fn as_before(orders: &Orders, service: &str, name: &str, missing: Error) -> Result<String> {
+pub(super) async fn as_before(
+    orders: &Orders,
+    service: &str,
+    name: &str,
+    missing: Error,
+) -> Result<String> {
     let history = orders.history(service, false).await.unwrap_or_default();
-    let present = history.present().filter(|it| !it.is_revoked && it.written.local_images.contains(name));
+    let present =
+        history.present().filter(|it| !it.is_revoked && it.written.local_images.contains(name));
     let containers = present.and_then(|it| it.spec.containers()).unwrap_or_default().containers;
-    let Some(same) = containers.into_iter().find(|it| it.image.name == name) else { return Err(missing) };
-    orders.report(Progress::Warning(&format!("{service} keeps its present image {name}: {missing}")));
+    let Some(same) = containers.into_iter().find(|it| it.image.name == name) else {
+        return Err(missing);
+    };
+    orders
+        .report(Progress::Warning(&format!("{service} keeps its present image {name}: {missing}")));
     Ok(same.image.digest)
 }
 

@@ -50,6 +50,8 @@ pub enum Source {
     Image(ImageService),
     /// The compose files of one project.
     Compose(Files),
+    /// The text of a service file that a program has written.
+    Text(String),
     /// A revision as it is. The other settings of the [`Run`] do not change it.
     Revision(Box<Revision>),
 }
@@ -202,17 +204,11 @@ impl Orders {
                 )));
             }
             Source::File(path) => {
-                let read = ServiceFile::read(path)?;
-                if read.is_everywhere {
-                    choices.refuse_for_everywhere(imports, &run.placing)?;
-                }
-                let mut spec = containers::with_images(self, read.spec, path, imports).await?;
-                let name = path.file_name().filter(|name| *name != "-");
-                let name = name.map_or_else(|| format!("{}.toml", spec.name).into(), PathBuf::from);
-                written.add_file(&name, FileKind::Service, read.text);
-                written.has_secrets = read.secrets.names().next().is_some();
-                read.secrets.add_to(&mut spec, path, &mut written)?;
-                (spec, read.is_everywhere)
+                self.of_service_file(ServiceFile::read(path)?, path, run, &mut written).await?
+            }
+            Source::Text(text) => {
+                let read = ServiceFile::of_text("the generated file".to_owned(), text)?;
+                self.of_service_file(read, Path::new("-"), run, &mut written).await?
             }
         };
         let spec = if is_everywhere { spec } else { choices.apply(spec)? };
@@ -224,6 +220,26 @@ impl Orders {
             written.files.retain(|file| file.kind != FileKind::Variables);
         }
         Ok((self.complete(spec, run).await?, is_everywhere, written))
+    }
+
+    async fn of_service_file(
+        &self,
+        read: ServiceFile,
+        path: &Path,
+        run: &Run,
+        written: &mut Written,
+    ) -> Result<(ServiceSpec, bool)> {
+        let Run { choices, imports, .. } = run;
+        if read.is_everywhere {
+            choices.refuse_for_everywhere(imports, &run.placing)?;
+        }
+        let mut spec = containers::with_images(self, read.spec, path, imports).await?;
+        let name = path.file_name().filter(|name| *name != "-");
+        let name = name.map_or_else(|| format!("{}.toml", spec.name).into(), PathBuf::from);
+        written.add_file(&name, FileKind::Service, read.text);
+        written.has_secrets = read.secrets.names().next().is_some();
+        read.secrets.add_to(&mut spec, path, written)?;
+        Ok((spec, read.is_everywhere))
     }
 
     /// The present specification, plain and encrypted, if `spec` would run the same. A new encryption would restart the service if

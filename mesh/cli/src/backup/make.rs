@@ -159,7 +159,16 @@ impl Saved {
 }
 
 async fn chosen(orders: &Orders, options: &Options) -> Outcome<BTreeSet<String>> {
-    let all: BTreeSet<String> = orders.services().await?.into_iter().collect();
+    let mut all: BTreeSet<String> = orders.services().await?.into_iter().collect();
+    // A job that makes backups belongs to a board and its disk, so no other mesh could run it.
+    for name in all.clone() {
+        if orders.find(&name).await?.is_some_and(|it| it.job.is_some())
+            && let Ok(revision) = orders.present_revision(&name).await
+            && revision.spec.later.job.is_some_and(|job| job.reads_all)
+        {
+            all.remove(&name);
+        }
+    }
     if let Some(name) = options.services.iter().find(|name| !all.contains(*name)) {
         let message = format!("there is no service `{name}`. `hedgerow ps` lists the services");
         return Err(Failure::new(Exit::NotFound, "not-found", message));

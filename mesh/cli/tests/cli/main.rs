@@ -55,6 +55,7 @@ mod replicas;
 mod revisions;
 mod rolling;
 mod rollout;
+mod scheduled_backup;
 mod secrets;
 mod services;
 mod set_aside;

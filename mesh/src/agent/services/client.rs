@@ -36,6 +36,23 @@ impl Client {
         &self.services.updates
     }
 
+    /// Whether this board runs a job of this name with `reads_all`, and the job has this token.
+    #[cfg(feature = "control")]
+    pub(crate) async fn is_reader_job(&self, job: &str, token: &str) -> bool {
+        let Ok(service) = job.try_into() else { return false };
+        let instance = hedgerow_core::service::order::Instance { service, ordinal: 0 };
+        let known = self.look(move |_, node| {
+            let (spec, _) =
+                node.ordered(&instance).filter(|_| node.job_reads_all(&instance.service))?;
+            let env = node.decrypt(&instance, spec)?.env;
+            env.iter()
+                .find(|(name, _)| **name == *super::READER_TOKEN)
+                .map(|(_, it)| blake3::hash(it.as_bytes()))
+        });
+        // Hashes are compared in constant time.
+        known.await.is_ok_and(|known| known == Some(blake3::hash(token.as_bytes())))
+    }
+
     /// Gives all roles of this board to other boards, because it is about to stop: that of the master, and those of active
     /// and standby. Returns false if a service that has a standby has not moved `within` that time, or if no other board is
     /// up. A move that has begun by then is awaited. The services that are left are taken over when their leases end.

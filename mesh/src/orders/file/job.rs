@@ -6,7 +6,7 @@ use hedgerow_core::service::job::{Job, JobError};
 use toml::Spanned;
 
 use super::File;
-use crate::orders::jobs::JobKeys;
+use crate::orders::jobs::{JobKeys, KeyError};
 
 /// The job of a file, if it is one. An error has its place.
 pub(super) fn of(file: &File) -> Result<Option<Job>, (Range<usize>, String)> {
@@ -16,7 +16,16 @@ pub(super) fn of(file: &File) -> Result<Option<Job>, (Range<usize>, String)> {
         timeout: file.timeout.as_ref().map(|it| *it.get_ref()),
         reads: file.reads.as_ref().map(Spanned::get_ref),
     };
-    keys.job().map_err(|error| (Spans::of(file).of_key(error.key()), error.to_string()))
+    let mut job =
+        keys.job().map_err(|error| (Spans::of(file).of_key(error.key()), error.to_string()))?;
+    match (&mut job, &file.reads_all) {
+        (Some(job), Some(given)) => job.reads_all = *given.get_ref(),
+        (None, Some(given)) => {
+            return Err((given.span(), KeyError::NoSchedule("reads_all").to_string()));
+        }
+        (_, None) => {}
+    }
+    Ok(job)
 }
 
 /// The places of the keys.

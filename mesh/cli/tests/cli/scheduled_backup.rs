@@ -1,0 +1,68 @@
+//! A job makes backups on a board that has no operator's key.
+
+use std::fs;
+
+use crate::harness::board::{Board, Place, until};
+
+const NOTES: &str = r#"
+name = "notes"
+command = ["sh", "-c", "echo $WORD > state/note; exec sleep 1000"]
+state = "state"
+secrets = { WORD = "tulip" }
+spare = 0
+place = { constraints = ["node.hostname == founder"] }
+"#;
+
+/// Asks its board as the job does, but with a token of its own.
+const IMPOSTOR: &str = r#"
+name = "impostor"
+command = ["sh", "-c", "PROGRAM --home ../.. backup --as-job $PWD/loot notes; HEDGEROW_SERVICE=backup PROGRAM --home ../.. backup --as-job $PWD/loot notes"]
+schedule = "once"
+state = "state"
+spare = 0
+env = { READER_TOKEN = "guess", BACKUP_PASSPHRASE = "any" }
+place = { constraints = ["node.hostname == barn"] }
+"#;
+
+#[test]
+fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
+    let (founder, place) = (Board::founder(), Place::new());
+    let _barn = Board::guest(&founder, "barn");
+    until("a master reigns", || {
+        founder.status().is_some_and(|it| it["master"].is_object() && it["up"] == 2)
+    });
+    fs::create_dir_all(&place.0).unwrap();
+    let impostor = IMPOSTOR.replace("PROGRAM", founder.program.to_str().unwrap());
+    let path = |name: &str| place.0.join(name).to_str().unwrap().to_owned();
+    for (name, text) in
+        [("notes.toml", NOTES), ("impostor.toml", &impostor), ("passphrase", "open sesame\n")]
+    {
+        fs::write(path(name), text).unwrap();
+    }
+    founder.json(&["run", &path("notes.toml")]);
+    let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
+    let schedule =
+        ["backup", &dir, &passphrase, "--schedule=0 3 * * *", "--board=barn", "--keep-last=2"];
+    let job = founder.json(&schedule);
+    assert_eq!(
+        (&job["active"], &job["job"]["last"]["outcome"]),
+        (&"barn".into(), &"succeeded".into())
+    );
+    assert!(!founder.text(&["show", "backup"]).out.contains("sesame"));
+
+    founder.json(&["rm", "notes"]);
+    founder.json(&["restore", "--from", &dir, &passphrase]);
+    assert!(founder.text(&["show", "notes", "--secrets"]).out.contains("tulip"));
+
+    founder.ask(&["run", &path("impostor.toml")]).failure(1, "job-failed");
+    let told = founder.text(&["logs", "impostor"]).prose();
+    assert!(
+        told.contains("a service may not give commands") && !told.contains("has 1 service"),
+        "{told}"
+    );
+    founder.json(&["rm", "impostor"]);
+
+    fs::rename(&dir, path("unmounted")).unwrap();
+    founder.ask(&schedule).failure(1, "job-failed");
+    assert!(!place.0.join("backups").exists());
+}
