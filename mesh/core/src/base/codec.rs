@@ -67,6 +67,44 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
+/// Stands between a value that can grow and another one. The first one takes its zeros from here, as it would behind the end.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Gap;
+
+impl Serialize for Gap {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        use serde::ser::SerializeTuple as _;
+        let mut bytes = to.serialize_tuple(GROWTH_BYTES_MAX + 1)?;
+        (0..GROWTH_BYTES_MAX).try_for_each(|_| bytes.serialize_element(&0_u8))?;
+        bytes.serialize_element(&u8::MAX)?;
+        bytes.end()
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Gap {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_tuple(GROWTH_BYTES_MAX + 1, Self)
+    }
+}
+
+impl<'de> serde::de::Visitor<'de> for Gap {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str("zeros, and the end of a gap")
+    }
+
+    fn visit_seq<A: serde::de::SeqAccess<'de>>(self, mut bytes: A) -> Result<Self, A::Error> {
+        loop {
+            match bytes.next_element::<u8>()? {
+                Some(0) => {}
+                Some(u8::MAX) => return Ok(self),
+                _ => return Err(serde::de::Error::custom("there is no gap")),
+            }
+        }
+    }
+}
+
 /// Reads the bytes, and zeros behind their end, one at a time: every value that is not given begins with a
 /// zero byte and needs no more. A longer read means that a text or a number was cut off. (So a new field
 /// cannot be a float.)

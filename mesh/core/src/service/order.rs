@@ -11,7 +11,7 @@ use super::networks::Offer;
 use super::placement::{COUNT_MAX, Need};
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
-use crate::base::codec::{self, CodecError};
+use crate::base::codec::{self, CodecError, Gap};
 use crate::base::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
 use crate::base::signed::{Signable, Signed};
 use crate::state::specs::SpecHash;
@@ -246,13 +246,18 @@ impl SignedOrder {
         key: &Keypair,
         credential: Credential,
     ) -> Result<Self, CodecError> {
-        Ok(Self { order: Signed::seal_with(order, &(Pace::Graceful, states), key)?, credential })
+        let sealed = Self { order: Signed::seal_with(order, &(Gap, states), key)?, credential };
+        match sealed.given_states() == states {
+            true => Ok(sealed),
+            // The master would let the service begin empty.
+            false => Err(CodecError::Malformed("the order cannot name these states".to_owned())),
+        }
     }
 
     /// The states of [`SignedOrder::seal_with_states`]. The signature is not checked.
     pub(crate) fn given_states(&self) -> Vec<(u16, CheckpointId)> {
         type States = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
-        let (_, states): (Pace, States) = self.order.peek_later().unwrap_or_default();
+        let (_, states): (Gap, States) = self.order.peek_later().unwrap_or_default();
         states.into_iter().filter(|(_, state)| state.is_given()).collect()
     }
 

@@ -115,7 +115,9 @@ impl Holdings {
     pub fn start_of(&self, row: &Row) -> Option<CheckpointId> {
         let may = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || id.epoch == row.previous;
-            *id >= row.base && (follows && !id.is_given() || *id == row.base)
+            // `previous` is 0 after a restore, like the epoch of every given state.
+            let follows = follows && !id.is_given();
+            *id >= row.base && (follows || *id == row.base)
         };
         self.own(&row.instance()).rev().find(may)
     }
@@ -126,7 +128,8 @@ impl Holdings {
     pub fn take_from(&self, row: &Row) -> Option<CheckpointId> {
         let may = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || (row.lost && id.epoch == row.previous);
-            *id >= row.base && (follows && !id.is_given() || *id == row.base)
+            let follows = follows && !id.is_given();
+            *id >= row.base && (follows || *id == row.base)
         };
         // The default value names no state.
         self.own(&row.instance()).rev().find(may).filter(|id| *id != CheckpointId::default())

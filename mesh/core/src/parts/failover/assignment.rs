@@ -248,7 +248,7 @@ impl Assignment {
 
     /// Whether the instance has run here under this epoch, and nothing writes to its folder now.
     pub(crate) fn is_at_rest(&self) -> bool {
-        !self.has_base_only() && !self.has_shim() && !self.lost && !self.trial.is_pending()
+        !(self.has_base_only() || self.has_shim() || self.lost || self.trial.is_pending())
     }
 
     /// Whether the instance failed to begin under this epoch.
