@@ -19,7 +19,18 @@ const PAGES: [&str; 6] = [
 ];
 
 /// Rules that no change of one place in the core can break, and why.
-const WITHOUT_MUTANT: [(&str, &str); 3] = [
+const WITHOUT_MUTANT: [(&str, &str); 8] = [
+    (
+        "chunks-are-verified",
+        "the driver reads states; mesh/src/agent/remote/states/chunks.rs tests it",
+    ),
+    (
+        "given-state-or-no-start",
+        "the simulator has no uploads; mesh/cli/tests/cli/states/given.rs has real ones",
+    ),
+    ("lent-states-stay", "the driver lends states; mesh/cli/tests/cli/states.rs tests it"),
+    ("only-named-parts", "the driver sends parts; mesh/cli/tests/cli/states/given.rs tests it"),
+    ("read-is-fresh", "nobody reads states in the simulator; mesh/cli/tests/cli/states.rs does"),
     ("crystal-clock", "the driver reads the clock; the simulator has one of its own"),
     (
         "every-write-is-there",
