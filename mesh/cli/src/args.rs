@@ -617,7 +617,7 @@ pub(crate) struct ImageArgs {
         conflicts_with = "FileArgs"
     )]
     pub(crate) volumes: Vec<String>,
-    /// A folder with which a new volume begins, such as db=/srv/old/db. Also for a file with containers.
+    /// A folder or tar archive with which a new volume begins, such as db=/srv/old/db or db=shop.tar. Also for a file with containers.
     #[arg(long = "import", value_name = "VOLUME=PATH")]
     pub(crate) imports: Vec<String>,
     /// A port on which every board answers, such as 8080, or 8080:80 if the program listens on 80.

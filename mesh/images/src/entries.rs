@@ -11,7 +11,7 @@ use tar::{EntryType, Header};
 pub const HEADER_BYTES_MAX: u64 = 1024 * 1024;
 /// No system has longer names.
 const NAME_BYTES_MAX: usize = 4096;
-const BLOCK: u64 = 512;
+pub(crate) const BLOCK: u64 = 512;
 
 /// What the archive says of an entry. The content is read from [`Entries`].
 pub(crate) struct Entry {
@@ -19,6 +19,8 @@ pub(crate) struct Entry {
     pub(crate) link: Vec<u8>,
     pub(crate) kind: EntryType,
     pub(crate) size: u64,
+    /// The size of a sparse file. Its content is then the list of its runs of data, and these runs.
+    pub(crate) sparse_size: Option<u64>,
     pub(crate) owner: u32,
     pub(crate) group: u32,
     pub(crate) mode: u32,
@@ -35,17 +37,23 @@ pub(crate) struct Entries<R> {
     content: u64,
     padding: u64,
     needs_padding: bool,
+    takes_sparse: bool,
 }
 
 impl<R: Read> Entries<R> {
     pub(crate) fn new(archive: R) -> Entries<R> {
-        Entries { archive, content: 0, padding: 0, needs_padding: true }
+        Entries { archive, content: 0, padding: 0, needs_padding: true, takes_sparse: false }
     }
 
     /// Lets the archive end right behind the content of a file, as the layers of `umoci insert` do. The caller must check by a
     /// digest that nothing is missing.
     pub(crate) fn with_open_end(self) -> Entries<R> {
         Entries { needs_padding: false, ..self }
+    }
+
+    /// Takes sparse files in GNU tar's format 1.0, which `export` writes. The caller must heed [`Entry::sparse_size`].
+    pub(crate) fn with_sparse_files(self) -> Entries<R> {
+        Entries { takes_sparse: true, ..self }
     }
 
     /// The next entry. What is left of the content before it is skipped.
@@ -66,6 +74,9 @@ impl<R: Read> Entries<R> {
                 EntryType::XGlobalHeader => drop(self.extension(&mut left)?),
                 _ => {
                     let entry = extended.complete(&header)?;
+                    if entry.sparse_size.is_some() && !self.takes_sparse {
+                        return Err(sparse());
+                    }
                     self.expect(entry.size);
                     return Ok(Some(entry));
                 }
@@ -144,6 +155,8 @@ struct Extended {
     name: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
     size: Option<u64>,
+    sparse_name: Option<Vec<u8>>,
+    sparse_size: Option<u64>,
     owner: Option<u64>,
     group: Option<u64>,
     time: Option<(i64, u32)>,
@@ -164,6 +177,10 @@ impl Extended {
                 b"uid" => self.owner = Some(number(value)?),
                 b"gid" => self.group = Some(number(value)?),
                 b"mtime" => self.time = Some(time(value)?),
+                b"GNU.sparse.name" => self.sparse_name = Some(value.to_vec()),
+                b"GNU.sparse.realsize" => self.sparse_size = Some(number(value)?),
+                b"GNU.sparse.major" if value == b"1" => {}
+                b"GNU.sparse.minor" if value == b"0" => {}
                 _ if key.starts_with(b"GNU.sparse.") => return Err(sparse()),
                 _ => {
                     if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
@@ -176,7 +193,8 @@ impl Extended {
     }
 
     fn complete(self, header: &Header) -> io::Result<Entry> {
-        let name = self.name.unwrap_or_else(|| header.path_bytes().into_owned());
+        let name = self.sparse_name.filter(|_| self.sparse_size.is_some()).or(self.name);
+        let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
         let link =
             self.link.or_else(|| header.link_name_bytes().map(Into::into)).unwrap_or_default();
         if name.len().max(link.len()) > NAME_BYTES_MAX {
@@ -197,6 +215,7 @@ impl Extended {
         Ok(Entry {
             kind,
             link,
+            sparse_size: self.sparse_size,
             size: match (kind, self.size) {
                 // These have no content, even if the header tells a size.
                 (

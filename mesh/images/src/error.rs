@@ -47,6 +47,19 @@ pub enum ImageError {
         /// The limit.
         limit: String,
     },
+    /// An archive lacks the folder of a volume.
+    #[error(
+        "{0} has no folder for `{volume}`. Its folders: {1}. Name one of them as {0}:FOLDER, or take all as {0}:.",
+        .path.display(), if folders.is_empty() { "none".to_owned() } else { folders.join(", ") }
+    )]
+    NoVolume {
+        /// The archive.
+        path: PathBuf,
+        /// The volume, or the folder that the user has named.
+        volume: String,
+        /// The folders at the top of the archive.
+        folders: Vec<String>,
+    },
     /// The certificate of the registry is not accepted.
     #[error(
         "this board does not trust the registry {registry}: {cause}. Check the clock of this board. For a registry of your own, \
@@ -203,6 +216,11 @@ impl ImageError {
             }
             ImageError::Disk { what: format!("{what} {}", path.display()), source }
         }
+    }
+
+    /// For `map_err`: the file at `path` cannot be read to its end.
+    pub(crate) fn damaged_file(path: &Path) -> impl FnOnce(io::Error) -> ImageError {
+        move |cause| Self::damaged(&path.display().to_string())(cause)
     }
 
     /// For `map_err`: `what` cannot be read to its end.

@@ -18,8 +18,8 @@ use crate::store::Folder;
 use crate::{ImageError, digest};
 
 /// The limits of a state that is copied to a standby.
-const ENTRIES_MAX: usize = 1 << 19;
-const GIGABYTES_MAX: u64 = 16;
+pub(crate) const ENTRIES_MAX: usize = 1 << 19;
+pub(crate) const GIGABYTES_MAX: u64 = 16;
 
 /// Packed files that other boards can get.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +37,14 @@ impl Packed {
     /// The files cannot be read, change meanwhile, or are too many.
     pub fn without_storing(path: &Path, store: &Path) -> Result<Self, ImageError> {
         let listed = Listed::of(path, store)?;
+        Self::of_written(path, |to| listed.write(to, path))
+    }
+
+    /// The digest and the size of what `write` makes of the files at `path`.
+    pub(crate) fn of_written(
+        path: &Path,
+        write: impl FnOnce(io::PipeWriter) -> Result<(), ImageError>,
+    ) -> Result<Self, ImageError> {
         let unread = || ImageError::disk::<io::Error>("read", path);
         let (from, to) = io::pipe().map_err(unread())?;
         std::thread::scope(|scope| {
@@ -45,7 +53,7 @@ impl Packed {
                 let digest = digest::of(&mut counted)?.to_string();
                 Ok(Self { digest, bytes: u64::MAX - counted.limit() })
             });
-            listed.write(to, path)?;
+            write(to)?;
             sum.join().expect("a hash does not panic").map_err(unread())
         })
     }
@@ -148,12 +156,16 @@ fn list(root: &beneath::Folder, top: &Path) -> Result<Vec<(PathBuf, Status)>, Im
             entries.push((path, meta));
         }
         if entries.len() > ENTRIES_MAX || bytes > GIGABYTES_MAX * 1_000_000_000 {
-            let limit = format!("{ENTRIES_MAX} files with {GIGABYTES_MAX} GB");
-            return Err(ImageError::TooLargeForState { path: top.to_owned(), limit });
+            return Err(too_large(top));
         }
     }
     entries.sort_by(|(one, _), (other, _)| one.cmp(other));
     Ok(entries)
+}
+
+pub(crate) fn too_large(path: &Path) -> ImageError {
+    let limit = format!("{ENTRIES_MAX} files with {GIGABYTES_MAX} GB");
+    ImageError::TooLargeForState { path: path.to_owned(), limit }
 }
 
 /// `names` has the first name of each file with several names.

@@ -26,6 +26,7 @@ mod store;
 mod tree;
 mod unpack;
 mod variant;
+mod volume_archive;
 
 pub use archive::{ARCHIVE_FILES_MAX, Imported};
 pub use blobs::Blobs;
@@ -43,3 +44,4 @@ pub use registry::{
 pub use room::ROOM_LEFT_FREE;
 pub use store::{Image, Removed, Store};
 pub use unpack::{ENTRIES_MAX, UNPACKED_BYTES_MAX};
+pub use volume_archive::VolumeArchive;

@@ -3,6 +3,8 @@
 //! This board packs each mounted file or folder, and the board that starts the service fetches the archive. Small texts are also a
 //! part of the order, so that a changed configuration file reaches a volume that exists.
 
+mod archives;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
@@ -21,7 +23,7 @@ use crate::board::home::{IMAGES, ORIGINS};
 /// The most text that an order carries, with the names of its files, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
 
-/// Packs the `imports`, and the folders of `--import VOLUME=PATH`.
+/// Packs the `imports`, and the folders and archives of `--import VOLUME=PATH`.
 ///
 /// # Errors
 /// Files cannot be read, or a program writes into them.
@@ -38,7 +40,16 @@ pub(super) async fn add(
         let Import { volume, path } = import;
         let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
         orders.previews(|preview| drop(preview.imports.insert(volume.clone(), path.clone())));
-        match pack(orders, path).await {
+        // A file that the compose file names stays a file.
+        let unpacked = match given.contains(import) {
+            true => archives::seed(orders, containers, import).await.transpose(),
+            false => None,
+        };
+        let seed = match unpacked {
+            Some(seed) => seed,
+            None => pack(orders, path).await,
+        };
+        match seed {
             Ok(seed) => drop(containers.seeds.insert(volume.clone(), seed)),
             Err(error) => orders.refuse(error)?,
         }
@@ -70,7 +81,8 @@ async fn pack(orders: &Orders, path: &Path) -> Result<Seed> {
 
 fn parse(containers: &Containers, text: &str) -> Result<Import> {
     let wrong = |why: &str| Error::Usage(format!("--import {text}: {why}"));
-    let (volume, path) = text.split_once('=').ok_or_else(|| wrong("write VOLUME=FOLDER"))?;
+    let (volume, path) =
+        text.split_once('=').ok_or_else(|| wrong("write VOLUME=FOLDER or VOLUME=FILE.tar"))?;
     let mut mounts = containers.containers.iter().flat_map(|container| &container.mounts);
     if !mounts.any(|mount| mount.source.volume() == Some(volume)) {
         return Err(wrong("no container mounts this volume"));

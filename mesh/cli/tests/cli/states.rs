@@ -1,6 +1,7 @@
 //! States travel from a board to a command.
 
 mod given;
+mod import;
 
 use std::fs;
 use std::path::PathBuf;

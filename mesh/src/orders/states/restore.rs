@@ -192,7 +192,7 @@ impl Orders {
         Ok(())
     }
 
-    async fn put_part(
+    pub(in crate::orders) async fn put_part(
         &self,
         board: &NodeView,
         service: &str,

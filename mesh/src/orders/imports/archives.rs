@@ -1,0 +1,80 @@
+//! `--import VOLUME=FILE.tar`: the command reads the archive, and sends the files of the volume to its board.
+
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hedgerow_compose::Import;
+use hedgerow_core::service::containers::{Containers, Seed, Source};
+use hedgerow_core::wire::WIRE_PLACES;
+use hedgerow_images::VolumeArchive;
+use tokio::task::spawn_blocking;
+
+use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
+
+/// The task that takes a part needs the name of a service, and the part belongs to none yet.
+const NO_SERVICE: &str = "import";
+
+/// The files with which a volume begins. None: the path is a folder, or a file that shall stay one.
+///
+/// # Errors
+/// The archive is damaged or lacks the volume, or the board does not take the files.
+pub(super) async fn seed(
+    orders: &Orders,
+    containers: &Containers,
+    Import { volume, path }: &Import,
+) -> Result<Option<Seed>> {
+    let (path, folder) = split(path);
+    let mounts = containers.containers.iter().flat_map(|container| &container.mounts);
+    let mounts: Vec<_> = mounts.filter(|it| it.source.volume() == Some(volume)).collect();
+    let itself =
+        Source::Volume(format!("{volume}/{}", path.file_name().unwrap_or_default().display()));
+    if !path.is_file() || mounts.iter().any(|mount| mount.source == itself) {
+        return Ok(None);
+    }
+    let targets: Vec<String> = mounts.iter().map(|mount| mount.target.clone()).collect();
+    let (file, name) = (path.clone(), volume.clone());
+    let found = spawn_blocking(move || {
+        let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
+        let found = VolumeArchive::find(&file, &name, &targets, folder.as_deref())?;
+        found.map(|archive| Ok((archive.packed()?, archive))).transpose()
+    });
+    let found = found.await.map_err(|error| Error::Failed(error.to_string()))?;
+    let Some((packed, archive)) = found.map_err(Error::Image)? else { return Ok(None) };
+    if ![Path::new(""), Path::new(volume)].contains(&archive.folder()) {
+        let (folder, path) = (archive.folder().display(), path.display());
+        orders.report(Progress::Note(&format!(
+            "The volume {volume} is the folder {folder} of {path}."
+        )));
+    }
+    let board = orders.board.status().await?.nodes.into_iter().find(|it| it.me);
+    let board = board.ok_or_else(|| Error::Failed("the board does not list itself".to_owned()))?;
+    if !orders.is_preview() {
+        orders.board_speaks(WIRE_PLACES, "import an archive").await?;
+        let part = Part::new(packed.digest.clone(), packed.bytes);
+        orders.put_part(&board, NO_SERVICE, &part, &opener(archive)).await?;
+    }
+    Ok(Some(Seed { digest: packed.digest, bytes: packed.bytes, packer: Some(board.node) }))
+}
+
+/// Splits `FILE:FOLDER`, unless a file has that whole name.
+fn split(path: &Path) -> (PathBuf, Option<String>) {
+    let bytes = path.as_os_str().as_bytes();
+    let colons = (0..bytes.len()).filter(|at| bytes[*at] == b':' && !path.exists());
+    let mut parts = colons.map(|at| {
+        let file = PathBuf::from(std::ffi::OsStr::from_bytes(&bytes[..at]));
+        (file, Some(String::from_utf8_lossy(&bytes[at + 1..]).into_owned()))
+    });
+    parts.find(|(file, _)| file.is_file()).unwrap_or((path.to_owned(), None))
+}
+
+/// Makes the part once more while it is sent, so that it needs no room on this computer.
+fn opener(archive: VolumeArchive) -> OpenPart {
+    Arc::new(move |_| {
+        let ((from, to), archive) = (io::pipe()?, archive.clone());
+        // After an error, the part is too short or has another digest.
+        std::thread::Builder::new().spawn(move || drop(archive.write(to)))?;
+        Ok(Box::new(from) as Box<dyn Read + Send>)
+    })
+}
