@@ -39,12 +39,13 @@ fn read(text: &str, now: &ZonedDateTime) -> Option<At> {
     }
     let time = if let Ok(time) = text.parse::<Timestamp>() {
         time
+    } else if let Ok(time) = text.parse::<civil::DateTime>() {
+        time.to_zoned_datetime(now.time_zone().clone()).ok()?.timestamp()
     } else if let Ok(time) = text.parse::<civil::Time>() {
+        // This comes second, because it also takes a text with a date, and drops the date.
         let today = now.with().time(time).build().ok()?;
         // "23:00" in the morning is the one of yesterday.
         if today > *now { today.checked_sub(1.day()).ok()?.timestamp() } else { today.timestamp() }
-    } else if let Ok(time) = text.parse::<civil::DateTime>() {
-        time.to_zoned_datetime(now.time_zone().clone()).ok()?.timestamp()
     } else {
         let span = text.ends_with("ago").then(|| text.parse::<Span>().ok())??;
         now.checked_add(span).ok()?.timestamp()
@@ -73,6 +74,7 @@ mod tests {
             other => panic!("{text}: {other:?}"),
         };
         let two = unix(14, 0);
+        assert_eq!(reads("2026-12-20 14:00"), two - 3 * 86_400);
         for text in [
             "14:00",
             "14:00:00",
