@@ -13,6 +13,8 @@ mod driver;
 pub(crate) mod error;
 mod observe;
 mod planner;
+#[cfg(feature = "net")]
+mod problems;
 mod recorder;
 pub(crate) mod remote;
 mod restart;
@@ -44,10 +46,14 @@ pub use self::answers::{AskError, Network, PathView, Pings, Status};
 pub use self::client::Client;
 pub(crate) use self::client::TryTellError;
 use self::driver::Driver;
+#[cfg(feature = "net")]
+pub use self::observe::EventLine;
 use self::observe::Observer;
 pub(crate) use self::observe::Published;
 pub use self::observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, TOPIC_LAG_MAX};
 use self::planner::Planner;
+#[cfg(feature = "net")]
+pub use self::problems::MeshProblem;
 pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
 use self::restart::Restart;
@@ -219,6 +225,8 @@ impl Node {
         };
         #[cfg(feature = "net")]
         services.connect(client.clone());
+        #[cfg(feature = "net")]
+        client.begin_history(&lock).map_err(no_thread)?;
         let driver = Driver {
             node,
             swarm,

@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// How to print: for people, or for programs.
     #[arg(short, long, global = true, help_heading = GLOBAL, value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,
-    /// Log more; give it twice to log every message. HEDGEROW_LOG allows finer settings.
+    /// Show and log more; give it twice to log every message. HEDGEROW_LOG allows finer settings.
     #[arg(short, long, global = true, help_heading = GLOBAL, action = ArgAction::Count)]
     pub(crate) verbose: u8,
     #[command(subcommand)]
@@ -91,11 +91,10 @@ pub(crate) enum Command {
     Mesh(crate::meshes::MeshCommand),
     /// Run this board in the foreground until it is stopped or leaves.
     Up(UpArgs),
-    /// Show the mesh as this board sees it.
-    Status {
-        /// Ask this board instead, through the mesh. Needs the operator's key.
-        board: Option<String>,
-    },
+    /// Show whether all is well, and what to do if not.
+    ///
+    /// It fits one screen. With --verbose it lists every board and service.
+    Status(crate::see::StatusArgs),
     /// List every member with its id, version and addresses.
     Nodes,
     /// Look at this board: what it can do for Hedgerow, what is missing, and the command that fixes it.
@@ -110,11 +109,13 @@ pub(crate) enum Command {
     /// Show everything that is known about one board or one service.
     Why {
         /// The name of a service or a board, or the beginning of a board's id.
+        #[arg(value_name = "SERVICE|BOARD")]
         object: String,
     },
     /// Show the path to a board, and measure its round trip.
     Ping {
         /// The name of the board, or the beginning of its id.
+        #[arg(value_name = "BOARD")]
         node: String,
         /// The number of pings.
         #[arg(short, long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -123,12 +124,10 @@ pub(crate) enum Command {
         #[arg(short, long, default_value = "200ms", value_name = "TIME")]
         interval: hedgerow::orders::Millis,
     },
-    /// Show the events so far. Messages on topics only with --verbose.
-    Events {
-        /// Also show new events as they happen.
-        #[arg(short, long)]
-        follow: bool,
-    },
+    /// Show what has happened: deaths, takeovers, failures and orders.
+    ///
+    /// Routine events, such as copies and messages on topics, are shown with --verbose, and in JSON.
+    Events(crate::see::EventsArgs),
     /// Run a service, or change a running service to the present content of its file.
     Run {
         #[command(flatten)]
@@ -183,6 +182,7 @@ pub(crate) enum Command {
     /// the logs on its former board say so.
     Failover {
         /// The service, or one of its instances, such as web.2. The name of a service means its first instance.
+        #[arg(value_name = "SERVICE")]
         name: ShortName,
         /// Move it to this board instead, which gets a copy of its state first.
         #[arg(long, value_name = "BOARD")]
@@ -197,6 +197,7 @@ pub(crate) enum Command {
     /// go keep their data. The next `run` sets the number of its file again.
     Scale {
         /// The service, or NAME=COUNT.
+        #[arg(value_name = "SERVICE")]
         name: String,
         /// The number of instances, 1 to 64.
         #[arg(allow_negative_numbers = true)]
@@ -214,11 +215,13 @@ pub(crate) enum Command {
     /// Make a checkpoint of a service now.
     Checkpoint {
         /// The service.
+        #[arg(value_name = "SERVICE")]
         name: ShortName,
     },
     /// List the states of a service that boards keep, with their times.
     States {
         /// The service.
+        #[arg(value_name = "SERVICE")]
         name: ShortName,
     },
     /// Start a service again from an older state, or bring services back from a backup.
@@ -228,6 +231,7 @@ pub(crate) enum Command {
     /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {
         /// The service.
+        #[arg(value_name = "SERVICE")]
         name: ShortName,
         /// A time or a state, as for `restore` [default: the present state].
         #[arg(long, value_name = "TIME|STATE")]
@@ -270,6 +274,7 @@ pub(crate) enum Command {
     /// Print where a service can be reached: only host:port.
     Resolve {
         /// The service.
+        #[arg(value_name = "SERVICE")]
         name: ShortName,
         /// The name of the port, if the service has several.
         #[arg(long, value_name = "PORT")]
@@ -326,6 +331,14 @@ pub(crate) enum Command {
         /// anything any more.
         #[arg(long)]
         force: bool,
+    },
+    /// Print the script that completes commands and names in a shell.
+    ///
+    /// For bash, put `source <(hedgerow completion bash)` into ~/.bashrc. The Debian package installs all three scripts.
+    Completion {
+        /// The shell.
+        #[arg(value_enum)]
+        shell: crate::completion::Shell,
     },
     /// Show the version of this program and of the running board.
     Version,

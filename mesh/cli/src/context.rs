@@ -49,7 +49,10 @@ impl Context {
         // These commands use no data folder, and a service may have no HOME.
         let unused = matches!(
             args.command,
-            Command::Kv { .. } | Command::Delta(_) | Command::DemoPage { .. }
+            Command::Kv { .. }
+                | Command::Delta(_)
+                | Command::DemoPage { .. }
+                | Command::Completion { .. }
         )
         .then(PathBuf::new);
         let home = args.home.clone().or_else(|| default.clone()).or(unused).ok_or_else(|| {

@@ -44,10 +44,12 @@ pub(crate) enum Exit {
     Unfit = 10,
     /// A backup or a restore lacks some services.
     Incomplete = 11,
+    /// `status --check` found that something is wrong.
+    Unwell = 12,
 }
 
 /// Code and meaning, in order, as `--help` shows them.
-const TABLE: [(Exit, &str); 12] = [
+const TABLE: [(Exit, &str); 13] = [
     (Exit::Ok, "done"),
     (Exit::Failed, "failed; the message says why"),
     (Exit::Usage, "the command line is wrong"),
@@ -60,6 +62,7 @@ const TABLE: [(Exit, &str); 12] = [
     (Exit::Halted, "the board stopped by itself: its disk failed, or it was revoked"),
     (Exit::Unfit, "`doctor` found that this board lacks something needed"),
     (Exit::Incomplete, "a backup or a restore is done, but lacks some services"),
+    (Exit::Unwell, "`status --check` found that something is wrong"),
 ];
 
 /// Why a command failed.

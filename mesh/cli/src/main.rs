@@ -15,12 +15,14 @@
 mod args;
 mod backup;
 mod client;
+mod completion;
 mod context;
 mod delta;
 mod demo;
 mod doctor;
 mod exit;
 mod folder;
+mod help;
 mod init;
 mod instances;
 mod join;
@@ -53,7 +55,7 @@ mod which;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
+use clap::FromArgMatches as _;
 use tokio::runtime::Builder;
 
 use args::{Args, Command, Output};
@@ -69,7 +71,9 @@ fn main() -> ExitCode {
     if let Some(code) = hedgerow::workload::dispatch(std::env::args_os().skip(1)) {
         return code;
     }
-    let mut args = Args::parse();
+    completion::answer_shell();
+    let parsed = Args::from_arg_matches(&help::command().get_matches());
+    let mut args = parsed.unwrap_or_else(|error| error.exit());
     if let Command::Doctor { json: true } | Command::Run { json: true, .. } = args.command {
         args.output = Output::Json;
     }
@@ -103,14 +107,14 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Demo(args) => client(demo::demo(context, args)),
         Command::DemoPage { port } => client(demo::serve_page(port)),
         Command::Trial(args) => client(demo::trial(context, args)),
-        Command::Status { board } => client(see::status(context, board.as_deref())),
+        Command::Status(args) => client(see::status(context, args)),
         Command::Nodes => client(see::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Why { object } => client(see::why(context, &object)),
         Command::Ping { node, count, interval } => {
             client(see::ping(context, &node, count, interval.0))
         }
-        Command::Events { follow } => client(see::events(context, follow)),
+        Command::Events(args) => client(see::events(context, args)),
         Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
             client(service::run(context, files, (options, choices, set_aside), dry_run, *image))
@@ -160,6 +164,7 @@ fn run(context: &Context, command: Command) -> Outcome {
             client(kv::serve(&data, (listen, port), commit))
         }
         Command::Leave { force } => client(see::leave(context, force)),
+        Command::Completion { shell } => completion::print_script(shell),
         Command::Version => client(see::version(context)),
     }
 }

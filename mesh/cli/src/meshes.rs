@@ -60,7 +60,7 @@ impl Meshes {
         match command {
             Command::Join { client: true, .. } | Command::Mesh(_) => Ok(None),
             Command::Kv { .. } | Command::Delta(_) | Command::DemoPage { .. } => Ok(None),
-            Command::Demo(_) | Command::Trial(_) => Ok(None),
+            Command::Demo(_) | Command::Trial(_) | Command::Completion { .. } => Ok(None),
             Command::Init { .. } | Command::Join { .. } | Command::Up(_) => {
                 self.only_for_boards(Profile::is_in(&self.base) || self.typed().is_some())
             }

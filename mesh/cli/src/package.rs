@@ -6,9 +6,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-use clap_complete::Shell;
 
 use crate::args::Args;
+use crate::completion::{self, Shell};
 use crate::settings;
 
 #[test]
@@ -19,8 +19,10 @@ fn it_has_a_page_for_every_command_completions_and_settings() {
     });
     fs::create_dir_all(&place).unwrap();
     clap_mangen::generate_to(Args::command(), &place).unwrap();
-    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-        clap_complete::generate_to(shell, &mut Args::command(), "hedgerow", &place).unwrap();
+    for (shell, name) in
+        [(Shell::Bash, "hedgerow.bash"), (Shell::Zsh, "_hedgerow"), (Shell::Fish, "hedgerow.fish")]
+    {
+        fs::write(place.join(name), completion::script(shell).unwrap()).unwrap();
     }
     fs::write(place.join("hedgerow.toml"), settings::TEMPLATE).unwrap();
 
@@ -29,7 +31,7 @@ fn it_has_a_page_for_every_command_completions_and_settings() {
     assert!(read("hedgerow-ticket-new.1").contains("expires"));
     assert!(!place.join("hedgerow-trial.1").exists(), "hidden commands have no page");
     for completion in ["hedgerow.bash", "_hedgerow", "hedgerow.fish"] {
-        assert!(read(completion).contains("failover"), "{completion}");
+        assert!(read(completion).contains("HEDGEROW_COMPLETE"), "{completion}");
     }
     if wanted.is_none() {
         fs::remove_dir_all(&place).unwrap();

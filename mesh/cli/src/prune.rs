@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal as _};
 
 use futures::{StreamExt as _, stream};
 use hedgerow::control::schema::NodeView;
-use hedgerow::net::Home;
 use hedgerow::orders::{Leftover, Orders};
 use indicatif::HumanBytes;
 use serde::Serialize;
@@ -24,6 +23,7 @@ const UNASKED: &str =
 #[derive(clap::Args, Debug)]
 pub(crate) struct PruneArgs {
     /// Only the data of this service, and no images.
+    #[arg(value_name = "SERVICE")]
     name: Option<ShortName>,
     /// Only data that was set aside longer ago, such as 24h or 30d, and no images.
     #[arg(long, value_name = "TIME")]
@@ -113,13 +113,6 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
         true => Ok(()),
         false => Err(Failure::failed(format!("not all was removed. {}", faults.join(". ")))),
     }
-}
-
-/// The line of `status` about data that is set aside on this board.
-pub(crate) fn reminder(context: &Context) -> Option<String> {
-    let list = context.command("prune --dry-run");
-    (Home::at(&context.home).set_aside(None) > 0)
-        .then(|| text::wrap(&format!("Data is set aside on this board: `{list}` lists it."), 2))
 }
 
 async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome<Pruned> {

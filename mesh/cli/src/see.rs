@@ -2,45 +2,30 @@
 //!
 //! They ask only the local daemon, so they also work on an isolated board. `status BOARD` is the exception.
 
+mod events;
 mod ping;
+mod status;
 mod tables;
 
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use hedgerow::control::schema::{EventLine, NodeView, Status, Version, WhyView};
+use hedgerow::control::schema::{NodeView, Status, Version, WhyView};
 use hedgerow_core::words::shell::quote;
 use tokio::time::timeout;
 
+pub(crate) use self::events::{EventsArgs, events};
 pub(crate) use self::ping::ping;
+pub(crate) use self::status::{StatusArgs, status};
 use crate::client::segment;
-use crate::context::{Context, print};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::context::Context;
+use crate::exit::{Exit, Outcome};
 use crate::output::{Done, Versions};
 use crate::text;
 
 /// After this time the command explains what it waits for.
 const LEAVE_IS_LONG: Duration = Duration::from_secs(2);
-
-/// Shows the mesh.
-///
-/// # Errors
-/// No daemon answers.
-pub(crate) async fn status(context: &Context, board: Option<&str>) -> Outcome {
-    let status: Status = match board {
-        Some(board) => crate::remote::status(context, board).await?,
-        None => context.client().get("/v1/status").await?,
-    };
-    context.show(&status, |status| {
-        let mut text = tables::status(status);
-        if let Some(line) = crate::prune::reminder(context).filter(|_| board.is_none()) {
-            text = format!("{}\n\n{line}", text.trim_end());
-        }
-        text
-    })?;
-    context.name_gateway().await
-}
 
 /// Lists the members.
 ///
@@ -70,32 +55,6 @@ pub(crate) async fn why(context: &Context, object: &str) -> Outcome {
         lines.join("\n")
     })?;
     context.name_gateway().await
-}
-
-/// Shows the events so far, and with `follow` also new ones.
-///
-/// # Errors
-/// No daemon answers, or it stopped meanwhile.
-pub(crate) async fn events(context: &Context, follow: bool) -> Outcome {
-    let path = if follow { "/v1/events?follow=true" } else { "/v1/events" };
-    let mut lines = context.client().stream(path).await?;
-    while let Some(line) = lines.next().await? {
-        if context.json {
-            print(&line)?;
-            continue;
-        }
-        let event: EventLine = serde_json::from_str(&line)
-            .map_err(|error| Failure::failed(format!("an event is not understood: {error}")))?;
-        // Applications say much to each other.
-        if event.event == "topic" && context.verbose == 0 {
-            continue;
-        }
-        print(&text::wrap(&format!("{} {}", text::time_of_day(event.at_ms), event.text), 13))?;
-    }
-    if follow {
-        context.note("The daemon has stopped.");
-    }
-    Ok(())
 }
 
 /// Shows the versions of this program and of the daemon, if one runs.
@@ -139,9 +98,12 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
     match timeout(LEAVE_IS_LONG, &mut left).await {
         Ok(left) => left?,
         Err(_) => {
-            context.note(
-                "Leaving: the services and the vote of this board move to other boards first.",
-            );
+            context.note(match force {
+                true => "Leaving: services with a ready standby get a few seconds to move.",
+                false => {
+                    "Leaving: the services and the vote of this board move to other boards first."
+                }
+            });
             left.await?;
         }
     }
@@ -150,10 +112,8 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
     context.show(&done, |done| {
         let next = match keys {
             true => format!(
-                "The keys of the mesh are here, in {}: copy root.key, operator.key, \
-                 operator.credential and tickets.log to the data folder of a board that stays. \
-                 Use `hedgerow` there from now on, also to make the ticket with which this board \
-                 can come back.",
+                "The keys of the mesh are in {}: copy root.key, operator.key, operator.credential and \
+                 tickets.log to the data folder of a board that stays.",
                 context.home.display()
             ),
             false => "To come back, this board needs a ticket: `hedgerow ticket new` on the board with the \
@@ -162,12 +122,10 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
         };
         let mut said =
             vec![format!("{} has left the mesh {} and stops.", done.object, status.mesh_name)];
-        if force {
-            said.extend(cost_of_force(&status, &context.home));
-        }
-        said.extend(what_stays(&status));
+        said.extend(force.then(|| lost_states(&status, &context.home)).flatten());
         said.push(next);
-        text::wrap(&said.join(" "), 0)
+        said.extend(force.then(|| lost_vote(&status)).flatten().or_else(|| what_stays(&status)));
+        said.iter().map(|it| text::wrap(it, 2)).collect::<Vec<_>>().join("\n")
     })
 }
 
@@ -176,42 +134,56 @@ fn what_stays(before: &Status) -> Option<String> {
     let told = match before.up.saturating_sub(1) {
         1 => "Only one board stays, so its services have no standby.",
         2 => {
-            "Two boards stay, and only one of them is a voter: if that one dies, nothing can be \
-             changed any more. `hedgerow status` there shows which board it is."
+            "Two boards stay: until a third one joins, nothing can be changed if one of the voters dies."
         }
         _ => return None,
     };
     Some(told.to_owned())
 }
 
-/// What the other boards miss after this board has left by force, as far as this board knows.
-fn cost_of_force(before: &Status, home: &Path) -> Vec<String> {
-    let me = &before.name;
-    let mut costs: Vec<String> = before
+/// The states that no other board has after this one has left by force.
+fn lost_states(before: &Status, home: &Path) -> Option<String> {
+    let lost = before
         .workloads
         .iter()
-        .filter(|it| it.active == *me && !it.ready && it.state != "removing")
-        .map(|it| {
-            let folder = home.join("services").join(&it.instance);
-            format!(
-                "No other board was ready to take over {}: only {} has its newest state.",
-                it.instance,
-                folder.display()
-            )
-        })
-        .collect();
-    let decided = before.master.as_ref().filter(|master| master.voters.contains(me));
-    if let Some(master) = decided
-        && master.voters.len() > 1
-        && master.voters_up.saturating_sub(1) as usize * 2 <= master.voters.len()
-    {
-        costs.push(format!(
-            "Too few voters are left, so nothing can be changed any more: run \
-             `hedgerow recover --dead {} --force` on a board that stays.",
-            quote(me)
-        ));
+        .filter(|it| it.active == before.name && !it.ready && it.state != "removing");
+    let names: Vec<&str> = lost.map(|it| &*it.instance).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "No other board was ready to take over {}: the newest data is only in {}.",
+            names.join(", "),
+            home.join("services").display()
+        )
+    })
+}
+
+/// What to do if too few voters are left after this board has left by force.
+fn lost_vote(before: &Status) -> Option<String> {
+    let (me, voters) = (&before.name, &before.master.as_ref()?.voters);
+    let is_up = |name: &str| {
+        before.nodes.iter().any(|it| it.name == name && matches!(it.state, "up" | "suspect"))
+    };
+    let stays = |name: &&String| *name != me && is_up(name);
+    let (staying, gone): (Vec<&String>, Vec<&String>) = voters.iter().partition(stays);
+    if !voters.contains(me) || staying.len() * 2 > voters.len() || before.up < 2 {
+        return None;
     }
-    costs
+    // `recover` is refused unless it names every voter that is missing.
+    let dead: Vec<String> = gone.iter().map(|name| format!("--dead {}", quote(name))).collect();
+    let is_down =
+        |name: &&str| before.nodes.iter().any(|it| it.name == *name && it.state == "down");
+    let down: Vec<&str> = gone.iter().map(|name| name.as_str()).filter(is_down).collect();
+    let until = match down.is_empty() {
+        true => ". On a board that stays".to_owned(),
+        false => format!(
+            " until {} returns. If that will not happen, on a board that stays",
+            down.join(" or ")
+        ),
+    };
+    Some(format!(
+        "Too few voters are left, so nothing can be changed{until}: `hedgerow recover {} --force`",
+        dead.join(" ")
+    ))
 }
 
 #[cfg(test)]
@@ -221,12 +193,18 @@ mod tests {
     #[test]
     fn who_leaves_by_force_is_told_what_that_cost() {
         let root = hedgerow_core::base::id::Keypair::from_seed(&[1; 32]).public();
+        let board = |name: &str, state: &str| {
+            serde_json::json!({
+                "node": root, "name": name, "me": false, "state": state, "class": "Med",
+                "incarnation": 1, "version": "", "path": "-", "addresses": [], "why": "",
+            })
+        };
         let status = |up: u32, ready: bool| -> Status {
             serde_json::from_value(serde_json::json!({
                 "node": root,
                 "mesh": hedgerow_core::base::id::MeshId::of_root(&root), "mesh_name": "home", "name": "a",
                 "incarnation": 1, "view": "whole", "view_why": "", "up": up, "suspect": 0,
-                "down": 3 - up, "left": 0, "nodes": [],
+                "down": 3 - up, "left": 0, "nodes": [board("b", "up"), board("c", if up == 3 { "up" } else { "down" })],
                 "master": {
                     "node": root,
                     "name": "a", "term": 1, "version": 1, "voters": ["a", "b", "c"],
@@ -239,9 +217,9 @@ mod tests {
             }))
             .unwrap()
         };
-        let cost = |up, ready| cost_of_force(&status(up, ready), Path::new("/data")).join(" ");
-        assert_eq!(cost(3, true), "");
-        assert!(cost(3, false).contains("/data/services/kv"));
-        assert!(cost(2, true).contains("recover --dead a"));
+        let lost = |ready| lost_states(&status(3, ready), Path::new("/data"));
+        assert_eq!((lost(true), lost_vote(&status(3, true))), (None, None));
+        assert!(lost(false).unwrap().contains("kv: the newest data is only in /data/services"));
+        assert!(lost_vote(&status(2, true)).unwrap().contains("recover --dead a --dead c --force"));
     }
 }

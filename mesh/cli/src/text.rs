@@ -4,7 +4,6 @@
 //! everything that this program prints.
 
 pub(crate) use hedgerow_core::words::plain::{clean, date};
-use jiff::Timestamp;
 
 /// The width of the screen for all texts.
 pub(crate) const WIDTH: usize = 80;
@@ -127,12 +126,6 @@ fn pad(text: &str, width: usize) -> String {
     text.to_owned() + &" ".repeat(missing)
 }
 
-/// Unix milliseconds as a time of day, UTC: `10:03:27.512`.
-pub(crate) fn time_of_day(unix_ms: u64) -> String {
-    let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    at.unwrap_or(Timestamp::MAX).strftime("%H:%M:%S%.3f").to_string()
-}
-
 /// A short age: `now`, `14s`, `3m`, `2h`, `5d`.
 pub(crate) fn ago(ms: u64) -> String {
     match ms / 1000 {
@@ -158,8 +151,6 @@ mod tests {
 
     #[test]
     fn times_are_short() {
-        assert_eq!(time_of_day(3_723_004), "01:02:03.004");
-        assert_eq!(time_of_day(86_400_000), "00:00:00.000");
         assert_eq!([age(0), age(449), age(99_949)], ["0.0 s", "0.4 s", "99.9 s"]);
         assert_eq!(age(150_000), "2m");
     }

@@ -11,10 +11,13 @@ use hedgerow_core::interface::io::{
     Command, InstanceView, PublishedView, Reply, ReplyError, StatusView, WhyView,
 };
 use hedgerow_core::interface::reason::{Finding, Reason};
+use hedgerow_core::words::Explain as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::paths::{Network, PathView, Pings};
 use super::Client;
+#[cfg(feature = "net")]
+use super::MeshProblem;
 use crate::agent::error::Gone;
 use crate::board::faults;
 #[cfg(feature = "net")]
@@ -46,6 +49,14 @@ pub struct Status {
     /// What is wrong with the board that answers, for instance a full disk. One sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What is wrong with the mesh, as this board sees it. None: the board is too old to check that.
+    #[cfg(feature = "net")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problems: Option<Vec<MeshProblem>>,
+    /// What is worth knowing, and is not wrong: it was ordered, or should pass by itself.
+    #[cfg(feature = "net")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<MeshProblem>,
     /// How this board reaches the others.
     #[serde(flatten)]
     pub network: Network,
@@ -108,12 +119,17 @@ impl Client {
     /// # Errors
     /// The node has stopped.
     pub async fn status(&self) -> Result<Status, AskError> {
-        let Reply::Status(seen) = self.answer(Command::Status).await? else {
+        let Reply::Status(coded) = self.ask_for_codes(Command::Status).await? else {
             return Err(AskError::bug());
         };
+        let seen = coded.clone().map(&|reason| reason.in_terms(self.terms).to_string());
         let mut warnings = faults::lasting(&self.home);
-        warnings.extend(self.cut_off(&seen.nodes));
+        let cut_off = self.cut_off(&seen.nodes);
+        warnings.extend(cut_off.clone());
+        #[cfg(not(feature = "net"))]
         let workloads = self.instances().await?;
+        #[cfg(feature = "net")]
+        let (workloads, verdict) = self.judge(&coded, cut_off).await?;
         #[cfg(feature = "net")]
         if seen.master.is_some() {
             warnings.extend(self.undeclared(&workloads));
@@ -128,6 +144,10 @@ impl Client {
             not_copied: BTreeMap::new(),
             published: self.places().to_vec(),
             warnings,
+            #[cfg(feature = "net")]
+            problems: Some(verdict.problems),
+            #[cfg(feature = "net")]
+            notices: verdict.notices,
         };
         #[cfg(feature = "net")]
         let status = {
@@ -143,11 +163,12 @@ impl Client {
     /// # Errors
     /// The node has stopped.
     pub async fn instances(&self) -> Result<Vec<InstanceView>, AskError> {
+        #[cfg(not(feature = "net"))]
         let Reply::Instances(views) = self.answer(Command::Instances).await? else {
             return Err(AskError::bug());
         };
         #[cfg(feature = "net")]
-        let views = self.complete(views).await;
+        let views = self.examined().await?.into_iter().map(|it| it.view).collect();
         Ok(views)
     }
 

@@ -126,6 +126,12 @@ impl Client {
         self.watcher.kept_and_subscribe()
     }
 
+    /// The history and the last routine events as lines of JSON, and the stream that goes on right after them.
+    #[cfg(feature = "control")]
+    pub(crate) fn history(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
+        self.watcher.all_and_subscribe()
+    }
+
     /// The last events, oldest first.
     pub fn past_events(&self) -> Vec<Stamped> {
         self.watcher.kept()

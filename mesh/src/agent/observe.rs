@@ -2,6 +2,8 @@
 //!
 //! error = the operator must act; warn = degraded; info = a line worth a day; debug = a round.
 
+#[cfg(feature = "net")]
+mod history;
 mod rate;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +17,10 @@ use serde::Serialize;
 use tokio::sync::{broadcast, watch};
 use tracing::Level;
 
+#[cfg(feature = "net")]
+pub use self::history::EventLine;
+#[cfg(feature = "net")]
+use self::history::History;
 pub(crate) use self::rate::Kind;
 use self::rate::Rate;
 
@@ -50,7 +56,9 @@ pub struct Stamped {
 #[derive(Debug)]
 pub(crate) struct Observer {
     live: broadcast::Sender<Stamped>,
-    kept: Arc<Mutex<VecDeque<Stamped>>>,
+    kept: Arc<Mutex<Kept>>,
+    #[cfg(feature = "net")]
+    history: History,
     topics: Arc<Mutex<Topics>>,
     moves: watch::Sender<u64>,
     places: watch::Sender<Places>,
@@ -62,11 +70,16 @@ pub(crate) struct Observer {
 #[derive(Clone, Debug)]
 pub(crate) struct Watcher {
     live: broadcast::WeakSender<Stamped>,
-    kept: Arc<Mutex<VecDeque<Stamped>>>,
+    kept: Arc<Mutex<Kept>>,
+    #[cfg(feature = "net")]
+    history: History,
     topics: Weak<Mutex<Topics>>,
     moves: watch::Receiver<u64>,
     places: watch::Receiver<Places>,
 }
+
+/// The last events, each with its number in the history.
+type Kept = VecDeque<(u64, Stamped)>;
 
 /// The subscribers of each topic, by its name or pattern, and by whether they want the messages of this board, too.
 type Topics = BTreeMap<(String, bool), broadcast::Sender<Published>>;
@@ -102,6 +115,8 @@ impl Observer {
         Self {
             live: broadcast::channel(EVENTS_LAG_MAX).0,
             kept,
+            #[cfg(feature = "net")]
+            history: History::default(),
             topics: Arc::default(),
             moves: watch::channel(0).0,
             places: watch::Sender::default(),
@@ -114,7 +129,15 @@ impl Observer {
     pub(crate) fn watcher(&self) -> Watcher {
         let (live, kept) = (self.live.downgrade(), self.kept.clone());
         let moves = self.moves.subscribe();
-        Watcher { live, kept, topics: Arc::downgrade(&self.topics), moves, places: self.places() }
+        Watcher {
+            live,
+            kept,
+            #[cfg(feature = "net")]
+            history: self.history.clone(),
+            topics: Arc::downgrade(&self.topics),
+            moves,
+            places: self.places(),
+        }
     }
 
     /// Where the published ports lead from now on.
@@ -152,14 +175,18 @@ impl Observer {
         let stamped = Stamped { at_ms: unix_ms(), event, text };
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         // Some are so frequent that they would displace all others.
-        let alike = |old: &Stamped| is_alike(&stamped.event, &old.event);
+        let alike = |(_, old): &(u64, Stamped)| is_alike(&stamped.event, &old.event);
         if kept.iter().filter(|old| alike(old)).count() >= ALIKE_KEPT {
             kept.iter().position(alike).map(|oldest| kept.remove(oldest));
         }
         if kept.len() == EVENTS_KEPT {
             kept.pop_front();
         }
-        kept.push_back(stamped.clone());
+        #[cfg(feature = "net")]
+        let number = self.history.record(&stamped, is_routine);
+        #[cfg(not(feature = "net"))]
+        let number = 0;
+        kept.push_back((number, stamped.clone()));
         // An error only means that there is no listener.
         let _ = self.live.send(stamped);
     }
@@ -199,7 +226,29 @@ impl Observer {
     }
 }
 
+#[cfg(feature = "net")]
+impl Drop for Observer {
+    fn drop(&mut self) {
+        self.history.close();
+    }
+}
+
 impl Watcher {
+    #[cfg(feature = "net")]
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// The history and the last routine events as lines of JSON, and a stream that goes on right after them.
+    #[cfg(any(feature = "control", all(feature = "net", test)))]
+    pub(crate) fn all_and_subscribe(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
+        // `event` keeps and sends under this lock.
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let (recent, (lines, live)) = (kept.clone(), self.history.kept_and_subscribe());
+        drop(kept);
+        (history::merged(lines, recent), live)
+    }
+
     pub(crate) fn subscribe(&self) -> Events {
         // If the driver is gone, the stream has ended.
         let live = self.live.upgrade().unwrap_or_else(|| broadcast::channel(1).0);
@@ -210,19 +259,19 @@ impl Watcher {
     pub(crate) fn kept_and_subscribe(&self) -> (Vec<Stamped>, Events) {
         // `event` keeps and sends under this lock.
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        (kept.iter().cloned().collect(), self.subscribe())
+        (kept.iter().map(|(_, stamped)| stamped.clone()).collect(), self.subscribe())
     }
 
     /// The last events, oldest first.
     pub(crate) fn kept(&self) -> Vec<Stamped> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.kept_and_subscribe().0
     }
 
     /// The services whose copies have failed again and again lately, and why the last one did.
     pub(crate) fn failing_copies(&self) -> BTreeMap<String, String> {
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let mut failed: BTreeMap<&str, (usize, &str, u64)> = BTreeMap::new();
-        for stamped in kept.iter() {
+        for (_, stamped) in kept.iter() {
             match &stamped.event {
                 Event::CopyFailed { instance, why } => {
                     let (count, last, at_ms) = failed.entry(instance).or_default();

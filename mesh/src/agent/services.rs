@@ -2,6 +2,7 @@
 //!
 //! A program without the feature `net` has `no_services.rs` in the place of this module.
 
+mod chronicle;
 mod client;
 mod data;
 mod findings;
@@ -161,6 +162,7 @@ impl Services {
             looks: self.looks.0.clone(),
             wishes: Wishes::default(),
             waiting: given::Waiting::default(),
+            chronicle: chronicle::Chronicle::default(),
             name_conflicts: self.name_conflicts.clone(),
         }
     }

@@ -30,6 +30,7 @@
 //! [`clients`] has the differences for clients. Errors are `{"code", "message"}` as `application/problem+json`.
 
 pub(super) mod clients;
+mod events;
 mod images;
 
 use std::sync::Arc;
@@ -43,7 +44,6 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use futures::stream;
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::codec;
 use hedgerow_core::interface::io::{Command, Reply};
@@ -54,14 +54,13 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::gossip::PUBLICATION_BYTES_MAX;
 use hedgerow_core::words::plain;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use super::problem::Problem;
-use super::schema::{EventLine, Version};
-use super::told_to_stop;
-use crate::agent::{Client as NodeClient, Events, Observed, Stamped};
+use super::schema::Version;
+use crate::agent::Client as NodeClient;
 use crate::updates;
 
 /// The largest body of a request, bytes. The largest publication and every revocation fit.
@@ -114,7 +113,7 @@ pub(super) fn router(
         .route("/v1/nodes", get(nodes))
         .route("/v1/why/{object}", get(why))
         .route("/v1/ping/{node}", get(ping))
-        .route("/v1/events", get(events))
+        .route("/v1/events", get(events::events))
         .route("/v1/version", get(version))
         .route("/v1/revocations", get(revocations))
         .route("/v1/instances", get(instances))
@@ -338,75 +337,6 @@ async fn publish(
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", format!("bytes: {over}"))
     })?;
     done(ask(&board, Command::Publish { topic, body }).await?)
-}
-
-#[derive(Deserialize)]
-struct Follow {
-    #[serde(default)]
-    follow: bool,
-}
-
-async fn events(
-    State(board): State<Board>,
-    query: Result<Query<Follow>, axum::extract::rejection::QueryRejection>,
-) -> Result<Response, Problem> {
-    let Query(Follow { follow }) =
-        query.map_err(|_| Problem::bad_request("bad-query", "`follow` is either true or false"))?;
-    let (past, live) = board.node.events_so_far();
-    let past: String = past.iter().map(line).collect();
-    if !follow {
-        return Ok(ndjson(Body::from(past)));
-    }
-    let permit = board.followers.clone().try_acquire_owned().map_err(|_| {
-        let message =
-            format!("{FOLLOWERS_MAX} programs already follow the events; end one of them");
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", message)
-    })?;
-    let follower = Follower { live, stopped: board.stopped, _permit: permit };
-    let first = stream::once(async move { Ok(past) });
-    let rest = stream::unfold(follower, |mut follower| async move {
-        let line = follower.next().await?;
-        Some((Ok::<_, std::convert::Infallible>(line), follower))
-    });
-    Ok(ndjson(Body::from_stream(stream::StreamExt::chain(first, rest))))
-}
-
-/// One open stream of events.
-struct Follower {
-    live: Events,
-    stopped: watch::Receiver<bool>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Follower {
-    async fn next(&mut self) -> Option<String> {
-        let observed = tokio::select! {
-            observed = self.live.next() => observed?,
-            () = told_to_stop(&mut self.stopped) => return None,
-        };
-        Some(match observed {
-            Observed::Event(stamped) => line(&stamped),
-            Observed::Lagged(missed) => lagged(missed),
-        })
-    }
-}
-
-fn line(stamped: &Stamped) -> String {
-    json_line(&EventLine::new(stamped))
-}
-
-fn lagged(missed: u64) -> String {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    json_line(&EventLine {
-        at_ms: since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
-        event: "lagged".to_owned(),
-        text: format!("{missed} events were missed, because they were read too slowly"),
-        fields: Map::from_iter([("missed".to_owned(), json!(missed))]),
-    })
-}
-
-fn json_line(event: &EventLine) -> String {
-    format!("{}\n", clean(event))
 }
 
 async fn no_such_path() -> Problem {

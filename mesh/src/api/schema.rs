@@ -10,31 +10,11 @@ use hedgerow_core::service::containers::{Image, Logins};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 pub use hedgerow_network::publish::door::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
-use crate::agent::Stamped;
-pub use crate::agent::{Detail, Status};
+pub use crate::agent::{Detail, EventLine, MeshProblem, Status};
 
 /// The secret by which a job with `reads_all` proves itself to its board: `Authorization: Job NAME SECRET`.
 pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;
-
-/// One line of `GET /v1/events` and of `hedgerow events`.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct EventLine {
-    /// Unix milliseconds by the board's clock.
-    pub at_ms: u64,
-    /// The kind: `started`, `admitted`, `refused`, `refused-by`, `member-up`, `suspected`, `refuted`,
-    /// `member-down`, `member-left`, `isolated`, `stepped-down`, `table-chosen`, `voters-changed`,
-    /// `master-is`, `revoked`, `runs`, `adopted`, `ended`, `copied`, `fetched`, `copy-failed`, `takes`,
-    /// `appointed`, `protected`, `unable`, `topic`, `misbehaved`, `left`, `stays`, `halted`. Or `lagged`: the
-    /// reader was too slow and missed `missed` events.
-    pub event: String,
-    /// A sentence for people.
-    pub text: String,
-    /// The other fields, which depend on the kind.
-    #[serde(flatten)]
-    pub fields: Map<String, Value>,
-}
 
 /// `GET /v1/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -96,23 +76,6 @@ pub struct Problem {
     pub message: String,
 }
 
-impl EventLine {
-    /// An event with its sentence.
-    pub fn new(stamped: &Stamped) -> Self {
-        let mut fields = match serde_json::to_value(&stamped.event) {
-            Ok(Value::Object(fields)) => fields,
-            _ => Map::new(),
-        };
-        let event = match fields.remove("event") {
-            Some(Value::String(event)) => event,
-            _ => "unknown".to_owned(),
-        };
-        // What the other side said when it refused this board: the sentence is this board's own.
-        fields.remove("text");
-        Self { at_ms: stamped.at_ms, event, text: stamped.text.clone(), fields }
-    }
-}
-
 impl Version {
     /// The version of this program.
     pub fn of_this() -> Self {
@@ -132,6 +95,7 @@ mod tests {
     use hedgerow_core::wire::hello::Refusal;
 
     use super::*;
+    use crate::agent::Stamped;
 
     #[test]
     fn the_text_of_an_event_is_the_sentence_of_this_board() {

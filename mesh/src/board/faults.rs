@@ -28,14 +28,20 @@ pub struct Fault {
     pub fix: Option<String>,
 }
 
+impl Fault {
+    /// The sentence, and the command behind it.
+    pub(crate) fn with_fix(self) -> String {
+        match self.fix {
+            Some(fix) => format!("{}: `{fix}`", self.text),
+            None => self.text,
+        }
+    }
+}
+
 /// All lasting faults of the board with this data folder, one sentence each, with the command to run.
 pub fn lasting(home: &Path) -> Vec<String> {
     let faults = [clock(unix_now()), volatile(home), room(home)];
-    let told = faults.into_iter().flatten().map(|Fault { text, fix, .. }| match fix {
-        Some(fix) => format!("on this board, {text}: `{fix}`"),
-        None => format!("on this board, {text}"),
-    });
-    told.collect()
+    faults.into_iter().flatten().map(|it| format!("on this board, {}", it.with_fix())).collect()
 }
 
 /// Whether the clock is wrong if it shows `now`, unix seconds. Tickets and orders have a date, and a board without a

@@ -1,12 +1,12 @@
 //! Times and sizes in service files: `"500ms"`, `"1s"`, `"256 MiB"`.
 
+use std::fmt;
 use std::str::FromStr;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 /// A time in milliseconds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Millis(pub u32);
 
 /// A size in bytes.
@@ -26,6 +26,9 @@ pub enum AmountError {
     /// It is no time.
     #[error("`{0}` is no time: write for instance \"500ms\", \"1s\" or \"2m\"")]
     Time(String),
+    /// It is a number without a unit.
+    #[error("`{0}` has no unit: write for instance \"{0}s\"")]
+    NoUnit(String),
     /// The time is too long.
     #[error("`{0}` is longer than 49 days")]
     TooLong(String),
@@ -42,8 +45,35 @@ impl FromStr for Millis {
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
         let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-        let millis = scaled(text, &units).ok_or_else(|| AmountError::Time(text.to_owned()))?;
+        let wrong =
+            if text.parse::<u64>().is_ok() { AmountError::NoUnit } else { AmountError::Time };
+        let millis = scaled(text, &units).ok_or_else(|| wrong(text.to_owned()))?;
         u32::try_from(millis).map(Self).map_err(|_| AmountError::TooLong(text.to_owned()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Millis {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(TimeVisitor)
+    }
+}
+
+/// Also takes a number, in order to say that its unit is missing.
+struct TimeVisitor;
+
+impl de::Visitor<'_> for TimeVisitor {
+    type Value = Millis;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a time such as \"500ms\" or \"5s\"")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Millis, E> {
+        text.parse().map_err(E::custom)
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Millis, E> {
+        self.visit_str(&number.to_string())
     }
 }
 
@@ -102,6 +132,16 @@ fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_without_a_unit_gets_a_suggestion() {
+        for value in ["5", "'5'"] {
+            let read = toml::from_str::<std::collections::BTreeMap<String, Millis>>(&format!(
+                "every = {value}"
+            ));
+            assert!(read.unwrap_err().message().contains(r#"write for instance "5s""#), "{value}");
+        }
+    }
 
     #[test]
     fn amounts_are_read_as_people_write_them() {

@@ -21,6 +21,8 @@ pub(super) const IMAGES_WAIT: Duration = Duration::from_secs(600);
 const TURN_WAIT: Duration = CLIENTS_TIME_MAX.saturating_add(Duration::from_secs(30));
 /// How long `run` lets a container fail. It may need another one that is not up yet.
 const CONTAINER_WAIT: Duration = Duration::from_secs(10);
+/// After this time `run` says why containers may take long.
+const SLOW_START: Duration = Duration::from_secs(10);
 /// How many checks in a row must find the service running.
 pub(super) const STEADY_LOOKS: u32 = 10;
 
@@ -119,7 +121,8 @@ impl Orders {
     pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
         let begun = Instant::now();
         let (mut reached, mut reached_at, mut looks, mut fails_since) = (0, begun, 0, None);
-        let mut is_update = false;
+        let (mut is_update, mut explains) =
+            (false, goal.version.is_some() && goal.patience == IMAGES_WAIT);
         loop {
             let mut all = self.board.instances().await?;
             all.retain(|it| it.service() == goal.service);
@@ -145,6 +148,14 @@ impl Orders {
             let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
             if let Some(it) = awaited {
                 self.report(Progress::Instance(it));
+                let is_slow = begun.elapsed() > SLOW_START && it.state == "starting" && !it.failing;
+                if is_slow && std::mem::take(&mut explains) {
+                    let note = format!(
+                        "{} gets and unpacks the images. That may take minutes.",
+                        it.active
+                    );
+                    self.report(Progress::Note(&note));
+                }
                 is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
             let has_failed = awaited.is_some_and(|it| {

@@ -27,7 +27,7 @@ const UNFINISHED: &str = "restoring.json";
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestoreArgs {
     /// The service. With --from, any number of services [default: all].
-    #[arg(value_name = "NAME", required_unless_present = "from")]
+    #[arg(value_name = "SERVICE", required_unless_present = "from")]
     names: Vec<ShortName>,
     /// A time, such as "14:00", "2026-12-23 14:00" or "2h ago": the newest state from before it. Or a state,
     /// EPOCH.NUMBER, as `states NAME` lists them. With --from, a time or a backup [default: the newest backup].

@@ -84,16 +84,16 @@ pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
     it.state == "running" && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
 }
 
-/// Whether the standby could take over, and the age of its state: `ready, 0.4 s old`. Empty without a
+/// Whether the standby could take over, and the age of its state: `standby ready, 0.4 s old`. Empty without a
 /// standby.
 pub(crate) fn copy(instance: &InstanceView) -> String {
     if instance.standby.is_none() {
         return String::new();
     }
     let ready = match (instance.ready, instance.unable) {
-        (true, _) => "ready",
-        (false, true) => "cannot start it",
-        (false, false) => "not ready",
+        (true, _) => "standby ready",
+        (false, true) => "standby cannot start it",
+        (false, false) => "standby not ready",
     };
     let age = instance.copy_age_ms.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));

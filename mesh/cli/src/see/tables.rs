@@ -8,16 +8,11 @@ use crate::text::{Table, WIDTH, ago, wrap};
 /// The indentation of the lines about services.
 const WORKLOADS_INDENT: usize = 11;
 
-/// With more instances, `status` counts those that are well, and lists only the others.
-const WORKLOADS_LISTED_MAX: usize = 8;
-/// How many copies `status` lists.
-const DELTAS_LISTED_MAX: usize = 4;
-
 /// How many letters of an id tell members with the same name apart.
 const ID_SHOWN: usize = 6;
 
-/// A header, warnings, and one line for each member.
-pub(super) fn status(status: &Status) -> String {
+/// The first line of `status`.
+pub(super) fn head(status: &Status) -> String {
     let view = match status.view {
         ViewState::Whole => "whole mesh".to_owned(),
         other => other.to_string(),
@@ -27,27 +22,26 @@ pub(super) fn status(status: &Status) -> String {
     });
     let head =
         [format!("{}   {}", status.mesh_name, counts(status)), master, format!("view: {view}")];
-    let mut text = head.join("    ");
-    if text.chars().count() > WIDTH {
-        text = wrap(&text, 2);
-    }
-    text.push('\n');
-    if let Some(master) = status.master.as_ref().filter(|master| !master.why.is_empty()) {
-        text.push_str(&wrap(&master.why, 2));
-        text.push('\n');
-    }
-    let notes = [&status.waits_for, &status.view_why, &status.outdated];
-    let notes = notes.into_iter().chain(&status.warnings);
-    for note in notes.filter(|note| !note.is_empty()) {
+    let text = head.join("    ");
+    if text.chars().count() > WIDTH { wrap(&text, 2) } else { text }
+}
+
+/// The rest of `status --verbose`: one line for each member and each instance.
+pub(super) fn details(status: &Status) -> String {
+    let mut text = String::new();
+    let notes = status.master.iter().map(|master| &master.why);
+    let notes = notes
+        .chain([&status.waits_for, &status.view_why, &status.outdated])
+        .chain(&status.warnings);
+    // A board that has no list of problems tells them in these fields.
+    for note in notes.filter(|note| !note.is_empty() && status.problems.is_none()) {
         text.push_str(&wrap(note, 2));
         text.push('\n');
     }
     let mut table = Table::new(&["NODE", "STATE", "CLASS", "PATH", "RTT", "SEEN", "WHY"]);
-    let is_master = |node: &NodeView| status.master.as_ref().is_some_and(|m| m.node == node.node);
     for node in sorted(&status.nodes) {
-        let marks = format!("{}{}", mark(node.me, " *"), mark(is_master(node), " M"));
         table.row(vec![
-            told_apart(node, &status.nodes) + &marks,
+            marked(node, status),
             node.state.to_owned(),
             format!("{:?}", node.class),
             status.network.paths.get(&node.node).map_or(node.path, |it| &it.path).to_owned(),
@@ -60,7 +54,16 @@ pub(super) fn status(status: &Status) -> String {
             node.why.clone(),
         ]);
     }
-    text + &table.render() + &workloads(&status.workloads) + &deltas(status) + &survival(status)
+    text + &table.render()
+        + &section("WORKLOADS", status.workloads.iter().map(workload))
+        + &deltas(status)
+        + &survival(status)
+}
+
+/// The name of a member, with `*` for the board that answers and `M` for the master.
+pub(super) fn marked(node: &NodeView, status: &Status) -> String {
+    let is_master = status.master.as_ref().is_some_and(|master| master.node == node.node);
+    told_apart(node, &status.nodes) + mark(node.me, " *") + mark(is_master, " M")
 }
 
 /// Whether the mesh survives the next death.
@@ -73,7 +76,7 @@ fn survival(status: &Status) -> String {
 }
 
 /// Wrapped lines, with the heading beside the first one.
-fn section(mut heading: &str, lines: impl IntoIterator<Item = String>) -> String {
+pub(super) fn section(mut heading: &str, lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().fold(String::new(), |text, line| {
         let line = wrap(&format!("{:WORKLOADS_INDENT$}{line}", ""), WORKLOADS_INDENT);
         let heading = std::mem::take(&mut heading);
@@ -83,11 +86,10 @@ fn section(mut heading: &str, lines: impl IntoIterator<Item = String>) -> String
 
 /// The effort for each copy that this board feeds, and its reason.
 fn deltas(status: &Status) -> String {
-    let lines = status.deltas.iter().take(DELTAS_LISTED_MAX).map(|view| {
+    let lines = status.deltas.iter().map(|view| {
         format!("{} to {}: effort {}; {}", view.instance, view.to, view.effort, view.why)
     });
-    let more = status.deltas.len().saturating_sub(DELTAS_LISTED_MAX);
-    section("DELTAS", lines.chain((more > 0).then(|| format!("{more} more; `-o json` has all"))))
+    section("DELTAS", lines)
 }
 
 /// The name of a member. If another one has the same name: also the beginning of its id, which every command
@@ -100,26 +102,13 @@ fn told_apart(node: &NodeView, all: &[NodeView]) -> String {
     format!("{} {id}", node.name)
 }
 
-/// One line for each instance, and what is wrong with it. If there are many, those that are well share one line.
-fn workloads(instances: &[InstanceView]) -> String {
-    let is_counted = |it: &&InstanceView| {
-        let is_well =
-            it.state == "running" && it.why.is_empty() && (it.ready || it.standby.is_none());
-        is_well && instances.len() > WORKLOADS_LISTED_MAX
-    };
-    let (well, listed): (Vec<_>, Vec<_>) = instances.iter().partition(is_counted);
-    let (well, all) = (well.len(), instances.len());
-    let sum = (well > 0)
-        .then(|| format!("{well} of {all} instances run as ordered; `hedgerow ps` lists all"));
-    section("WORKLOADS", sum.into_iter().chain(listed.into_iter().map(workload)))
-}
-
+/// An instance, and what is wrong with it.
 fn workload(it: &InstanceView) -> String {
     let standby = it.standby.as_deref().unwrap_or("none");
     let copy = match copy(it) {
         _ if wants_no_standby(it) => " (spare = 0)".to_owned(),
         copy if copy.is_empty() => copy,
-        copy => format!(" ({copy})"),
+        copy => format!(" ({})", copy.trim_start_matches("standby ")),
     };
     let why = if it.why.is_empty() { String::new() } else { format!("; {}", it.why) };
     let InstanceView { instance, state, epoch, .. } = it;
@@ -149,7 +138,7 @@ fn mark(shown: bool, mark: &'static str) -> &'static str {
     if shown { mark } else { "" }
 }
 
-fn counts(status: &Status) -> String {
+pub(super) fn counts(status: &Status) -> String {
     let by_state = [
         (status.up, "up"),
         (status.suspect, "suspect"),
@@ -165,7 +154,7 @@ fn counts(status: &Status) -> String {
     format!("{all} node{}: {}", if all == 1 { "" } else { "s" }, parts.join(", "))
 }
 
-fn sorted(nodes: &[NodeView]) -> Vec<&NodeView> {
+pub(super) fn sorted(nodes: &[NodeView]) -> Vec<&NodeView> {
     let mut nodes: Vec<&NodeView> = nodes.iter().collect();
     nodes.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
     nodes
@@ -186,21 +175,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_instances_only_those_with_a_fault_are_listed() {
-        let instance = |number| InstanceView {
-            instance: format!("app-{number}"),
-            state: if number == 7 { "down" } else { "running" },
-            standby: Some("pi-2".to_owned()),
-            ready: true,
-            ..InstanceView::default()
-        };
-        let text = workloads(&(0..24).map(instance).collect::<Vec<_>>());
-        let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].starts_with("WORKLOADS  23 of 24 instances run"), "{text}");
-        assert!(lines.len() == 2 && lines[1].contains("app-7 down"), "{text}");
-    }
-
-    #[test]
     fn members_with_the_same_name_are_told_apart() {
         let ids = [1, 2, 3].map(|seed| Keypair::from_seed(&[seed; 32]).public());
         let node = |id, name: &str| {
@@ -218,7 +192,7 @@ mod tests {
             "left": 0, "master": null, "nodes": nodes,
         }))
         .unwrap();
-        let text = status(&told);
+        let text = details(&told);
         for id in &ids[..2] {
             assert!(text.contains(&format!("{twin} {}", &id.to_string()[..ID_SHOWN])), "{text}");
         }

@@ -20,14 +20,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 #[derive(clap::Args, Debug)]
 pub(crate) struct Names {
     /// Services, or instances such as web.2 [default: the compose project of this folder].
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "SERVICE")]
     targets: Vec<Target>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RmArgs {
     /// Services, or instances such as web.2.
-    #[arg(value_name = "NAME", required = true)]
+    #[arg(value_name = "SERVICE", required = true)]
     targets: Vec<Target>,
     /// Do not wait for its boards to report that it has stopped: they are gone for good.
     #[arg(long)]
@@ -37,7 +37,7 @@ pub(crate) struct RmArgs {
 #[derive(clap::Args, Debug)]
 pub(crate) struct RestartArgs {
     /// Services, instances such as web.2, or containers such as shop/db [default: the compose project of this folder].
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "SERVICE[/CONTAINER]")]
     targets: Vec<Target>,
     /// For a service with `everywhere`: the board on which it is restarted [default: this board].
     #[arg(long)]

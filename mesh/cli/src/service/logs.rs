@@ -32,7 +32,7 @@ const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Debug)]
 pub(crate) struct LogsArgs {
     /// Services, instances such as web.2, or containers such as shop/db [default: the compose project of this folder].
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "SERVICE[/CONTAINER]")]
     targets: Vec<Target>,
     /// Also show new lines, wherever the service moves, until it is stopped.
     #[arg(short, long)]
@@ -258,7 +258,7 @@ fn count(text: &str) -> Result<usize, String> {
 }
 
 /// The forms of Docker, and those of `restore --at`.
-fn time(text: &str) -> Result<Timestamp, String> {
+pub(crate) fn time(text: &str) -> Result<Timestamp, String> {
     let unix = || {
         let seconds = SignedDuration::try_from_secs_f64(text.parse().ok()?).ok()?;
         Timestamp::from_duration(seconds).ok()

@@ -22,7 +22,7 @@ pub(crate) fn printer(context: Context) -> impl Fn(Progress<'_>) + Send + Sync +
         let mut bar = bar.lock().unwrap_or_else(PoisonError::into_inner);
         match progress {
             Progress::Warning(warning) => print_stderr(&format!("warning: {warning}")),
-            Progress::Note(note) => context.note(note),
+            Progress::Note(note) => bar.suspend(|| context.note(note)),
             Progress::Began(what) => *bar = start(&context, what, SPINNER),
             Progress::Instance(it) => {
                 bar.set_message(format!("{} is {} on {}", it.instance, it.state, it.active));

@@ -22,7 +22,7 @@ use crate::text::{self, Table, wrap};
 #[derive(clap::Args, Debug)]
 pub(crate) struct PsArgs {
     /// Only these services or instances.
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "SERVICE")]
     targets: Vec<Target>,
     /// No effect: stopped services are always listed.
     #[arg(short, long, hide = true)]

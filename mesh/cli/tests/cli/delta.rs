@@ -87,7 +87,7 @@ fn status_shows_the_effort_with_the_measured_link_and_processor() {
     founder.json(&["run", file.to_str().unwrap()]);
     until("the active has measured its link", || {
         [&founder, &guest].iter().any(|board| {
-            let text = board.text(&["status"]).out;
+            let text = board.text(&["status", "-v"]).out;
             fits(&text);
             text.contains("Mbit/s") && board.status().unwrap()["deltas"][0]["instance"] == "noise"
         })

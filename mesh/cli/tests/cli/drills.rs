@@ -35,7 +35,7 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
         if ran["active"] == "guest" { (&guest, &founder) } else { (&founder, &guest) };
     until("there was a drill", || service(active)["drill"].is_object());
     assert_eq!(service(active)["drill"]["fault"], "");
-    assert!(active.text(&["status"]).prose().contains("drill passed"));
+    assert!(active.text(&["status", "-v"]).prose().contains("drill passed"));
     let network = |epoch| fs::read_to_string(outside.0.join(format!("network-{epoch}"))).unwrap();
     assert_ne!(network(0), network(ran["epoch"].as_u64().unwrap()));
     assert_eq!(fs::read_dir(standby.home.join("services/picky")).unwrap().count(), 0);

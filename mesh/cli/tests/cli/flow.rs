@@ -134,7 +134,7 @@ fn a_revoked_board_is_told_and_shown_as_revoked() {
     founder.ask(&["ticket", "revoke", "--node", "nobody"]).failure(4, "not-found");
     founder.json(&["ticket", "revoke", "--node", "guest"]);
     until("the founder shows it", || {
-        founder.text(&["status"]).out.contains("revoked by the operator")
+        founder.text(&["status", "-v"]).out.contains("revoked by the operator")
     });
     assert_eq!(founder.sees(&id), Some("left".into()));
     // Either the revocation has reached the guest, or the founder has refused it.

@@ -48,6 +48,7 @@ mod paths;
 mod placement;
 mod proxy;
 mod publish;
+mod quiet;
 mod reach;
 mod releases;
 mod remote;

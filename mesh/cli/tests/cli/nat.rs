@@ -64,7 +64,7 @@ fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
     let mut car = hub.invite(host(&lab, Nat::Symmetric, "car"), &[]).unwrap();
     has_path(&barn, "hub", "direct");
     has_path(&barn, "car", "relay via hub");
-    says(&barn, &["status"], "relay via hub");
+    says(&barn, &["status", "-v"], "relay via hub");
 
     let mut spare = hub.invite(host(&lab, Nat::Public, "spare"), &[]).unwrap();
     says(&barn, &["why", "car"], "the NAT of car uses another port for each peer");

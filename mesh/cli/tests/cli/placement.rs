@@ -36,7 +36,7 @@ fn an_operator_scales_moves_and_updates_services() {
     (0..2).for_each(|_| add_board(&mut boards, "memory = '2 GiB'\ncores = 2"));
     scales(&boards[0]);
     refusals_change_nothing(&boards[0]);
-    let status = boards[0].text(&["status"]).prose();
+    let status = boards[0].text(&["status", "-v"]).prose();
     assert!(status.contains("WARNING the mesh does not survive"), "{status}");
 
     add_board(&mut boards, "memory = '8 GiB'\ncores = 4");
@@ -52,7 +52,7 @@ fn an_operator_scales_moves_and_updates_services() {
     let why = founder.text(&["why", "pi-2"]).prose();
     assert!(why.contains("of its 8192 MiB") && why.contains("`web` counts 200 MiB"), "{why}");
     until("the mesh survives a death", || founder.status().unwrap()["survives"] == true);
-    let status = founder.text(&["status"]);
+    let status = founder.text(&["status", "-v"]);
     fits(&status.out);
     assert!(status.prose().contains("FAILOVER the mesh survives"), "{status:?}");
 

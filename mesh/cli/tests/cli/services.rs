@@ -37,7 +37,9 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     for words in [&["ps"][..], &["status"], &["resolve", "talks", "--port", "http"]] {
         fits(&founder.text(words).out);
     }
-    assert!(founder.text(&["status"]).out.contains("WORKLOADS  talks running, active founder"));
+    assert!(
+        founder.text(&["status", "-v"]).out.contains("WORKLOADS  talks running, active founder")
+    );
 
     let address = founder.text(&["resolve", "talks", "--port", "http"]).out;
     let port = address.trim().strip_prefix("127.0.0.1:").unwrap().to_owned();

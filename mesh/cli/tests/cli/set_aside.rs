@@ -142,7 +142,7 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
         assert_eq!(run("data", word, &[]).code, Some(0));
     }
     assert_eq!(set_aside(&board, None), "one\ntwo\nthree\n");
-    assert!(board.text(&["status"]).prose().contains("Data is set aside"));
+    assert!(board.text(&["status"]).prose().contains("data is set aside"));
 
     board.ask(&["prune"]).failure(2, "not-confirmed");
     assert!(finish(board.command(&["prune"]), "n\n").out.contains("set-aside/notes."));

@@ -27,6 +27,7 @@ pub(in crate::agent) struct Handle {
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
     pub(super) wishes: super::Wishes,
     pub(super) waiting: super::given::Waiting,
+    pub(super) chronicle: super::chronicle::Chronicle,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 

@@ -4,14 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, UNKNOWN};
+use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView, UNKNOWN};
+use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
 use hedgerow_core::trust::record::Name;
+use hedgerow_core::words::Explain as _;
 use hedgerow_core::words::plain::{clean, date};
+use hedgerow_sys::clock::unix_now;
 use tokio::task::spawn_blocking;
 
+use crate::agent::problems::{Examined, Facts, Remark, Verdict};
 use crate::agent::{AskError, Client};
+use crate::board::faults;
 use crate::board::home::Home;
 use crate::copies::efforts::DeltaView;
 
@@ -27,20 +32,77 @@ impl Client {
         })
     }
 
-    /// Adds the services that run on every board, and the problems that only this board sees.
-    pub(in crate::agent) async fn complete(
-        &self,
-        mut views: Vec<InstanceView>,
-    ) -> Vec<InstanceView> {
-        views.extend(self.services.updates.everywhere.instances());
+    /// Every instance as the node sees it, and the services that run on every board. It does not touch the disk.
+    pub(super) async fn coded_instances(&self) -> Result<Vec<Examined>, AskError> {
+        let Reply::Instances(coded) = self.ask_for_codes(Command::Instances).await? else {
+            return Err(AskError::bug());
+        };
+        let placed = coded.into_iter().map(|view| {
+            (view.why.clone(), view.map(&|reason| reason.in_terms(self.terms).to_string()))
+        });
+        let everywhere = self.services.updates.everywhere.instances();
+        let all = placed.chain(everywhere.map(|view| (Reason::Nothing, view)));
+        Ok(all.map(|(reason, view)| Examined { view, reason, remarks: Vec::new() }).collect())
+    }
+
+    /// The same, with what only this board sees.
+    pub(in crate::agent) async fn examined(&self) -> Result<Vec<Examined>, AskError> {
+        let mut all = self.coded_instances().await?;
         let locked_out = self.locked_out_soon().await;
-        for view in &mut views {
-            let known = Some(std::mem::take(&mut view.why)).filter(|why| !why.is_empty());
-            let all: Vec<String> =
-                known.into_iter().chain(self.seen_here(view, &locked_out)).collect();
+        for Examined { view, remarks, .. } in &mut all {
+            *remarks = self.seen_here(view, &locked_out);
+            let known = Some(&*view.why).filter(|why| !why.is_empty());
+            let all: Vec<&str> =
+                known.into_iter().chain(remarks.iter().map(|it| &*it.text)).collect();
             view.why = all.join("; ");
         }
-        views
+        Ok(all)
+    }
+
+    /// Every instance, and what is wrong with the mesh. `cut_off`: why boards that seem to be down may run.
+    pub(in crate::agent) async fn judge(
+        &self,
+        status: &StatusView<Reason>,
+        cut_off: Option<String>,
+    ) -> Result<(Vec<InstanceView>, Verdict), AskError> {
+        let drained = self.look(|_, node| Some(node.directory().newest()?.table.drained.clone()));
+        let drained = drained.await?.unwrap_or_default();
+        let instances = self.examined().await?;
+        let views: Vec<InstanceView> = instances.iter().map(|it| it.view.clone()).collect();
+        let misses_board =
+            status.nodes.iter().any(|it| it.state == "down" && !drained.contains(&it.node));
+        let mut own: Vec<Remark> = [
+            faults::clock(unix_now()).map(|it| Remark::problem("clock", it.with_fix())),
+            faults::room(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
+            faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
+            (Home::at(&self.home).set_aside(None) > 0).then(|| {
+                let list = format!("`{} prune --dry-run`", self.terms.hedgerow);
+                Remark::notice(
+                    "set-aside",
+                    format!("data is set aside on this board: {list} lists it"),
+                )
+            }),
+            cut_off.filter(|_| misses_board).map(|text| Remark::problem("no-relay", text)),
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
+        if status.master.is_some() {
+            own.extend(
+                self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),
+            );
+        }
+        let (records, halted) = self.services.chronicle.read();
+        let facts = Facts {
+            status,
+            instances: &instances,
+            drained: &drained,
+            records: &records,
+            own: &own,
+            halted: &halted,
+            terms: self.terms,
+        };
+        Ok((views, facts.judge()))
     }
 
     /// The writable paths of the board in each instance whose order this board has.
@@ -71,7 +133,7 @@ impl Client {
             let of_it = all.iter().filter(|it| it.instance == name);
             for it in of_it {
                 findings.extend(reach(it));
-                findings.extend(self.seen_here(it, &locked_out));
+                findings.extend(self.seen_here(it, &locked_out).into_iter().map(|it| it.text));
             }
             findings.extend(Home::at(&self.home).engine_of_state(name));
             findings.extend((Home::at(&self.home).set_aside(Some(name)) > 0).then(|| {
@@ -81,47 +143,55 @@ impl Client {
         Ok(findings)
     }
 
-    /// The problems of a service on this board that the node's own answers do not contain.
-    fn seen_here(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<String> {
-        let known = [self.exposed(), self.unlimited()];
-        let known = known.iter().filter_map(|all| all.get(&view.instance));
+    /// What this board sees of a service that the node's own answers do not contain.
+    fn seen_here(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<Remark> {
+        let (name, home) = (&view.instance, Home::at(&self.home));
+        let problem = |code| move |text: String| Remark::problem(code, text);
+        let notice = |code| move |text: String| Remark::notice(code, text);
+        let mut all = Vec::new();
+        all.extend(self.exposed().get(name).map(|why| Remark::notice("exposed", *why)));
+        all.extend(self.unlimited().get(name).map(|why| Remark::notice("unlimited", *why)));
+        all.extend(locked_out.get(name).cloned().map(problem("locked-out")));
         // The active tells all members why it cannot copy the state.
         let runs_here = view.starts.is_some();
-        let failing = self.failing_copies().remove(&view.instance).filter(|_| !runs_here);
+        let failing = self.failing_copies().remove(name).filter(|_| !runs_here);
         let failing = failing.map(|why| format!("this board cannot fetch its state: {why}"));
-        let home = Home::at(&self.home);
+        all.extend(failing.map(problem("not-copied")));
         // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
-        let newest = || home.newest_state(&view.instance);
-        let newest = (view.state == UNKNOWN).then(newest).flatten();
+        let newest = (view.state == UNKNOWN).then(|| home.newest_state(name)).flatten();
         let since = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let state = since.map(|since| {
             format!("its newest state on this board is from {} UTC", date(since.as_secs()))
         });
-        let places = self.places();
-        let closed = places.iter().filter(|place| place.service == view.instance);
-        let closed = closed.filter_map(|place| self.published.of(place.port));
-        let unknown = self.tunnels.unknown_names(&view.instance).into_iter();
-        let closed = closed.chain(unknown.map(|name| {
-            format!("it uses `{name}`, but no service in its `networks` has that name")
-        }));
-        let address = Some(view.address_fault.clone()).filter(|why| !why.is_empty());
-        let folder = home.fault_of_state(&view.instance);
-        let emptied = home.emptied_state(&view.instance, runs_here);
-        let locked_out = locked_out.get(&view.instance).cloned();
-        let known =
-            known.map(|why| (*why).to_owned()).chain(locked_out).chain(failing).chain(state);
-        let known =
-            known.chain(self.services.workers.remark(&view.instance)).chain(failed_drill(view));
+        all.extend(state.map(notice("remembered")));
+        all.extend(self.services.workers.remark(name).map(notice("older-copy")));
+        all.extend(failed_drill(view).map(problem("drill-failed")));
         #[cfg(feature = "containers")]
-        let known = {
+        {
             let runs = runs_here && view.state == "running";
-            let late = runs.then(|| home.late_containers(&view.instance)).into_iter().flatten();
-            known.chain(late).chain(self.services.firewall.fault_of(&view.instance))
-        };
-        let known = known.chain(self.services.waiting.of(&view.instance));
-        let known = known.chain(self.services.name_conflicts.of(&view.instance));
-        let known = known.chain(view.update.as_ref().map(update)).chain(self.unmet_wish(view));
-        known.chain(folder).chain(emptied).chain(address).chain(closed).collect()
+            let late = runs.then(|| home.late_containers(name)).into_iter().flatten();
+            all.extend(late.map(notice("container-late")));
+            all.extend(self.services.firewall.fault_of(name).into_iter().map(problem("firewall")));
+        }
+        all.extend(self.services.waiting.of(name).map(notice("waits-for-data")));
+        all.extend(self.services.name_conflicts.of(name).into_iter().map(problem("name-conflict")));
+        all.extend(view.update.as_ref().map(update));
+        all.extend(self.unmet_wish(view).map(notice("other-settings")));
+        all.extend(home.fault_of_state(name).map(problem("state-folder")));
+        all.extend(home.emptied_state(name, runs_here).map(problem("state-emptied")));
+        all.extend(
+            Some(view.address_fault.clone()).filter(|it| !it.is_empty()).map(problem("address")),
+        );
+        let places = self.places();
+        let closed = places.iter().filter(|place| place.service == *name);
+        all.extend(
+            closed.filter_map(|place| self.published.of(place.port)).map(problem("port-closed")),
+        );
+        all.extend(self.tunnels.unknown_names(name).into_iter().map(|other| {
+            let text = format!("it uses `{other}`, but no service in its `networks` has that name");
+            Remark::notice("unknown-name", text)
+        }));
+        all
     }
 
     /// The services here that cannot write their state, and why. A disk that hangs does not stop the other answers.
@@ -169,9 +239,11 @@ fn failed_drill(view: &InstanceView) -> Option<String> {
     ))
 }
 
-fn update(update: &Update) -> String {
+fn update(update: &Update) -> Remark {
     match update {
-        Update::OnTrial => "its new version is on trial".to_owned(),
-        Update::Reverted(why) => format!("its last update was taken back: {}", clean(why)),
+        Update::OnTrial => Remark::notice("on-trial", "its new version is on trial"),
+        Update::Reverted(why) => {
+            Remark::notice("reverted", format!("its last update was taken back: {}", clean(why)))
+        }
     }
 }

@@ -1,0 +1,287 @@
+//! What is wrong with the mesh, as one board sees it: the list behind `status` and `status --check`.
+//!
+//! A *problem* needs an operator. A *notice* is worth knowing: it was ordered, or is expected to pass. Faults with one cause
+//! are one entry, so the services that a dead board leaves without a standby stand in the entry of that board.
+//!
+//! This module is a pure function of the [`Facts`]. The codes are listed in docs/reference/status.md.
+
+mod services;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{InstanceView, NodeView, StatusView, ViewState};
+use hedgerow_core::interface::reason::{BoardReason, MasterReason, Reason, ViewReason};
+use hedgerow_core::wire::hello::Refusal;
+use hedgerow_core::words::shell::quote;
+use hedgerow_core::words::{Explain as _, Terms};
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::services::{Record, is_under_way};
+
+/// Something that is wrong, or worth knowing. `code` and `subject` together identify it for as long as it lasts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MeshProblem {
+    /// The kind, for programs, kebab-case. Later versions add codes.
+    pub code: String,
+    /// The name of the board, service or package that it is about, or that of the mesh.
+    pub subject: String,
+    /// What is wrong, for people. It follows the subject and a colon.
+    pub text: String,
+    /// What to do, for people. Empty if `text` says it, or if there is nothing to do.
+    #[serde(default)]
+    pub next: String,
+    /// The instances that suffer from it.
+    #[serde(default)]
+    pub instances: Vec<String>,
+}
+
+/// A remark of this board about itself or about an instance, which its node does not have.
+#[derive(Clone, Debug)]
+pub(super) struct Remark {
+    pub(super) code: &'static str,
+    pub(super) is_wrong: bool,
+    pub(super) text: String,
+}
+
+/// An instance, with the reasons behind its sentence.
+#[derive(Clone, Debug)]
+pub(super) struct Examined {
+    pub(super) view: InstanceView,
+    pub(super) reason: Reason,
+    pub(super) remarks: Vec<Remark>,
+}
+
+/// All that the list is made of.
+pub(super) struct Facts<'a> {
+    pub(super) status: &'a StatusView<Reason>,
+    pub(super) instances: &'a [Examined],
+    pub(super) drained: &'a [NodeId],
+    /// The recent past of each instance.
+    pub(super) records: &'a BTreeMap<String, Record>,
+    /// The faults of this board.
+    pub(super) own: &'a [Remark],
+    /// The packages whose rollout does not go on, and why.
+    pub(super) halted: &'a BTreeMap<String, String>,
+    pub(super) terms: &'a Terms,
+}
+
+/// The result. The entries about the mesh come first, then those about boards, services and updates.
+#[derive(Default, Debug)]
+pub(super) struct Verdict {
+    pub(super) problems: Vec<MeshProblem>,
+    pub(super) notices: Vec<MeshProblem>,
+}
+
+impl MeshProblem {
+    fn new(code: &str, subject: &str, text: impl ToString) -> Self {
+        let (code, subject, text) = (code.to_owned(), subject.to_owned(), text.to_string());
+        Self { code, subject, text, next: String::new(), instances: Vec::new() }
+    }
+
+    fn with_next(self, next: String) -> Self {
+        Self { next, ..self }
+    }
+}
+
+impl Remark {
+    pub(super) fn problem(code: &'static str, text: impl Into<String>) -> Self {
+        Self { code, is_wrong: true, text: text.into() }
+    }
+
+    pub(super) fn notice(code: &'static str, text: impl Into<String>) -> Self {
+        Self { code, is_wrong: false, text: text.into() }
+    }
+}
+
+impl Verdict {
+    /// Adds an entry, or its instances to the entry with the same code and subject.
+    fn add(&mut self, is_wrong: bool, new: MeshProblem) {
+        let list = if is_wrong { &mut self.problems } else { &mut self.notices };
+        match list.iter_mut().find(|it| it.code == new.code && it.subject == new.subject) {
+            Some(known) => {
+                known.instances.extend(new.instances);
+                known.instances.dedup();
+            }
+            None => list.push(new),
+        }
+    }
+}
+
+impl Facts<'_> {
+    pub(super) fn judge(&self) -> Verdict {
+        let mut verdict = Verdict::default();
+        let (services, harm) = self.services();
+        self.view(&mut verdict);
+        if let Some(mut problem) = self.no_master() {
+            problem.instances = harm.without_master;
+            verdict.add(true, problem);
+        }
+        for board in &self.status.nodes {
+            self.board(board, harm.by_board.get(&board.node), &mut verdict);
+        }
+        for Remark { code, is_wrong, text } in self.own {
+            verdict.add(*is_wrong, MeshProblem::new(code, &self.status.name, text));
+        }
+        verdict.problems.extend(services.problems);
+        for (package, why) in self.halted {
+            let problem = MeshProblem::new("update-halted", package, why);
+            verdict.add(true, problem.with_next(self.command("update status")));
+        }
+        self.survival(&mut verdict);
+        verdict.notices.extend(services.notices);
+        if self.status.outdated != Reason::Nothing {
+            verdict.add(false, self.about_mesh("outdated", &self.status.outdated));
+        }
+        verdict
+    }
+
+    /// What this board sees of the mesh.
+    fn view(&self, verdict: &mut Verdict) {
+        let Reason::View(reason) = &self.status.view_why else { return };
+        let (code, is_wrong) = match reason {
+            ViewReason::WaitsForDisk | ViewReason::NobodyAnswers => ("not-joined", true),
+            ViewReason::Halted(_) | ViewReason::Left => ("halted", true),
+            ViewReason::RefusedBy(_, Refusal::DuplicateKey)
+            | ViewReason::Refuses(_, Refusal::DuplicateKey) => ("duplicate-key", true),
+            // Any stranger can cause a refusal. One that keeps a member out shows as a board that is down.
+            ViewReason::RefusedBy(..) | ViewReason::Refuses(..) => {
+                ("refused", self.status.view != ViewState::Whole)
+            }
+            ViewReason::Isolated { .. } => ("isolated", true),
+            ViewReason::Doubts(_) => ("unsigned-table", true),
+            ViewReason::NobodyJoined | ViewReason::AllGone => ("alone", false),
+        };
+        let text = reason.in_terms(self.terms);
+        verdict.add(is_wrong, MeshProblem::new(code, &self.status.name, text));
+    }
+
+    /// The entry for a board that knows no master that could decide.
+    fn no_master(&self) -> Option<MeshProblem> {
+        const CODE: &str = "no-master";
+        let Some(master) = &self.status.master else {
+            return match (self.status.view, &self.status.waits_for) {
+                (ViewState::Starting | ViewState::Joining, _) => None,
+                (_, Reason::Nothing) => {
+                    let text = "no master has told this board yet what runs";
+                    let problem = MeshProblem::new(CODE, &self.status.mesh_name, text);
+                    Some(problem.with_next("try again in a few seconds".to_owned()))
+                }
+                (_, why) => Some(self.about_mesh(CODE, why)),
+            };
+        };
+        let is_stuck = matches!(master.why, Reason::Master(MasterReason::TooFewVoters { .. }));
+        is_stuck.then(|| self.about_mesh(CODE, &master.why))
+    }
+
+    fn board(&self, board: &NodeView<Reason>, harm: Option<&Harm>, verdict: &mut Verdict) {
+        let Reason::Board(reason) = &board.why else { return };
+        let name = self.name_of(board);
+        let code = match reason {
+            BoardReason::Down(seconds) => return self.down(board, *seconds, harm, verdict),
+            BoardReason::Left(_) | BoardReason::Revoked => return,
+            // This board has a longer sentence about itself.
+            BoardReason::Volatile if board.me => return,
+            BoardReason::Volatile => "volatile",
+            BoardReason::Stalled { .. } => "stalled",
+            BoardReason::Suspected(_) => "suspect",
+            BoardReason::Leaving => "leaving",
+            BoardReason::Drained
+            | BoardReason::StillDecides
+            | BoardReason::DrainedLikeAll { .. }
+            | BoardReason::Draining { .. } => "drained",
+        };
+        verdict.add(false, MeshProblem::new(code, &name, reason.in_terms(self.terms)));
+    }
+
+    fn down(
+        &self,
+        board: &NodeView<Reason>,
+        seconds: u64,
+        harm: Option<&Harm>,
+        verdict: &mut Verdict,
+    ) {
+        let name = self.name_of(board);
+        // Operators drain a board in order to switch it off.
+        if self.drained.contains(&board.node) && harm.is_none() {
+            return verdict.add(false, MeshProblem::new("drained", &name, "drained, and off"));
+        }
+        let (down, exposed) = harm.map_or((&[][..], &[][..]), |it| (&it.down, &it.exposed));
+        let mut text = format!("down for {}", span(seconds));
+        for (instances, what) in [(down, "not running"), (exposed, "without a standby")] {
+            if !instances.is_empty() {
+                text = format!("{text}; {what}: {}", named(instances));
+            }
+        }
+        if let Some(master) =
+            self.status.master.as_ref().filter(|it| it.voters.contains(&board.name))
+            && matches!(master.why, Reason::Master(MasterReason::OneLossFromStop { .. }))
+        {
+            text.push_str("; if one more voter fails, nothing can be changed");
+        }
+        let forget = self.command(&format!("forget {}", quote(&name)));
+        let next = format!("check its power and network. If it is gone for good: {forget}");
+        let problem = MeshProblem::new("board-down", &name, text).with_next(next);
+        verdict.add(true, MeshProblem { instances: [down, exposed].concat(), ..problem });
+    }
+
+    /// A lack of capacity. All else that a death would cost has its own entry, or follows from the number of boards.
+    fn survival(&self, verdict: &mut Verdict) {
+        let Reason::Survival(survival) = &self.status.survives_why else { return };
+        let is_short_handed = self.status.down > 0 || !self.drained.is_empty();
+        if survival.lacks_capacity() {
+            let entry = self.about_mesh("no-capacity", &self.status.survives_why);
+            let next = "add a board, or stop a service".to_owned();
+            verdict.add(!is_short_handed, entry.with_next(next));
+        } else if self.status.survives == Some(false) && self.status.up == 2 && !is_short_handed {
+            let text = "one of its two boards decides alone; with a third one, any board may die";
+            verdict.add(false, MeshProblem::new("two-boards", &self.status.mesh_name, text));
+        }
+    }
+
+    fn about_mesh(&self, code: &str, why: &Reason) -> MeshProblem {
+        MeshProblem::new(code, &self.status.mesh_name, why.in_terms(self.terms))
+    }
+
+    fn command(&self, words: &str) -> String {
+        format!("`{} {words}`", self.terms.hedgerow)
+    }
+
+    /// The name of a board, or the beginning of its id if another board has that name. Commands take both.
+    fn name_of(&self, board: &NodeView<Reason>) -> String {
+        let namesakes = self.status.nodes.iter().filter(|it| it.name == board.name);
+        match namesakes.filter(|it| it.state != "left").count() {
+            0 | 1 => board.name.clone(),
+            _ => board.node.short(),
+        }
+    }
+}
+
+/// What the death of one board does to services.
+#[derive(Default, Debug)]
+struct Harm {
+    down: Vec<String>,
+    exposed: Vec<String>,
+}
+
+/// The first names, and the number of the others.
+fn named(names: &[String]) -> String {
+    const NAMED_MAX: usize = 3;
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+/// A time in its largest unit that gives at least 2.
+fn span(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}

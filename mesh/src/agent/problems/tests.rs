@@ -1,0 +1,155 @@
+use std::time::Duration;
+
+use hedgerow_core::base::id::{Keypair, MeshId};
+use hedgerow_core::interface::io::{Exit, MasterView};
+use hedgerow_core::interface::reason::ServiceReason;
+use hedgerow_core::trust::record::Class;
+
+use super::*;
+
+/// Boards `b0`, `b1` and so on, all up. Each instance runs on `b0`, with `b1` as its standby.
+struct Scene {
+    status: StatusView<Reason>,
+    instances: Vec<Examined>,
+    drained: Vec<NodeId>,
+    records: BTreeMap<String, Record>,
+}
+
+fn id(number: u8) -> NodeId {
+    Keypair::from_seed(&[number; 32]).public()
+}
+
+impl Scene {
+    fn of(boards: u8) -> Self {
+        let board = |number| NodeView {
+            node: id(number),
+            name: format!("b{number}"),
+            me: number == 0,
+            state: "up",
+            class: Class::Med,
+            incarnation: 1,
+            version: String::new(),
+            path: "-",
+            seen_ms: None,
+            rtt_us: None,
+            addresses: Vec::new(),
+            why: Reason::Nothing,
+        };
+        let status: StatusView = serde_json::from_value(serde_json::json!({
+            "node": id(0), "name": "b0", "mesh": MeshId::of_root(&id(0)), "mesh_name": "home",
+            "incarnation": 1, "view": "whole", "view_why": "", "up": boards, "suspect": 0,
+            "down": 0, "left": 0, "nodes": [],
+            "master": {
+                "node": id(0), "name": "b0", "term": 1, "version": 1, "voters": [],
+                "voters_up": boards, "reigns": true, "why": "",
+            },
+        }))
+        .unwrap();
+        let nodes = (0..boards).map(board).collect();
+        let status = StatusView { nodes, ..status.map(&|_| Reason::Nothing) };
+        Self { status, instances: Vec::new(), drained: Vec::new(), records: BTreeMap::new() }
+    }
+
+    fn with(mut self, name: &str, state: &'static str, reason: impl Into<Reason>) -> Self {
+        let (instance, active, standby) = (name.into(), "b0".into(), Some("b1".into()));
+        let view =
+            InstanceView { instance, state, active, standby, epoch: 1, ..Default::default() };
+        self.instances.push(Examined { view, reason: reason.into(), remarks: Vec::new() });
+        self
+    }
+
+    fn without(mut self, number: usize) -> Self {
+        let board = &mut self.status.nodes[number];
+        (board.state, board.why) = ("down", BoardReason::Down(200).into());
+        self
+    }
+
+    fn master(&mut self) -> &mut MasterView<Reason> {
+        self.status.master.as_mut().unwrap()
+    }
+
+    /// Each problem as its code, its subject and its instances.
+    fn problems(&self) -> Vec<String> {
+        let Self { status, instances, drained, records } = self;
+        let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
+        let facts = Facts { status, instances, drained, records, own: &[], halted, terms };
+        let told = |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
+        facts.judge().problems.into_iter().map(told).collect()
+    }
+}
+
+fn ended(exit: &Exit) -> ServiceReason {
+    ServiceReason::StartsAgain { exit: exit.to_string(), logs: None }
+}
+
+#[test]
+fn what_an_operator_has_chosen_is_not_wrong() {
+    let mut one = Scene::of(1)
+        .with("web", "running", ServiceReason::NoRoomForStandby(String::new()))
+        .with("db", "stopped", ServiceReason::Stopped { only_on: None });
+    one.status.view_why = ViewReason::NobodyJoined.into();
+    assert_eq!(one.problems(), [""; 0]);
+
+    let mut drained = Scene::of(3).without(1).with("web", "running", ServiceReason::StandbyAway);
+    drained.drained.push(id(1));
+    assert_eq!(drained.problems(), [""; 0]);
+}
+
+#[test]
+fn a_drained_board_is_missed_if_a_service_still_ran_there() {
+    let mut scene = Scene::of(3).without(0).with("web", "down", ServiceReason::Down("b0".into()));
+    scene.drained.push(id(0));
+    assert_eq!(scene.problems(), ["board-down b0 web"]);
+}
+
+#[test]
+fn the_harm_of_a_dead_board_is_one_entry_and_hides_no_other_fault() {
+    let scene = Scene::of(3)
+        .without(1)
+        .with("a", "running", ServiceReason::StandbyAway)
+        .with("b", "running", ServiceReason::StandbyAwayNoRoom(String::new()))
+        .with("c", "starting", ended(&Exit::Code { code: 3 }));
+    assert_eq!(scene.problems(), ["board-down b1 a b", "service-failing c c"]);
+}
+
+#[test]
+fn services_that_lost_their_leases_stand_in_the_entry_of_the_master() {
+    let mut scene = Scene::of(3).with("a", "starting", ended(&Exit::Fenced));
+    assert_eq!(scene.problems(), ["service-failing a a"]);
+    scene.master().why = MasterReason::TooFewVoters { down: Vec::new(), left: Vec::new() }.into();
+    assert_eq!(scene.problems(), ["no-master home a"]);
+}
+
+#[test]
+fn a_board_that_knows_no_master_does_not_say_that_all_is_well() {
+    let mut scene = Scene::of(3);
+    scene.status.master = None;
+    assert_eq!(scene.problems(), ["no-master home"]);
+}
+
+#[test]
+fn a_start_is_wrong_only_if_it_lasts() {
+    let mut scene = Scene::of(3).with("a", "starting", ServiceReason::Starting);
+    assert_eq!(scene.problems(), [""; 0]);
+    let record = Record { under_way: Duration::from_secs(3600), keeps_failing: false };
+    scene.records.insert("a".to_owned(), record);
+    assert_eq!(scene.problems(), ["service-stuck a a"]);
+}
+
+#[test]
+fn a_failure_counts_without_a_reason_of_the_node_and_between_two_ends() {
+    let mut scene = Scene::of(3).with("job", "running", Reason::Nothing);
+    scene.instances[0].view.failing = true;
+    let mut scene = scene.with("web", "running", Reason::Nothing);
+    scene.records.insert("web".to_owned(), Record { keeps_failing: true, ..Record::default() });
+    assert_eq!(scene.problems(), ["service-failing job job", "service-failing web web"]);
+}
+
+#[test]
+fn a_failing_container_does_not_hide_that_nothing_is_copied() {
+    let also = Some(Box::new(ServiceReason::NotCopied { active: "b0".into(), why: "full".into() }));
+    let (failing, logs) = Default::default();
+    let scene =
+        Scene::of(3).with("a", "running", ServiceReason::ContainersFail { failing, logs, also });
+    assert_eq!(scene.problems(), ["service-failing a a", "not-copied a a"]);
+}

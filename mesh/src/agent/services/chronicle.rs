@@ -1,0 +1,164 @@
+//! Follows the services of the whole mesh over time.
+//!
+//! The node has events only about the instances of its own board. This task compares each state of the mesh with the one
+//! before, and writes the differences into the history. It also remembers what a single look cannot show: how long a start
+//! has lasted, and that a service which runs at this moment has failed again and again.
+
+mod changes;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::views::ServiceState;
+use tokio::time::{sleep, timeout};
+
+use self::changes::{Changes, Placed};
+use crate::agent::problems::{Examined, Record, is_under_way};
+use crate::agent::{AskError, Client};
+use crate::board::home::HomeLock;
+use crate::updates::Request;
+
+/// The least time between two looks. A takeover changes the table many times in a row.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The longest time between two looks. Rollouts and services that run everywhere change without a new table.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// The updater may be busy with a large release.
+const UPDATER_WAIT: Duration = Duration::from_secs(1);
+/// A service that has failed for this long keeps failing.
+const FAILING_MIN: Duration = Duration::from_secs(2);
+/// A service is well again when it has not failed for this long.
+const CALM: Duration = Duration::from_secs(30);
+
+/// What the task remembers. Cheap to clone.
+#[derive(Clone, Default, Debug)]
+pub(in crate::agent) struct Chronicle(Arc<Mutex<Past>>);
+
+#[derive(Default, Debug)]
+struct Past {
+    instances: BTreeMap<String, Course>,
+    /// The packages whose rollout does not go on, and why.
+    halted: BTreeMap<String, String>,
+}
+
+/// The recent past of one instance.
+#[derive(Default, Debug)]
+struct Course {
+    under_way_since: Option<Instant>,
+    /// The first and the last time at which it was found failing, without a calm time between them.
+    failed: Option<(Instant, Instant)>,
+    /// Whether the instance as a whole had ended at that last time.
+    had_ended: bool,
+}
+
+impl Chronicle {
+    /// The record of each instance, and the rollouts that have halted.
+    pub(in crate::agent) fn read(&self) -> (BTreeMap<String, Record>, BTreeMap<String, String>) {
+        let (past, now) = (self.past(), Instant::now());
+        let records = past.instances.iter().map(|(name, it)| (name.clone(), it.record(now)));
+        (records.collect(), past.halted.clone())
+    }
+
+    fn past(&self) -> MutexGuard<'_, Past> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Course {
+    fn note(&mut self, it: &Examined, now: Instant) {
+        self.under_way_since = is_under_way(it).then(|| self.under_way_since.unwrap_or(now));
+        let state = it.view.service_state();
+        if matches!(state, ServiceState::Stopping | ServiceState::Stopped | ServiceState::Removing)
+        {
+            self.failed = None;
+        } else if it.view.failing {
+            self.failed = Some((self.failed.map_or(now, |(first, _)| first), now));
+            self.had_ended = state == ServiceState::Starting;
+        } else {
+            self.failed = self.failed.filter(|(_, last)| self.had_ended && now - *last < CALM);
+        }
+    }
+
+    fn record(&self, now: Instant) -> Record {
+        let goes_on = |(first, last)| last - first >= FAILING_MIN && now - last < CALM;
+        Record {
+            under_way: self.under_way_since.map_or(Duration::ZERO, |since| now - since),
+            keeps_failing: self.had_ended && self.failed.is_some_and(goes_on),
+        }
+    }
+}
+
+impl Client {
+    /// Reads the events of earlier runs, and follows the mesh until the node stops. Call it before the driver runs.
+    pub(in crate::agent) fn begin_history(&self, lock: &Arc<HomeLock>) -> std::io::Result<()> {
+        self.watcher.history().keep_in(&self.home, Arc::downgrade(lock))?;
+        tokio::spawn(self.clone().keep_chronicle());
+        Ok(())
+    }
+
+    async fn keep_chronicle(self) {
+        let (mut moves, mut changes) = (self.moves(), Changes::default());
+        while self.look_for_changes(&mut changes).await.is_ok() {
+            sleep(PAUSE).await;
+            if let Ok(Err(_)) = timeout(LOOK_INTERVAL, moves.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn look_for_changes(&self, changes: &mut Changes) -> Result<(), AskError> {
+        let placed = self.look(|_, node| Placed::of(node)).await?;
+        let instances = self.coded_instances().await?;
+        let (mut told, now) = (Vec::new(), Instant::now());
+        let replaced = placed.map(|placed| changes.of_table(placed, &mut told)).unwrap_or_default();
+        {
+            let mut past = self.services.chronicle.past();
+            let mut before = std::mem::take(&mut past.instances);
+            // The failures of the former version say nothing about the new one.
+            before.retain(|name, _| !replaced.contains(name));
+            for it in &instances {
+                let mut course = before.remove(&it.view.instance).unwrap_or_default();
+                course.note(it, now);
+                changes.of_instance(it, course.failed.is_some(), &mut told);
+                past.instances.insert(it.view.instance.clone(), course);
+            }
+            changes.retain(|name| past.instances.contains_key(name));
+        }
+        told.drain(..).for_each(|line| self.watcher.history().add(line));
+        if let Ok(Ok(status)) = timeout(UPDATER_WAIT, self.updates().ask(Request::Status)).await {
+            let halted =
+                status.releases.iter().filter(|it| matches!(&*it.state, "halted" | "stuck"));
+            self.services.chronicle.past().halted = halted
+                .map(|it| {
+                    (it.release.name.clone(), format!("its rollout is {}: {}", it.state, it.why))
+                })
+                .collect();
+            changes.of_updates(&status, &mut told);
+        }
+        told.into_iter().for_each(|line| self.watcher.history().add(line));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::interface::io::InstanceView;
+    use hedgerow_core::interface::reason::Reason;
+
+    use super::*;
+
+    #[test]
+    fn a_service_that_runs_between_two_failures_keeps_failing_until_it_is_calm() {
+        let (begun, mut course) = (Instant::now(), Course::default());
+        let mut at = |second, state, failing| {
+            let view = InstanceView { state, failing, ..InstanceView::default() };
+            let now = begun + Duration::from_secs(second);
+            course.note(&Examined { view, reason: Reason::Nothing, remarks: Vec::new() }, now);
+            course.record(now).keeps_failing
+        };
+        assert!(!at(0, "starting", true) && !at(1, "running", false), "one failure is over");
+        assert!(at(5, "starting", true) && at(6, "running", false) && at(34, "running", false));
+        assert!(!at(35, "running", false));
+        assert!(!at(36, "starting", true) && at(40, "starting", true) && !at(41, "stopped", false));
+    }
+}

@@ -1,0 +1,192 @@
+//! The differences between two states of the mesh, as lines of the history.
+//!
+//! The first state after a start of the agent is only noted: what happened while this board was off is not told.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::reason::{Reason, ServiceReason};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Update;
+use hedgerow_core::state::table::Row;
+
+use crate::agent::EventLine;
+use crate::agent::problems::Examined;
+
+/// The last state that was seen.
+#[derive(Default, Debug)]
+pub(super) struct Changes {
+    placed: Option<Placed>,
+    conditions: BTreeMap<String, Condition>,
+    /// The state of each rollout, by package, channel, architecture and version.
+    rollouts: Option<BTreeMap<String, String>>,
+    /// Whether each service that was ordered everywhere runs.
+    decrees: BTreeMap<String, bool>,
+}
+
+/// The table, with the names of boards.
+#[derive(Debug)]
+pub(super) struct Placed {
+    rows: BTreeMap<String, (Row, String)>,
+    drained: BTreeSet<String>,
+}
+
+/// What was last told about the health of an instance.
+#[derive(Default, Debug)]
+struct Condition {
+    is_failing: bool,
+    /// The time of the last drill that failed.
+    failed_drill: u64,
+    is_reverted: bool,
+}
+
+impl Placed {
+    /// None until a master has told a table.
+    pub(super) fn of(node: &Node) -> Option<Self> {
+        let table = &node.directory().newest()?.table;
+        let named =
+            |row: &Row| (row.instance().to_string(), (row.clone(), node.name_of(&row.active)));
+        Some(Self {
+            rows: table.rows.iter().map(named).collect(),
+            drained: table.drained.iter().map(|board| node.name_of(board)).collect(),
+        })
+    }
+}
+
+impl Changes {
+    /// Tells orders, takeovers and moves. Returns the instances that have a new version.
+    pub(super) fn of_table(&mut self, now: Placed, told: &mut Vec<EventLine>) -> BTreeSet<String> {
+        let mut replaced = BTreeSet::new();
+        if let Some(before) = &self.placed {
+            for (boards, others, kind) in [
+                (&now.drained, &before.drained, "drained"),
+                (&before.drained, &now.drained, "undrained"),
+            ] {
+                let tell = |it| EventLine::now(kind, format!("{it} is {kind}"), &[("name", it)]);
+                told.extend(boards.difference(others).map(String::as_str).map(tell));
+            }
+            for (name, new) in &now.rows {
+                let old = before.rows.get(name);
+                told.extend(row_changes(name, old, new));
+                if old.is_some_and(|(old, _)| old.spec != new.0.spec) {
+                    replaced.insert(name.clone());
+                }
+            }
+            let gone = before.rows.keys().filter(|name| !now.rows.contains_key(*name));
+            told.extend(gone.map(|name| {
+                EventLine::now("removed", format!("{name} was removed"), &[("instance", name)])
+            }));
+        }
+        self.placed = Some(now);
+        replaced
+    }
+
+    /// Tells failures, and their end. `is_failing` stays true between two failures that follow each other closely.
+    pub(super) fn of_instance(
+        &mut self,
+        it: &Examined,
+        is_failing: bool,
+        told: &mut Vec<EventLine>,
+    ) {
+        let (view, name) = (&it.view, &it.view.instance);
+        let known = self.conditions.entry(name.clone()).or_default();
+        let mut tell = |kind, board: &str, text| {
+            told.push(EventLine::now(kind, text, &[("instance", name), ("board", board)]));
+        };
+        match (std::mem::replace(&mut known.is_failing, is_failing), is_failing) {
+            (false, true) => {
+                let how = match &it.reason {
+                    Reason::Service(
+                        ServiceReason::StartsAgain { exit: how, .. }
+                        | ServiceReason::ContainersFail { failing: how, .. },
+                    ) => how,
+                    _ => &view.why,
+                };
+                let place = if view.is_everywhere() { "this board" } else { &view.active };
+                tell("failing", &view.active, format!("{name} fails on {place}: {how}"));
+            }
+            (true, false) if matches!(view.state, "running" | "idle") => {
+                tell("recovered", &view.active, format!("{name} works again"));
+            }
+            _ => {}
+        }
+        if let Some(drill) = view.drill.as_ref().filter(|it| !it.fault.is_empty())
+            && std::mem::replace(&mut known.failed_drill, drill.at) != drill.at
+        {
+            let standby = view.standby.as_deref().unwrap_or_default();
+            let text = format!("the copy of {name} on {standby} failed its drill: {}", drill.fault);
+            tell("drill-failed", standby, text);
+        }
+        let is_reverted = matches!(view.update, Some(Update::Reverted(_)));
+        if !std::mem::replace(&mut known.is_reverted, is_reverted)
+            && let Some(Update::Reverted(why)) = &view.update
+        {
+            tell("reverted", &view.active, format!("the update of {name} was taken back: {why}"));
+        }
+    }
+
+    /// Forgets the instances that are gone.
+    pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
+        self.conditions.retain(|name, _| exists(name));
+    }
+
+    /// Tells the steps of rollouts, and the orders for services that run everywhere.
+    pub(super) fn of_updates(
+        &mut self,
+        status: &hedgerow_updates::Status,
+        told: &mut Vec<EventLine>,
+    ) {
+        let mut rollouts = BTreeMap::new();
+        for it in &status.releases {
+            let (release, state) = (&it.release, &it.state);
+            let (name, version) = (&release.name, release.version);
+            let key = format!("{name} {} {} {version}", release.channel, release.arch);
+            if self.rollouts.as_ref().is_some_and(|before| before.get(&key) != Some(state)) {
+                let why = if it.why.is_empty() { String::new() } else { format!(": {}", it.why) };
+                let text = format!("the rollout of {name} {version} is {state}{why}");
+                told.push(EventLine::now("rollout", text, &[("package", name), ("state", state)]));
+            }
+            rollouts.insert(key, state.clone());
+        }
+        for (name, runs) in &status.decrees {
+            if self.rollouts.is_some() && self.decrees.get(name) != Some(runs) {
+                let kind = if *runs { "ordered" } else { "stopped" };
+                let text = format!("{name} was {kind} on every board");
+                told.push(EventLine::now(kind, text, &[("instance", name)]));
+            }
+        }
+        (self.rollouts, self.decrees) = (Some(rollouts), status.decrees.clone());
+    }
+}
+
+/// What an order or a takeover has done to one row. Each row comes with the name of its active.
+fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> Vec<EventLine> {
+    let (row, board) = new;
+    let here = |kind, text| EventLine::now(kind, text, &[("instance", name), ("board", board)]);
+    let Some((old, from)) = old else {
+        return vec![here("ordered", format!("{name} was ordered, and placed on {board}"))];
+    };
+    let mut told = Vec::new();
+    if row.spec != old.spec {
+        told.push(here("changed", format!("{name} was ordered in another version")));
+    }
+    match (old.retiring, row.retiring) {
+        (false, true) if !row.removing => told.push(here("stopped", format!("{name} was stopped"))),
+        (true, false) => told.push(here("resumed", format!("{name} was started again"))),
+        _ => {}
+    }
+    let goes_back = row.previous == Epoch::default() && !row.is_first();
+    if row.active != old.active {
+        let (kind, text) = match row.released || row.previous == Epoch::default() {
+            true => ("moved", format!("{name} moved from {from} to {board}")),
+            false => ("taken-over", format!("{board} took over {name} from {from}")),
+        };
+        let fields = [("instance", name), ("board", board), ("from", from)];
+        told.push(EventLine::now(kind, text, &fields));
+    }
+    if row.epoch != old.epoch && goes_back {
+        let state = format!("{}.{}", row.base.epoch.0, row.base.seq);
+        told.push(here("restored", format!("{name} went back to its state {state}")));
+    }
+    told
+}
