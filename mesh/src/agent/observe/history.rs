@@ -198,6 +198,7 @@ fn routine(stamped: &Stamped) -> Arc<str> {
 /// Whether an operator cares about it. There is no arm for "all others", so that each new kind needs a decision.
 fn is_notable(event: &Event) -> bool {
     match event {
+        Event::JobEnded { run, .. } => run.went_wrong() || run.turn.missed > 0,
         Event::Started { .. }
         | Event::Admitted { .. }
         | Event::Refused { .. }

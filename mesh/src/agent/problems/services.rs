@@ -96,8 +96,11 @@ impl Facts<'_> {
             _ => {}
         }
         self.own_fault(it, meaning, verdict);
-        // Containers may fail for months, and must not hide another fault.
-        if let Reason::Service(ServiceReason::ContainersFail { also: Some(also), .. }) = &it.reason
+        // Containers and jobs may fail for months, and must not hide another fault.
+        if let Reason::Service(
+            ServiceReason::ContainersFail { also: Some(also), .. }
+            | ServiceReason::JobWentWrong { also: Some(also), .. },
+        ) = &it.reason
         {
             let view = InstanceView { failing: false, ..view.clone() };
             let also = Examined { view, reason: (**also).clone().into(), remarks: Vec::new() };
@@ -190,6 +193,8 @@ fn meaning(reason: &ServiceReason) -> Meaning<'_> {
     use ServiceReason as R;
     match reason {
         R::Stopped { .. } => Meaning::Well,
+        // The view is marked as failing, and has the sentence.
+        R::JobWentWrong { .. } => Meaning::Well,
         R::Removing(_)
         | R::Stopping
         | R::Starting
