@@ -286,7 +286,7 @@ mod tests {
             assert_eq!(time(text).unwrap().as_millisecond(), 1_797_980_400_500, "{text}");
         }
         for text in ["90m", "1h30m", "1.5h", "5400s", "90m ago"] {
-            let minutes = (Timestamp::now().duration_since(time(text).unwrap())).as_mins();
+            let minutes = time(text).unwrap().duration_until(Timestamp::now()).as_mins();
             assert!((90..92).contains(&minutes), "{text}");
         }
         assert!(time("2d").is_ok() && time("2026-12-23").is_ok());
