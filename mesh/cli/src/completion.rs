@@ -200,7 +200,9 @@ mod tests {
             let is_described = ["The service", "Services", "The board", "The name of the board"]
                 .iter()
                 .any(|it| help.starts_with(it));
-            arg.get_action().takes_values()
+            // `--name` gives a name to something new.
+            arg.get_long() != Some("name")
+                && arg.get_action().takes_values()
                 && (is_described || IDS.contains(&arg.get_id().as_str()))
         };
         let own = command
