@@ -70,8 +70,8 @@ pub(crate) struct Held {
     /// The id of the mesh is the hash of this key.
     pub(crate) root: PublicKey,
     pub(crate) revisions: Vec<Sealed>,
-    /// The signers of these revisions who are revoked.
-    pub(crate) revoked: Vec<PublicKey>,
+    /// All revocations. They also count for the revisions of other boards.
+    pub(crate) revoked: Vec<Revoked>,
     /// The present order and the key for its secrets, see [`to_text`].
     pub(crate) order: Option<String>,
     /// The specification of a service that runs everywhere. No signature comes with it.
@@ -106,10 +106,11 @@ impl Sealed {
         serde_json::from_str(&self.body).ok().filter(|head: &Head| head.service == service)
     }
 
-    /// The signer, and all that a revocation can name to end the signer's right.
-    pub(crate) fn signer(&self) -> Option<(PublicKey, Vec<Revoked>)> {
+    /// All that a revocation can name to end the right of the signer.
+    #[cfg(feature = "orders")]
+    pub(crate) fn ended_by(&self) -> Option<Vec<Revoked>> {
         let Seal { signer, credential, .. } = from_text(&self.seal)?;
-        Some((signer, credential.ended_by().chain([Revoked::Node(signer)]).collect()))
+        Some(credential.ended_by().chain([Revoked::Node(signer)]).collect())
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::order::Action;
+use hedgerow_core::service::placement::PlacementError;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
@@ -107,7 +108,12 @@ impl Orders {
                 "{name} runs once on every board that fits: to choose a number, remove it, and run a file with `replicas`"
             )));
         }
-        self.order(Action::Scale { service: name.clone(), count }).await?;
+        if let Err(error) = self.order(Action::Scale { service: name.clone(), count }).await {
+            let is_trial = error.to_string().contains(&PlacementError::UpdateByMove.to_string());
+            if !(is_trial && self.scale_after_pull(name, count).await?) {
+                return Err(error);
+            }
+        }
         let _step = self.step(Progress::Began(&format!("{name} is scaled")));
         self.follow(&Goal::of_scale(name, count, &before)).await?;
         self.await_surplus(name, count).await?;

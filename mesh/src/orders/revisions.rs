@@ -58,6 +58,9 @@ pub struct Revision {
     pub digest: Digest16,
     /// Whether the service runs on every board that fits.
     pub is_everywhere: bool,
+    /// Whether only `pull` has set `update = "move"` in the specification.
+    #[serde(default)]
+    pub(super) adds_trial: bool,
     /// The files and options.
     pub written: Written,
     /// Whether the service has this revision now.
@@ -77,6 +80,8 @@ pub(super) struct History {
     pub(super) ordered: Option<ServiceSpec>,
     /// Where the present revision comes from, if no board has stored it.
     pub(super) derived: Option<Derived>,
+    /// Whether no board has answered.
+    is_unknown: bool,
 }
 
 /// The origin of a revision that is made from what runs.
@@ -92,6 +97,7 @@ pub(super) struct Draft {
     pub(super) history: History,
     pub(super) written: Written,
     pub(super) cause: String,
+    pub(super) adds_trial: bool,
     /// The number and the predecessor of the revision that this one repeats.
     pub(super) source: Option<(u32, Option<u32>)>,
 }
@@ -163,14 +169,15 @@ impl Orders {
         }
     }
 
-    /// The history before an order. An order does not depend on it, so it is empty after a failure.
+    /// The history before an order. An order does not depend on it, so it is empty if no board answers.
     pub(super) async fn history(&self, service: &str, is_everywhere: bool) -> Result<History> {
         let views = self.views_of(service).await?;
         if views.is_empty() && !is_everywhere {
             return Ok(History::default());
         }
         let boards = boards_of(&self.board.status().await?, &views);
-        Ok(self.history_on(&boards, service, &views).await.unwrap_or_default())
+        let unknown = History { is_unknown: true, ..History::default() };
+        Ok(self.history_on(&boards, service, &views).await.unwrap_or(unknown))
     }
 
     /// For each of these archives, a board of the service that has it.
@@ -190,10 +197,15 @@ impl Orders {
     /// Stores the revision of an accepted order, unless it is the present one. `digest` is that of the order.
     pub(super) async fn record(
         &self,
-        draft: Draft,
+        mut draft: Draft,
         (spec, digest): (&ServiceSpec, Digest16),
         is_everywhere: bool,
     ) {
+        if draft.history.is_unknown
+            && let Ok(history) = self.history(&spec.name, is_everywhere).await
+        {
+            draft.history = history;
+        }
         let Draft { history, written, source, .. } = &draft;
         let present = history.present();
         let is_same = present.is_some_and(|it| it.digest == digest);
@@ -211,6 +223,10 @@ impl Orders {
             None => source.and_then(|(_, previous)| previous),
         };
         let stored = async {
+            // A number that is given twice would hide a revision.
+            if history.is_unknown {
+                return Err(silent());
+            }
             let new = Revision {
                 number: numbers.max().unwrap_or(0).saturating_add((!is_replaced).into()),
                 operator: self.operator().await?.key.public().to_string(),
@@ -337,7 +353,9 @@ impl History {
             for sealed in held.revisions.iter().filter(|it| it.open(&held.root, service).is_some())
             {
                 let Ok(revision) = serde_json::from_str::<Revision>(&sealed.body) else { continue };
-                let is_revoked = sealed.signer().is_some_and(|(key, _)| revoked.contains(&key));
+                let is_revoked = sealed
+                    .ended_by()
+                    .is_some_and(|ends| ends.iter().any(|it| revoked.contains(it)));
                 if seen.insert((revision.number, revision.at, revision.digest)) {
                     history.revisions.push(Revision { is_revoked, ..revision });
                 }
@@ -351,7 +369,12 @@ impl History {
         let mut running = answers.iter().filter_map(|held| Revision::running(held, service));
         let running = running.find(|(it, _)| digest.is_none_or(|digest| digest == it.digest));
         let digest = digest.or(running.as_ref().map(|(it, _)| it.digest));
-        let stored = history.revisions.iter_mut().rfind(|it| Some(it.digest) == digest);
+        // The signed order tells what runs. A leaked key could store another specification under its digest.
+        let runs = |it: &&mut Revision| {
+            Some(it.digest) == digest
+                && running.as_ref().is_none_or(|(is, _)| is.spec.is_same_version(&it.spec))
+        };
+        let stored = history.revisions.iter_mut().filter(runs).max_by_key(|it| !it.is_revoked);
         let is_stored = stored.map(|it| it.is_present = true).is_some();
         let Some((mut present, ordered)) = running else { return history };
         if !is_stored {
@@ -407,6 +430,7 @@ impl Revision {
             digest: ordered.as_ref().unwrap_or(&spec).digest(),
             spec,
             is_everywhere: ordered.is_none(),
+            adds_trial: false,
             written: Written { has_secrets, ..Written::default() },
             is_present: true,
             is_revoked: false,
@@ -433,6 +457,7 @@ impl Draft {
             spec,
             digest,
             is_everywhere,
+            adds_trial: self.adds_trial,
             written: self.written.clone(),
             is_present: false,
             is_revoked: false,
@@ -448,15 +473,15 @@ impl std::fmt::Debug for Revision {
 
 /// The boards that are up and that `views` name, the first active first. For a service that runs everywhere, any boards.
 fn boards_of(status: &StatusView, views: &[InstanceView]) -> Vec<NodeId> {
-    let mut up: Vec<_> = status.nodes.iter().filter(|it| it.state == "up").collect();
+    let mut up: Vec<_> =
+        status.nodes.iter().filter(|it| matches!(it.state, "up" | "suspect")).collect();
     if views.first().is_none_or(InstanceView::is_everywhere) {
         up.sort_by_key(|it| (!it.me, it.node));
     } else {
-        let roles =
-            views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref(), it.fill.as_ref()]);
-        let names: Vec<&String> = roles.flatten().collect();
-        up.retain(|it| names.contains(&&it.name));
-        up.sort_by_key(|it| names.iter().position(|name| **name == it.name));
+        // Never by name: any member can take the name of the active.
+        let named: Vec<NodeId> = views.iter().flat_map(|it| &it.boards).copied().collect();
+        up.retain(|it| named.contains(&it.node));
+        up.sort_by_key(|it| named.iter().position(|node| *node == it.node));
     }
     up.iter().take(BOARDS_MAX).map(|it| it.node).collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
@@ -107,6 +108,7 @@ impl Orders {
         let mut tried = revision.spec.clone();
         tried.later.update_by_move = true;
         if !revision.is_everywhere && tried.check().is_ok() {
+            revision.adds_trial |= !revision.spec.later.update_by_move;
             revision.spec = tried;
         }
         if let [only] = &views[..]
@@ -119,6 +121,21 @@ impl Orders {
         }
         let started = self.run(&Run::of_revision(revision, "pull".to_owned())).await?;
         Ok(Pulled { images: changed, started: Some(started) })
+    }
+
+    /// Orders a service with several instances if its present order has the trial of a `pull`, which allows only one. Returns
+    /// whether it has done that.
+    pub(super) async fn scale_after_pull(&self, service: &str, count: u16) -> Result<bool> {
+        let history = self.history(service, false).await?;
+        let Some(mut revision) = history.present().filter(|it| it.adds_trial).cloned() else {
+            return Ok(false);
+        };
+        (revision.adds_trial, revision.spec.later.update_by_move) = (false, false);
+        revision.spec.later.placement.count = count;
+        if revision.is_revoked || revision.spec.check().is_err() {
+            return Ok(false);
+        }
+        self.run(&Run::of_revision(revision, "scale".to_owned())).await.map(|_| true)
     }
 
     /// An operator signs only what an operator has signed before (rule `revisions-are-signed`).
@@ -142,9 +159,12 @@ impl Orders {
     /// `scale` makes no revision, so the count of a revision may be outdated.
     async fn keep_count(&self, spec: &mut ServiceSpec) -> Result<()> {
         let views = self.instances_of(&spec.name).await?;
-        let live =
-            views.iter().filter(|it| !matches!(it.state, "stopped" | "stopping" | "removing"));
-        let Some(last) = live.map(|it| it.ordinal).max() else { return Ok(()) };
+        // `scale` leaves the shards that it takes away as stopped instances.
+        let is_stopped = |it: &InstanceView| matches!(it.state, "stopped" | "stopping");
+        let skips_stopped = spec.later.placement.is_sharded && !views.iter().all(is_stopped);
+        let counted =
+            views.iter().filter(|it| it.state != "removing" && !(skips_stopped && is_stopped(it)));
+        let Some(last) = counted.map(|it| it.ordinal).max() else { return Ok(()) };
         let mut counted = spec.clone();
         counted.later.placement.count = if last == 0 { 0 } else { last + 1 };
         counted.later.update_by_move &= last == 0;

@@ -143,16 +143,17 @@ impl Orders {
     pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
         let (mut spec, is_everywhere, written) = self.read(run).await?;
         let history = self.history(&spec.name, is_everywhere).await?;
-        let draft = match &run.source {
+        let mut draft = match &run.source {
             Source::Revision(it) => Draft {
                 history,
                 written,
                 cause: it.cause.clone(),
+                adds_trial: it.adds_trial,
                 source: Some((it.number, it.previous)),
             },
             _ => {
                 let cause = if run.is_release { "release" } else { "run" };
-                Draft { history, written, cause: cause.to_owned(), source: None }
+                Draft { history, written, cause: cause.to_owned(), adds_trial: false, source: None }
             }
         };
         if is_everywhere {
@@ -167,11 +168,13 @@ impl Orders {
                 spec = plain;
             }
         }
+        let wants_trial = spec.later.update_by_move;
         let encrypted;
         (spec, encrypted) = match self.unchanged(&spec, &draft).await? {
             Some(present) => present,
             None => (spec.clone(), encrypt(spec).await?),
         };
+        draft.adds_trial |= spec.later.update_by_move && !wants_trial;
         self.board_speaks(encrypted.wire_version(), "read this file").await?;
         Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted) }, draft))
     }
@@ -258,9 +261,7 @@ impl Orders {
             return Ok(None);
         }
         let mut alike = spec.clone();
-        // `pull` sets this for its own order only.
-        alike.later.update_by_move |=
-            present.spec.later.update_by_move && spec.later.placement.count <= 1;
+        alike.later.update_by_move |= present.adds_trial && spec.later.placement.count <= 1;
         if let (Some(mut all), Some(running)) = (spec.containers(), present.spec.containers()) {
             let nodes = self.board.status().await?.nodes;
             let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");

@@ -164,7 +164,7 @@ async fn chosen(orders: &Orders, options: &Options) -> Outcome<BTreeSet<String>>
     for name in all.clone() {
         if orders.find(&name).await?.is_some_and(|it| it.job.is_some())
             && let Ok(revision) = orders.present_revision(&name).await
-            && revision.spec.later.job.is_some_and(|job| job.reads_all)
+            && super::schedule::is_backup_job(&revision)
         {
             all.remove(&name);
         }

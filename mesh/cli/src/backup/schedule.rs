@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hedgerow::control::schema::READER_TOKEN;
-use hedgerow::orders::{Board as _, Orders, Run, Source, Started};
+use hedgerow::orders::{Board as _, Orders, Revision, Run, Source, Started};
 use hedgerow_backup::Repository;
 use toml::Value;
 use zeroize::Zeroizing;
@@ -25,6 +25,7 @@ pub(super) const STATE: &str = "state";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// The data folder, from the folder of a service.
 const HOME: &str = "../..";
+const AS_JOB: &str = "--as-job";
 /// The secret of the job with the passphrase.
 const PASSPHRASE: &str = "BACKUP_PASSPHRASE";
 /// A backup that hangs must not keep the next one from running.
@@ -92,13 +93,16 @@ pub(super) async fn order(
         given.time_zone.as_deref(),
     )?;
     let board = board(context, given).await?;
-    if orders.find(&name).await?.is_some_and(|it| it.job.is_none()) {
+    let before = match orders.find(&name).await? {
+        Some(_) => Some(orders.present_revision(&name).await?),
+        None => None,
+    };
+    if before.as_ref().is_some_and(|it| !is_backup_job(it)) {
         let message = format!(
             "a service has the name {name} already: give the job another one with --job NAME"
         );
         return Err(Failure::new(Exit::Failed, "conflict", message));
     }
-    // A mistake here must not replace a job that works.
     let is_here = !context.is_client() && given.board.is_none();
     let passphrase = if is_here && Repository::exists(dir) {
         let passphrase = old_passphrase(file, dir)?;
@@ -137,14 +141,28 @@ pub(super) async fn order(
         run.options = vec!["--spare=0".to_owned(), format!("--constraint=node.id == {board}")];
     }
     show_stuck(context, orders.run(&run).await)?;
-    let done = orders.run_job(&name).await.inspect_err(|_| {
-        context.note(&format!(
+    let done = orders.run_job(&name).await;
+    match (&done, before) {
+        (Ok(_), _) => {}
+        (Err(_), Some(before)) => {
+            orders.rollback(&name, Some(before.number), false).await?;
+            context.note(&format!("The job {name} is as it was before this command."));
+        }
+        (Err(_), None) => context.note(&format!(
             "The job {name} stays, and tries again at its times. Repeat this command to correct it, or remove it with `{}`.",
             context.command(&format!("rm {name}"))
-        ));
-    })?;
+        )),
+    }
+    let done = done?;
     context.note("The first backup is made. Keep the passphrase outside the mesh: without it, nobody can read the backups.");
     show_started(context, Started::Running(Box::new(done))).await
+}
+
+/// Whether this command has ordered a revision.
+pub(super) fn is_backup_job(revision: &Revision) -> bool {
+    let mut words = revision.spec.command.iter();
+    revision.spec.later.job.as_ref().is_some_and(|job| job.reads_all)
+        && words.any(|it| **it == *AS_JOB)
 }
 
 /// The id of the board that makes the backups. None: any.
@@ -167,7 +185,7 @@ fn command(args: &BackupArgs, dir: &Path) -> Outcome<Vec<String>> {
         .to_str()
         .ok_or_else(|| Failure::new(Exit::Usage, "usage", "the name of the folder is not UTF-8"))?;
     let mut words: Vec<String> =
-        [THIS_PROGRAM, "--home", HOME, "backup", "--as-job", dir].map(str::to_owned).into();
+        [THIS_PROGRAM, "--home", HOME, "backup", AS_JOB, dir].map(str::to_owned).into();
     words.extend(args.services.iter().map(ToString::to_string));
     let switches = [("--images", args.images), ("--existing", args.existing)];
     words.extend(switches.iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (*flag).to_owned()));

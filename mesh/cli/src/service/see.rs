@@ -275,6 +275,7 @@ mod tests {
         let text = table(&[InstanceView {
             ordinal: 0,
             job: None,
+            boards: Vec::new(),
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-long-board-name".to_owned(),

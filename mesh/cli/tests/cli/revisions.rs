@@ -97,6 +97,22 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
 }
 
 #[test]
+fn a_board_with_the_name_of_the_active_gets_no_revision() {
+    let (founder, place) = (Board::founder(), Place::new());
+    let twin = Board::guest(&founder, "founder");
+    until("a master reigns", || twin.status().unwrap()["master"].is_object());
+    founder.json(&["drain", twin.id().as_str().unwrap()]);
+    fs::create_dir_all(&place.0).unwrap();
+    let file = place.0.join("greeter.toml");
+    let text =
+        "name = 'greeter'\ncommand = [\n'sh', '-c', 'exec sleep 1000',\n'--token',\n'aster',\n]\n";
+    fs::write(&file, text).unwrap();
+    founder.json(&["run", file.to_str().unwrap()]);
+    assert_eq!((revisions_on(&founder), revisions_on(&twin)), (1, 0));
+    assert!(!founder.ask(&["show", "greeter"]).out.contains("aster"));
+}
+
+#[test]
 fn a_revision_of_a_revoked_operator_runs_only_if_it_is_named() {
     let (founder, place) = (Board::founder(), Place::new());
     let thief = operator(&founder, "thief");

@@ -62,6 +62,14 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     );
     founder.json(&["rm", "impostor"]);
 
+    fs::write(path("passphrase"), "typo").unwrap();
+    founder.ask(&schedule).failure(1, "job-failed");
+    assert!(
+        founder.text(&["show", "backup", "--secrets"]).out.contains("sesame"),
+        "it works as before"
+    );
+
+    fs::write(path("passphrase"), "open sesame").unwrap();
     fs::rename(&dir, path("unmounted")).unwrap();
     founder.ask(&schedule).failure(1, "job-failed");
     assert!(!place.0.join("backups").exists());

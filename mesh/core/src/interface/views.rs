@@ -211,6 +211,9 @@ pub struct InstanceView<W = String> {
     /// Its runs, if it is a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobView>,
+    /// The ids of its active, its standby and the board that is being filled. Boards may have the same name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub boards: Vec<NodeId>,
 }
 
 /// The runs of a job. Times are unix seconds.
@@ -568,6 +571,7 @@ impl<W> InstanceView<W> {
             drill: self.drill,
             update: self.update,
             ordinal: self.ordinal,
+            boards: self.boards,
             job: self.job,
         }
     }

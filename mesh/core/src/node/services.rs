@@ -83,6 +83,7 @@ impl Node {
             update: None,
             ordinal: instance.ordinal,
             job: None,
+            boards: Vec::new(),
         }
     }
 
@@ -119,6 +120,7 @@ impl Node {
             state: self.with_runs(row, state).name(),
             active: self.name_of(&row.active),
             standby: row.standby.as_ref().map(|standby| self.name_of(standby)),
+            boards: row.boards().collect(),
             epoch: row.epoch.0,
             endpoints: endpoints.map(|e| format!("{}={}", e.name, e.address)).collect(),
             starts: here.map(|assignment| assignment.starts),

@@ -126,10 +126,7 @@ impl Client {
             parts = self.with_images(held).await.unwrap_or_default();
         }
         self.look(move |services, node| {
-            let is_revoked = |ends: &[_]| ends.iter().any(|it| node.members().is_revoked(it));
-            let signers = revisions.iter().filter_map(Sealed::signer);
-            let revoked =
-                signers.filter(|(_, ends)| is_revoked(ends)).map(|(key, _)| key).collect();
+            let revoked = node.members().revocations().map(|(target, _)| *target).collect();
             let order = node.readable_order(&service).as_ref().map(to_text);
             let everywhere = services.workloads.everywhere.spec(&service);
             let everywhere = everywhere.map(|spec| serde_json::json!(spec));

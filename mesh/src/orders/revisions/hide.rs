@@ -62,7 +62,22 @@ impl Hider {
         let is_secret = |name: &str| is_secret_name(name) || hider.names.contains(name);
         let secret = env.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
         let logins = all.logins.values().map(|(_, password)| &**password);
-        let lines = secret.chain(logins).flat_map(str::lines).map(str::trim);
+        // A flag and its value are two words, which may stand in two lines.
+        let commands = all.containers.iter().flat_map(|it| {
+            let check = it.health.as_ref().map(|health| &health.command);
+            [it.command.as_ref(), it.entrypoint.as_ref(), check].into_iter().flatten().flatten()
+        });
+        let words: Vec<&str> =
+            spec.command.iter().map(|it| &**it).chain(commands.map(|it| &**it)).collect();
+        let is_flag = |word: &str| {
+            word.starts_with('-') && word.chars().all(is_in_name) && is_secret_name(word)
+        };
+        let flagged = words.windows(2).filter(|pair| is_flag(pair[0]) && !pair[1].starts_with('-'));
+        let lines = secret
+            .chain(logins)
+            .chain(flagged.map(|pair| pair[1]))
+            .flat_map(str::lines)
+            .map(str::trim);
         let lines = lines.filter(|line| line.len() >= VALUE_CHARS_MIN && !is_harmless(line));
         let mut values: Vec<String> = lines.map(str::to_owned).collect();
         values.sort_by_key(|value| usize::MAX - value.len());
