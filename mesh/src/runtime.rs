@@ -19,6 +19,8 @@ mod gate;
 mod health;
 pub(crate) mod hosts;
 mod in_process;
+#[cfg(feature = "containers")]
+pub(crate) mod inside;
 mod inspect;
 mod jobs;
 mod listeners;

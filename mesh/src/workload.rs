@@ -30,5 +30,9 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     {
         return Some(hedgerow_containers::main(folder.as_ref()));
     }
+    #[cfg(feature = "containers")]
+    if args.first().is_some_and(|it| it == hedgerow_shim::enter::INSIDE) {
+        return Some(crate::runtime::inside::helper::main());
+    }
     hedgerow_shim::dispatch(args.into_iter())
 }

@@ -282,19 +282,14 @@ pub(crate) enum Command {
     },
     /// Show the output of a service. The output on another board needs the operator's key.
     Logs(crate::service::logs::LogsArgs),
-    /// Run a program on a board, through the mesh. Needs the operator's key.
+    /// Run a program in a service or on a board, through the mesh. Needs the operator's key.
     ///
-    /// The output and the exit code are those of the program. It has no terminal, and it ends with this command.
-    Exec {
-        /// Pass the standard input on.
-        #[arg(long, short = 'i')]
-        stdin: bool,
-        /// The name or the id of the board.
-        board: String,
-        /// The program and its arguments. No shell reads them.
-        #[arg(required = true, trailing_var_arg = true)]
-        command: Vec<String>,
-    },
+    /// The output and the exit code are those of the program. It ends with this command. `exec -it SERVICE sh` gives a shell.
+    Exec(crate::exec::ExecArgs),
+    /// Copy files out of a service, or into it. Needs the operator's key.
+    ///
+    /// The rules are those of `docker cp`. A source that ends with `/.` means the content of a folder.
+    Cp(crate::cp::CpArgs),
     /// Make, list and revoke tickets.
     #[command(subcommand)]
     Ticket(TicketCommand),

@@ -17,9 +17,11 @@ mod backup;
 mod client;
 mod completion;
 mod context;
+mod cp;
 mod delta;
 mod demo;
 mod doctor;
+mod exec;
 mod exit;
 mod folder;
 mod help;
@@ -155,9 +157,8 @@ fn run(context: &Context, command: Command) -> Outcome {
             client(service::see::resolve(context, &name, port.as_deref()))
         }
         Command::Logs(args) => client(service::logs::logs(context, args)),
-        Command::Exec { board, stdin, command } => {
-            client(remote::exec(context, &board, &command, stdin))
-        }
+        Command::Exec(args) => client(exec::exec(context, args)),
+        Command::Cp(args) => client(cp::cp(context, args)),
         Command::Ticket(command) => client(ticket::run(context, command)),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {

@@ -1,11 +1,10 @@
 //! Commands that another board carries out: `exec`, `status BOARD`, and `logs` of a service there.
 
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::time::Duration;
 
 use hedgerow::control::schema::{NodeView, Status};
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
-use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{REQUEST_BYTES_MAX, Task, WORDS_MAX};
 use serde_json::Value;
@@ -16,28 +15,6 @@ use tokio::time::timeout;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::{text, which};
-
-/// Runs a program on a board, and ends this process with the program's exit code.
-///
-/// # Errors
-/// The program did not start, or its end is unknown.
-pub(crate) async fn exec(context: &Context, board: &str, words: &[String], stdin: bool) -> Outcome {
-    let words: Result<Vec<_>, _> = words.iter().map(|word| Text::try_from(word.as_str())).collect();
-    let task = Task::Exec(words.and_then(TryInto::try_into).map_err(|_| too_long())?);
-    let board = which::board(context, board).await?;
-    let channel = begin(context, &board, task).await?;
-    let output = async {
-        loop {
-            match channel.receive().await {
-                Ok(Frame::Output(bytes)) => write(tokio::io::stdout(), &bytes).await?,
-                Ok(Frame::Errors(bytes)) => write(tokio::io::stderr(), &bytes).await?,
-                Ok(Frame::Exit(code)) => std::process::exit(code.into()),
-                other => return Outcome::<()>::Err(broken_off(&board, other)),
-            }
-        }
-    };
-    tokio::try_join!(output, send_input(&channel, stdin)).map(drop)
-}
 
 /// The mesh as a board sees it.
 ///
@@ -105,33 +82,42 @@ async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
     timeout(SILENCE_MAX, channel.receive()).await.unwrap_or(Err(Closed))
 }
 
-/// A closed channel is no error here: the reader of the output reports it.
-async fn send_input(channel: &Channel, stdin: bool) -> Outcome {
-    let mut chunks = stdin.then(read_stdin);
-    while let Some(chunks) = &mut chunks
-        && let Some(chunk) = chunks.recv().await
-    {
-        let chunk =
-            chunk.map_err(|error| Failure::failed(format!("cannot read the input: {error}")))?;
-        if channel
-            .send(Frame::Input(chunk.try_into().expect("the buffer has this size")))
-            .await
-            .is_err()
-        {
-            break;
-        }
+/// Sends the input of a task, and its end. A closed channel is no error here: the reader of the output reports it.
+pub(crate) async fn send_input(
+    channel: &Channel,
+    input: Option<impl Read + Send + 'static>,
+) -> Outcome {
+    if let Some(input) = input {
+        send_bytes(channel, input).await?;
     }
     let _ = channel.send(Frame::InputEnd).await;
     Ok(())
 }
 
+/// Sends a part of the input of a task. Returns false if the channel has closed.
+pub(crate) async fn send_bytes(
+    channel: &Channel,
+    input: impl Read + Send + 'static,
+) -> Outcome<bool> {
+    let mut chunks = read_on_thread(input);
+    while let Some(chunk) = chunks.recv().await {
+        let chunk =
+            chunk.map_err(|error| Failure::failed(format!("cannot read the input: {error}")))?;
+        let frame = Frame::Input(chunk.try_into().expect("the buffer has this size"));
+        if channel.send(frame).await.is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Uses a thread of its own, because tokio waits for a pending read of its `stdin` before it ends.
-fn read_stdin() -> mpsc::Receiver<io::Result<Vec<u8>>> {
-    let (sender, chunks) = mpsc::channel(1);
+fn read_on_thread(mut input: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Vec<u8>>> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD_MAX);
     std::thread::spawn(move || {
         let mut buffer = [0; CHUNK_BYTES_MAX];
         loop {
-            let chunk = io::stdin().read(&mut buffer).map(|count| buffer[..count].to_vec());
+            let chunk = input.read(&mut buffer).map(|count| buffer[..count].to_vec());
             if chunk.as_ref().is_ok_and(Vec::is_empty) || sender.blocking_send(chunk).is_err() {
                 return;
             }
@@ -147,11 +133,14 @@ pub(crate) async fn write(mut to: impl AsyncWrite + Unpin, bytes: &[u8]) -> Outc
     })
 }
 
-fn broken_off(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
+pub(crate) fn broken_off(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
     let name = &board.name;
     match last {
         Ok(Frame::Failed { code, message }) => Failure::new(
-            Exit::Failed,
+            match &*code {
+                "not-found" | "ambiguous" => Exit::NotFound,
+                _ => Exit::Failed,
+            },
             text::clean(&code),
             format!("{name}: {}", text::clean(&message)),
         ),
@@ -164,10 +153,10 @@ fn broken_off(board: &NodeView, last: Result<Frame, Closed>) -> Failure {
     }
 }
 
-fn too_long() -> Failure {
+pub(crate) fn too_long() -> Failure {
     let message = format!(
         "a command has at most {WORDS_MAX} words and about {REQUEST_BYTES_MAX} bytes; \
-         give a long script to `exec --stdin BOARD sh`"
+         give a long script to `exec -i NAME sh`"
     );
     Failure::new(Exit::Usage, "too-long", message)
 }
@@ -184,6 +173,8 @@ fn clean(value: Value) -> Value {
     }
 }
 
+/// The input that is read before the channel has room for it.
+const CHUNKS_AHEAD_MAX: usize = 8;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// More than the largest status, and more than all log files of a service.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -19,6 +19,7 @@ mod description;
 mod docker_api;
 mod door;
 mod error;
+pub mod exec;
 mod failures;
 mod init;
 pub mod memory;

@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use hedgerow_core::base::id::Digest16;
 use hedgerow_sys::beneath::Folder;
+use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -140,6 +141,9 @@ impl Memory {
         loop {
             let (mut agent, _) = listener.accept().await?;
             let _no_starts = group.starts.write().await;
+            let service = self.service.clone();
+            let _no_exec =
+                spawn_blocking(move || lock(&service, FlockOperation::LockExclusive)).await;
             group.is_dumped.send_replace(true);
             let states = group.states.borrow().clone();
             let mut dumps: Vec<_> =
@@ -213,6 +217,19 @@ impl Memory {
     fn hold(&self) -> PathBuf {
         self.scratch.join(".hold")
     }
+}
+
+/// Waits for the end of a checkpoint. No other one begins until the result is dropped.
+///
+/// CRIU holds only the processes that exist when it begins. A later one would change files that the agent reads.
+pub(super) fn between_checkpoints(service: &Path) -> io::Result<File> {
+    lock(service, FlockOperation::LockShared)
+}
+
+fn lock(service: &Path, how: FlockOperation) -> io::Result<File> {
+    let folder = File::open(service.join(FOLDER))?;
+    rustix::io::retry_on_intr(|| flock(&folder, how))?;
+    Ok(folder)
 }
 
 /// A container, and the runc that holds it still.

@@ -134,6 +134,15 @@ impl Runc {
         }
     }
 
+    /// The id of the first process of the container, if that runs.
+    pub(super) async fn first_process(&self) -> Option<u64> {
+        let told = self.command().args(["state", &self.name]).output().await.ok()?;
+        let state: serde_json::Value = serde_json::from_slice(&told.stdout).ok()?;
+        state["pid"]
+            .as_u64()
+            .filter(|_| state["status"] == "running" || state["status"] == "paused")
+    }
+
     /// Sends a signal to the first process of the container.
     pub(super) async fn signal(&self, signal: &str) {
         self.tell(&["kill", &self.name, signal]).await;
@@ -167,7 +176,7 @@ impl Runc {
         command
     }
 
-    fn command(&self) -> Command {
+    pub(super) fn command(&self) -> Command {
         let mut command = Command::new("runc");
         // The shim signals the whole group of the supervisor, and runc would pass the signal on at once.
         command.process_group(0).stdin(Stdio::null()).kill_on_drop(true);
@@ -180,9 +189,15 @@ impl Runc {
     }
 
     fn last_error(&self) -> Option<String> {
-        let text = fs::read_to_string(self.log()).ok()?;
+        Self::last_error_in(&self.log())
+    }
+
+    /// The last message in a log of runc.
+    pub(super) fn last_error_in(log: &Path) -> Option<String> {
+        let text = fs::read_to_string(log).ok()?;
         let line: serde_json::Value = serde_json::from_str(text.lines().last()?).ok()?;
         let said = line["msg"].as_str()?.trim_start_matches("runc run failed: ");
+        let said = said.trim_start_matches("exec failed: ");
         Some(said.trim_start_matches("unable to start container process: ").to_owned())
     }
 }

@@ -169,7 +169,7 @@ pub(crate) fn too_large(path: &Path) -> ImageError {
 }
 
 /// `names` has the first name of each file with several names.
-fn append(
+pub(crate) fn append(
     archive: &mut Builder<impl Write>,
     names: &mut HashMap<(u64, u64), PathBuf>,
     (root, path): (&beneath::Folder, &Path),
@@ -191,7 +191,21 @@ fn append(
             return archive.append_link(&mut header, name, first);
         }
     }
-    archive.append_data(&mut header, name, root.file(below(path))?.take(meta.len))
+    archive.append_data(&mut header, name, Whole(root.file(below(path))?.take(meta.len)))
+}
+
+/// A file that must have the length that its header tells.
+struct Whole(io::Take<fs::File>);
+
+impl Read for Whole {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer)? {
+            0 if self.0.limit() > 0 && !buffer.is_empty() => {
+                Err(io::Error::other("it has become shorter meanwhile"))
+            }
+            count => Ok(count),
+        }
+    }
 }
 
 /// The same bytes as `Header::set_metadata` writes: they are a part of the digest.

@@ -12,6 +12,7 @@ mod archive;
 mod blobs;
 mod busy;
 mod compression;
+pub mod copy;
 mod digest;
 mod entries;
 mod error;

@@ -332,7 +332,7 @@ fn attributes(entry: &Entry, folder: BorrowedFd<'_>, name: &OsStr) -> rustix::io
     Ok(())
 }
 
-fn timestamps((seconds, nanoseconds): (i64, u32)) -> Timestamps {
+pub(crate) fn timestamps((seconds, nanoseconds): (i64, u32)) -> Timestamps {
     let time = Timespec { tv_sec: seconds, tv_nsec: nanoseconds.into() };
     Timestamps { last_access: time, last_modification: time }
 }

@@ -213,7 +213,7 @@ pub fn thaw_left(files: &Files) {
 
 /// Moves all processes of a group into one below it.
 pub fn make_room(group: &Path) -> io::Result<()> {
-    let below = group.join("shim");
+    let below = group.join(MOVED);
     fs::create_dir(&below)?;
     for _ in 0..MOVES_MAX {
         let all = fs::read_to_string(group.join("cgroup.procs"))?;
@@ -226,6 +226,11 @@ pub fn make_room(group: &Path) -> io::Result<()> {
         }
     }
     Err(io::ErrorKind::ResourceBusy.into())
+}
+
+/// The group that has the processes of this one. It is another one after [`make_room`].
+pub(crate) fn with_processes(group: PathBuf) -> PathBuf {
+    Some(group.join(MOVED)).filter(|it| it.exists()).unwrap_or(group)
 }
 
 /// The value of a line of `cgroup.events`.
@@ -255,6 +260,8 @@ fn mount() -> Option<PathBuf> {
 const FREEZER: &str = "/sys/fs/cgroup/freezer";
 /// All groups of this program begin with it.
 pub const PREFIX: &str = "hedgerow-";
+/// The group into which [`make_room`] moves processes.
+const MOVED: &str = "shim";
 /// More than the few processes around a shim ever need.
 const MOVES_MAX: usize = 16;
 

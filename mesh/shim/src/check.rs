@@ -58,7 +58,8 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     }
 }
 
-fn enter(init: Pid) -> io::Result<()> {
+/// Enters the namespaces of a service.
+pub(super) fn enter(init: Pid) -> io::Result<()> {
     let mut spaces = Vec::new();
     // The user namespace comes first: it gives the right to enter the others.
     for kind in ["user", "pid", "mnt"] {

@@ -56,6 +56,7 @@ mod commits;
 pub mod contain;
 mod deadline;
 mod disk;
+pub mod enter;
 mod frames;
 pub mod init;
 pub mod netlink;
@@ -105,6 +106,8 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         },
         "shim-init" => init::init_main(flag("--contained"), flag("--probe")),
         "shim-exec" => init::exec_main(flag("--contained")),
+        enter::ENTERS => enter::enter_main(rest.first()?.as_ref(), rest.last()?),
+        enter::JOINS => enter::join_main(rest.first().map(AsRef::as_ref)),
         _ => return None,
     })
 }

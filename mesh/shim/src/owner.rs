@@ -140,14 +140,14 @@ impl Owner {
     }
 
     /// The variables that tell a program who it is.
-    pub(crate) fn environment(&self) -> [(&'static str, String); 3] {
+    pub fn environment(&self) -> [(&'static str, String); 3] {
         let home = self.home.to_string_lossy().into_owned();
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 
     /// Makes this process, which must have one thread, one of this user for good. `low_ports`: it may bind
     /// ports below 1024.
-    pub(crate) fn assume(&self, low_ports: bool) -> io::Result<()> {
+    pub fn assume(&self, low_ports: bool) -> io::Result<()> {
         if !geteuid().is_root() {
             // It is the agent's own user.
             return Ok(());

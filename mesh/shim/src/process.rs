@@ -193,6 +193,12 @@ impl ProcessRuntime {
         Self { data: Some(data), ..self }
     }
 
+    /// The program that runs the shims.
+    #[doc(hidden)]
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
     /// The files of one instance.
     ///
     /// # Errors

@@ -100,7 +100,7 @@ pub(crate) fn nearest_above(pid: Pid, name: &CStr) -> Option<Pid> {
 }
 
 /// Sends `SIGKILL` to everything below `root`; returns how many were alive.
-pub(crate) fn kill_below(root: Pid) -> io::Result<usize> {
+pub fn kill_below(root: Pid) -> io::Result<usize> {
     signal_each(below(root)?.into_iter().filter(|process| !process.is_dead()), Signal::KILL)
 }
 

@@ -15,6 +15,8 @@
 mod ask;
 mod channel;
 pub(crate) mod clients;
+#[cfg(feature = "containers")]
+mod inside;
 #[cfg(feature = "net")]
 mod describe;
 #[cfg(feature = "net")]
@@ -59,6 +61,8 @@ use self::session::Failure;
 use super::Client;
 use super::observe::{Kind, Observer};
 use crate::agent::error::Gone;
+#[cfg(feature = "containers")]
+pub use crate::runtime::inside::{CopyDetails, ExecDetails};
 
 /// The driver's part. Its sessions end with it.
 pub(crate) struct Remote {

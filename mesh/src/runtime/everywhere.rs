@@ -42,7 +42,7 @@ impl Ordinal {
         self as u16
     }
 
-    fn instance(self, service: &Name) -> Instance {
+    pub(super) fn instance(self, service: &Name) -> Instance {
         Instance { service: service.clone(), ordinal: self.number() }
     }
 }

@@ -6,6 +6,7 @@ mod daily;
 mod docker_api;
 mod failing;
 mod hostile;
+mod inside;
 mod older;
 mod paths;
 mod settings;

@@ -24,6 +24,7 @@ mod demo;
 mod disk;
 mod doctor;
 mod drills;
+mod exec;
 mod faults;
 mod firewalls;
 mod floating;

@@ -36,7 +36,7 @@ fn requests_through_traefik_reach_a_database_after_the_death_of_each_board() {
     };
     let mut boards = [(&house, "attic"), (&house, "cellar"), (&barn, "barn")].map(invite);
     wait(&hub, "all boards are up", || hub.sees_up(4));
-    programs.run_all(&lab, &hub);
+    programs.run(&lab, &hub, &["postgres", "proxy", "blog", "shop"]);
 
     let phones = [house.host("phone").unwrap(), barn.host("tablet").unwrap()];
     let ways = [0, 0, 1].map(|site| &phones[site]);
@@ -59,7 +59,7 @@ fn requests_through_traefik_reach_a_database_after_the_death_of_each_board() {
 }
 
 /// The programs of this computer that the containers run.
-struct Programs {
+pub(crate) struct Programs {
     traefik: PathBuf,
     /// The folder of those of PostgreSQL.
     postgres: PathBuf,
@@ -67,7 +67,7 @@ struct Programs {
 
 impl Programs {
     /// None, with a message, if one is missing.
-    fn find() -> Option<Self> {
+    pub(crate) fn find() -> Option<Self> {
         let find = |name: &str| {
             let path = std::env::var_os("PATH").unwrap_or_default();
             let found = std::env::split_paths(&path).map(|it| it.join(name)).find(|it| it.exists());
@@ -87,7 +87,8 @@ impl Programs {
         Some(Self { traefik: find("traefik")?, postgres })
     }
 
-    fn run_all(&self, lab: &Lab, hub: &Board) {
+    /// Runs these compose files on other boards than the hub.
+    pub(crate) fn run(&self, lab: &Lab, hub: &Board, files: &[&str]) {
         let mut image = Command::new(format!("{HERE}/../containers/image.sh"));
         assert!(image.arg(lab.folder().join("image")).arg("").output().unwrap().status.success());
         let loader = ["/lib64", "/sbin"].into_iter().find(|it| Path::new(it).exists()).unwrap();
@@ -108,7 +109,7 @@ impl Programs {
             assert!(ended.status.success(), "{name}: {}", String::from_utf8_lossy(&ended.stderr));
         };
         thread::scope(|scope| {
-            for name in ["postgres", "proxy", "blog", "shop"] {
+            for name in files {
                 scope.spawn(move || run(name));
             }
         });
@@ -241,7 +242,7 @@ fn is_protected(hub: &Board) -> bool {
 }
 
 /// A host of the lab has no control groups, and runc needs them.
-fn mount_cgroups(host: &Host) {
+pub(crate) fn mount_cgroups(host: &Host) {
     let mount =
         host.command("mount").args(["-n", "-t", "cgroup2", "none", "/sys/fs/cgroup"]).status();
     assert!(mount.unwrap().success());

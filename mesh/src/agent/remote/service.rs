@@ -21,9 +21,10 @@ pub(super) async fn run(
         Verb::Logs => super::logs::serve(&task, &client.home, channel).await,
         Verb::Restart => super::restart::serve(&task, client, channel).await,
 
-        Verb::Exec => unknown(),
-        Verb::GetFiles => unknown(),
-        Verb::PutFiles => unknown(),
+        #[cfg(feature = "containers")]
+        Verb::Exec | Verb::GetFiles | Verb::PutFiles => {
+            super::inside::run(task, client, channel).await
+        }
 
         Verb::GetRevisions => super::revisions::get(task, client, channel).await,
         Verb::PutRevision => super::revisions::put(task, client, channel).await,

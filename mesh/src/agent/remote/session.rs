@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::trust::remote::Task;
+use hedgerow_core::trust::remote::{ServiceTask, Task, Verb};
 use hedgerow_sys::random_seed;
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::{Asked, By, Call, Channel, Closed, Frame, tasks};
@@ -64,6 +65,7 @@ async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<
     let operator = if let By::Operator(signed) = &asked.by { Some(signed.operator) } else { None };
     if let Some(operator) = operator {
         // This is no event, because services may read events, and a command line may hold a password.
+        let task = without_secrets(task.clone());
         tracing::info!(%id, %operator, from = %asked.from.short(), ?task, "remote command");
     }
     let ended = tokio::select! {
@@ -77,6 +79,18 @@ async fn carry_out(client: &Client, asked: &Asked, channel: &Channel) -> Result<
         Err(failure) => tracing::info!(%id, why = ?failure.message, "remote command failed"),
     }
     ended
+}
+
+/// A task for the log. People give passwords to `exec` as variables, so these keep only their names.
+fn without_secrets(mut task: Task) -> Task {
+    if let Task::Service(ServiceTask { verb: Verb::Exec, details, .. }) = &mut task {
+        let mut all: Value = serde_json::from_str(details).unwrap_or_default();
+        if let Some(env) = all.get_mut("env") {
+            *env = env.as_object().into_iter().flat_map(|it| it.keys().cloned()).collect();
+        }
+        *details = Text::capped(&all.to_string());
+    }
+    task
 }
 
 /// Returns when the operator is revoked, its ticket expires, or the member loses its right.

@@ -1,5 +1,6 @@
 //! Carries out the task of an operator.
 
+use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -46,8 +47,7 @@ async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
     let (program, arguments) = words.split_first().ok_or_else(|| failed("no program is named"))?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir("/").process_group(0);
-    let inherited = INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
-    command.env_clear().envs(inherited).env("HEDGEROW_HOME", home);
+    command.env_clear().envs(inherited(home));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A start reads the disk, which may stall.
     let started = tokio::task::spawn_blocking(move || command.spawn().map(Program)).await;
@@ -55,6 +55,12 @@ async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
     started.map_err(failed)?.map_err(|error| {
         Failure::new("cannot-start", format!("cannot start {program}: {error}{hint}"))
     })
+}
+
+/// The environment of a program on the board.
+pub(super) fn inherited(home: &Path) -> impl Iterator<Item = (&'static str, OsString)> {
+    let own = INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
+    own.chain([("HEDGEROW_HOME", home.into())])
 }
 
 async fn exec(mut program: Program, channel: &Channel) -> Result<u8, Failure> {

@@ -48,6 +48,19 @@ impl Client {
         })
     }
 
+    /// The instance with this name, for `exec` and `cp`.
+    #[cfg(feature = "containers")]
+    pub(in crate::agent) async fn site(
+        &self,
+        name: Name,
+    ) -> Result<crate::runtime::inside::Site, Gone> {
+        self.look(move |services, node| {
+            let instance = node.directory().instance_named(&name);
+            services.workloads.site(&instance, node.ordered(&instance).map(|(it, _)| it.clone()))
+        })
+        .await
+    }
+
     async fn look_at(&self, service: Name, paths: Vec<String>) -> Result<ServiceData, Gone> {
         let found = self.look(move |services, node| {
             let instance = node.directory().instance_named(&service);

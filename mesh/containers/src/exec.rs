@@ -1,0 +1,208 @@
+//! A further program in a running container, and the files of that container.
+//!
+//! The caller is a process in the namespaces and the cgroup of the service ([`hedgerow_shim::enter`]). The supervisor takes
+//! no part, so this also works with a supervisor of an earlier release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, IoSliceMut, Write as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{MemfdFlags, Mode, memfd_create};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::process::{Pid, getpid, set_child_subreaper, umask};
+use serde_json::{Value, json};
+
+use super::memory;
+use super::plan::Plan;
+use super::runc::Runc;
+use super::user::User;
+
+/// A container that runs.
+#[derive(Debug)]
+pub struct Running {
+    service: PathBuf,
+    runc: Runc,
+    root: Folder,
+}
+
+/// A program, and what differs from the first program of its container.
+#[derive(Debug)]
+pub struct Program<'a> {
+    /// The program and its arguments.
+    pub words: &'a [String],
+    /// Further variables.
+    pub env: &'a BTreeMap<String, String>,
+    /// `user` or `user:group`.
+    pub user: Option<&'a str>,
+    /// The working directory.
+    pub folder: Option<&'a str>,
+    /// The rows and columns of its terminal, if it gets one.
+    pub terminal: Option<(u16, u16)>,
+}
+
+/// Why a program was not started.
+#[derive(Debug, thiserror::Error)]
+pub enum ExecError {
+    /// The container has no such program.
+    #[error("{0}")]
+    NoProgram(String),
+    /// The program, the user or the folder cannot be used.
+    #[error("{0}")]
+    CannotStart(String),
+    /// The board has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Running {
+    /// None: the container does not run.
+    pub async fn find(service: &Path, name: &str) -> Option<Self> {
+        let runc = Runc::new(service, name);
+        let first = runc.first_process().await?;
+        let root = Folder::open_root(format!("/proc/{first}/root")).ok()?;
+        // If the container has ended meanwhile, the id may belong to a process that sees the files of the board.
+        (runc.first_process().await? == first).then(|| Self { service: service.into(), runc, root })
+    }
+
+    /// The root of the container with all its mounts. No path leads out of it.
+    pub fn into_root(self) -> Folder {
+        self.root
+    }
+
+    /// Starts a program as a child of this process. Returns its id, and the other end of its terminal.
+    ///
+    /// # Errors
+    /// Nothing runs.
+    pub async fn start(
+        &self,
+        program: &Program<'_>,
+        [input, output, errors]: [Stdio; 3],
+    ) -> Result<(Pid, Option<OwnedFd>), ExecError> {
+        // runc ends as soon as the program runs.
+        set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
+        umask(Mode::WGRP | Mode::WOTH);
+        // The environment has secrets, so it stays in memory.
+        let (mut process, log) = (in_memory()?, in_memory()?);
+        process.write_all(self.describe(program)?.to_string().as_bytes())?;
+        let bundle = File::open(&self.runc.bundle)?;
+        let [started, socket] = ["pid", "sock"]
+            .map(|end| Leftover(path_of(&bundle).join(format!("exec-{}.{end}", getpid()))));
+        let mut command = self.runc.command();
+        command.arg("--log").arg(path_of(&log)).args(["--log-format", "json", "exec", "--detach"]);
+        command.arg("--process").arg(path_of(&process)).arg("--pid-file").arg(&started.0);
+        let console = program.terminal.map(|_| UnixListener::bind(&socket.0)).transpose()?;
+        if console.is_some() {
+            command.arg("--console-socket").arg(&socket.0);
+        }
+        command.arg(&self.runc.name).stdin(input).stdout(output).stderr(errors);
+        let _no_checkpoint = memory::between_checkpoints(&self.service)?;
+        if !command.status().await?.success() {
+            return Err(explain(Runc::last_error_in(&path_of(&log))));
+        }
+        let id = fs::read_to_string(&started.0)?.trim().parse().ok().and_then(Pid::from_raw);
+        let id = id.ok_or_else(|| io::Error::other("runc has not told the id of the program"))?;
+        Ok((id, console.as_ref().map(receive_terminal).transpose()?))
+    }
+
+    /// The description of the container's first program, with the changes for this one.
+    fn describe(&self, program: &Program<'_>) -> Result<Value, ExecError> {
+        let config = fs::read(self.runc.bundle.join("config.json"))?;
+        let mut config: Value = serde_json::from_slice(&config).map_err(io::Error::from)?;
+        let mut process = config["process"].take();
+        let given = process["env"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let given = given.filter_map(|pair| pair.split_once('='));
+        let mut env: BTreeMap<_, _> = given.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        if let Some(user) = program.user {
+            self.change_user(user, &mut process, &mut env)?;
+        }
+        if let Some((rows, columns)) = program.terminal {
+            env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
+            process["consoleSize"] = json!({"height": rows, "width": columns});
+        }
+        env.extend(program.env.clone());
+        process["env"] = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        process["terminal"] = program.terminal.is_some().into();
+        process["args"] = program.words.into();
+        if let Some(folder) = program.folder {
+            let base = Path::new(process["cwd"].as_str().unwrap_or("/"));
+            process["cwd"] = json!(base.join(folder));
+        }
+        Ok(process)
+    }
+
+    fn change_user(
+        &self,
+        wanted: &str,
+        process: &mut Value,
+        env: &mut BTreeMap<String, String>,
+    ) -> Result<(), ExecError> {
+        let plan = Plan::load(&self.service).map_err(io::Error::other)?;
+        let planned = plan.containers.iter().find(|it| it.container.name == self.runc.name);
+        let planned = planned.ok_or_else(|| io::Error::other("the container has no plan"))?;
+        // Many containers make their users when they start, so the image does not know them.
+        let user = User::find(&self.root.proc_path(), wanted, &planned.container.groups)
+            .map_err(|why| ExecError::CannotStart(why.to_string()))?;
+        let groups: BTreeSet<_> = user.groups.iter().chain([&user.gid]).collect();
+        process["user"] = json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups});
+        let all = process["capabilities"]["bounding"].take();
+        let held = if user.uid == 0 { all.clone() } else { json!([]) };
+        process["capabilities"] = json!({"bounding": all, "effective": held, "permitted": held});
+        let is_given = planned.container.env.contains_key("HOME")
+            || planned.image.env.iter().any(|pair| pair.starts_with("HOME="));
+        if !is_given {
+            env.insert("HOME".to_owned(), user.home.unwrap_or_else(|| "/".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// A file that is removed when this is dropped.
+struct Leftover(PathBuf);
+
+impl Drop for Leftover {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+fn in_memory() -> io::Result<File> {
+    Ok(memfd_create("exec", MemfdFlags::CLOEXEC)?.into())
+}
+
+/// A path by which runc finds an open file of this process. It is short enough for a socket.
+fn path_of(file: &File) -> PathBuf {
+    format!("/proc/{}/fd/{}", getpid(), file.as_raw_fd()).into()
+}
+
+/// runc has sent the terminal before it ended.
+fn receive_terminal(console: &UnixListener) -> io::Result<OwnedFd> {
+    console.set_nonblocking(true)?;
+    let (runc, _) = console.accept()?;
+    let (mut name, mut space) =
+        ([0; 64], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
+    recvmsg(runc.as_fd(), &mut [IoSliceMut::new(&mut name)], &mut control, flags)?;
+    let terminal = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(mut all)) => all.next(),
+        _ => None,
+    };
+    terminal.ok_or_else(|| io::Error::other("runc has sent no terminal"))
+}
+
+/// runc has one exit code for all failures, so its words decide, as they do for docker.
+fn explain(said: Option<String>) -> ExecError {
+    let said = said.unwrap_or_else(|| "runc has failed without a reason".to_owned());
+    let is_missing = said.contains("not found") || said.contains("no such file");
+    match said.strip_prefix("exec: ") {
+        Some(why) if is_missing => ExecError::NoProgram(format!("cannot start {why}")),
+        Some(why) => ExecError::CannotStart(format!("cannot start {why}")),
+        None => ExecError::CannotStart(said.replace(" set in config.json", "")),
+    }
+}

@@ -1,0 +1,224 @@
+//! The receiving end of a copy.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{AtFlags, utimensat};
+use tar::EntryType;
+
+use super::{CopyError, DEPTH_MAX, locate};
+use crate::entries::{Entries, Entry};
+use crate::unpack::timestamps;
+
+/// What a stream holds.
+#[derive(Clone, Copy, Debug)]
+pub enum Shape<'a> {
+    /// One file or folder from [`pack`](super::pack). In a folder that exists, it gets this [name](super::name_of).
+    One(&'a str),
+    /// Any archive. Its entries go into a folder that exists.
+    Archive,
+}
+
+/// Unpacks a stream to `path`. Without `keeps_owners`, all that is new belongs to the user of this process.
+///
+/// # Errors
+/// The files before the failure stay, and each of them is complete.
+pub fn unpack(
+    root: &Folder,
+    path: &str,
+    (shape, keeps_owners): (Shape<'_>, bool),
+    from: impl Read,
+) -> Result<(), CopyError> {
+    let mut entries = Entries::new(from);
+    let first = entries.next().map_err(CopyError::Archive)?;
+    let first = first.ok_or_else(|| CopyError::Archive(io::Error::other("it is empty")))?;
+    let (folder, top, shown) = destination(root, path, shape, &first)?;
+    let sent_top = match shape {
+        Shape::One(_) => clean(&first.name)?,
+        Shape::Archive => PathBuf::new(),
+    };
+    let keeps_owners = keeps_owners && rustix::process::geteuid().is_root();
+    let mut copy = Unpacker { folder, top, sent_top, shown, keeps_owners, open: Vec::new() };
+    let mut next = Some(first);
+    while let Some(entry) = next {
+        copy.entry(&entry, &mut entries)?;
+        next = entries.next().map_err(CopyError::Archive)?;
+    }
+    copy.leave_for(Path::new(""))
+}
+
+/// The folder that takes the copy, the name of the copy in it, and the name of that folder in errors.
+fn destination(
+    root: &Folder,
+    path: &str,
+    shape: Shape<'_>,
+    first: &Entry,
+) -> Result<(Folder, PathBuf, PathBuf), CopyError> {
+    let (given, is_folder) = (Path::new(path), first.kind == EntryType::Directory);
+    let missing = match (root.folder(given), shape) {
+        (Ok(folder), Shape::One(name)) => {
+            return Ok((folder, clean(name.as_bytes())?, given.into()));
+        }
+        (Ok(folder), Shape::Archive) => return Ok((folder, PathBuf::new(), given.into())),
+        (Err(error), _) if error.kind() == ErrorKind::NotFound => true,
+        (Err(error), _) if error.kind() == ErrorKind::NotADirectory => false,
+        (Err(error), _) => return Err(CopyError::at(given)(error)),
+    };
+    let needs_folder = matches!(shape, Shape::Archive) || path.ends_with("/.");
+    match (missing, needs_folder || path.ends_with('/') && !is_folder) {
+        (true, true) => return Err(CopyError::Missing(given.into())),
+        (false, wanted) if wanted || is_folder => return Err(CopyError::NoFolder(given.into())),
+        _ => {}
+    }
+    let parent = given.parent().unwrap_or(given);
+    let (folder, name) = locate(root, given, true).map_err(CopyError::at(parent))?;
+    Ok((folder, name.into(), parent.into()))
+}
+
+/// The name of an entry without `/` and `.`. One with `..` is refused.
+fn clean(name: &[u8]) -> Result<PathBuf, CopyError> {
+    let name = Path::new(OsStr::from_bytes(name));
+    let parts = name.components().filter_map(|part| match part {
+        Component::Normal(part) => Some(Ok(part)),
+        Component::ParentDir => Some(Err(CopyError::Outside(name.into()))),
+        _ => None,
+    });
+    parts.collect()
+}
+
+struct Unpacker {
+    /// No link is followed in it.
+    folder: Folder,
+    /// The name of the copy in that folder, and its name in the stream. Either may be empty.
+    top: PathBuf,
+    sent_top: PathBuf,
+    shown: PathBuf,
+    keeps_owners: bool,
+    /// The folders around the last entry. They get their mode and time when they are complete.
+    open: Vec<(PathBuf, u32, (i64, u32))>,
+}
+
+impl Unpacker {
+    /// Where a name of the stream lies in the folder.
+    fn place(&self, name: &[u8]) -> Result<PathBuf, CopyError> {
+        let name = clean(name)?;
+        match name.strip_prefix(&self.sent_top) {
+            Ok(inside) if inside.components().count() <= DEPTH_MAX => {
+                Ok(self.top.components().chain(inside.components()).collect())
+            }
+            _ => Err(CopyError::Outside(name)),
+        }
+    }
+
+    fn entry(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), CopyError> {
+        let path = self.place(&entry.name)?;
+        let (shown, is_folder) = (self.shown.join(&path), entry.kind == EntryType::Directory);
+        let failed = CopyError::at(&shown);
+        self.leave_for(&path)?;
+        let Some((parent, name)) = path.parent().zip(path.file_name()) else {
+            // The destination itself stays as it is.
+            return if is_folder { Ok(()) } else { Err(CopyError::IsFolder(shown.clone())) };
+        };
+        let folder = self.folder.make_folders(parent, 0o755).map_err(&failed)?;
+        let there = folder.status(name).ok().map(|it| it.is_folder());
+        match (there, is_folder) {
+            (Some(true), false) => Err(CopyError::IsFolder(shown.clone())),
+            (Some(false), true) => Err(CopyError::NoFolder(shown.clone())),
+            // A database does not start if its folder has got another owner or mode.
+            (Some(true), true) if !self.keeps_owners => Ok(()),
+            (_, true) => {
+                if there.is_none() {
+                    folder.create_folder(name, 0o700).map_err(&failed)?;
+                }
+                self.set_owner(&folder, name, entry).map_err(&failed)?;
+                self.open.push((path.clone(), self.mode(entry), entry.time));
+                Ok(())
+            }
+            (_, false) => {
+                let first = (entry.kind == EntryType::Link).then(|| self.place(&entry.link));
+                let new = (entry, first.transpose()?, there.is_some());
+                self.replace((&folder, name), new, content).map_err(&failed)
+            }
+        }
+    }
+
+    /// Makes a file or a link under another name, and then renames it. `first` is the file of a hard link.
+    fn replace(
+        &self,
+        (folder, name): (&Folder, &OsStr),
+        (entry, first, replaces): (&Entry, Option<PathBuf>, bool),
+        content: &mut impl Read,
+    ) -> io::Result<()> {
+        let random = data_encoding::HEXLOWER.encode(&hedgerow_sys::random_seed()[..8]);
+        let new = OsString::from(format!(".hedgerow-cp-{random}"));
+        let made = match (entry.kind, first) {
+            (_, Some(first)) => self.folder.hard_link(first, folder, &new),
+            (EntryType::Symlink, _) => {
+                let made = folder.symlink(OsStr::from_bytes(&entry.link), &new);
+                made.and_then(|()| self.set_owner(folder, &new, entry))
+            }
+            (EntryType::Regular | EntryType::Continuous, _) => {
+                self.write(folder, &new, (entry, replaces), content)
+            }
+            (EntryType::Char | EntryType::Block | EntryType::Fifo, _) => return Ok(()),
+            _ => return Err(io::Error::other("the archive has it in a format that is not known")),
+        };
+        let renamed = made.and_then(|()| folder.rename(&new, folder, name));
+        // A rename leaves both names if they are hard links to one file.
+        if renamed.is_err() || entry.kind == EntryType::Link {
+            let _ = folder.remove_file(&new);
+        }
+        renamed
+    }
+
+    fn write(
+        &self,
+        folder: &Folder,
+        name: &OsStr,
+        (entry, replaces): (&Entry, bool),
+        content: &mut impl Read,
+    ) -> io::Result<()> {
+        let mut file = folder.create(name, 0o600)?;
+        io::copy(content, &mut file)?;
+        if self.keeps_owners {
+            std::os::unix::fs::fchown(&file, Some(entry.owner), Some(entry.group))?;
+        }
+        // Some disks have no modes.
+        let _ = rustix::fs::fchmod(&file, rustix::fs::Mode::from_raw_mode(self.mode(entry)));
+        rustix::fs::futimens(&file, &timestamps(entry.time))?;
+        // A power cut must not take both the old content and the new one.
+        if replaces { file.sync_all() } else { Ok(()) }
+    }
+
+    /// Completes the open folders that do not hold `next`.
+    fn leave_for(&mut self, next: &Path) -> Result<(), CopyError> {
+        let holds = |folder: &Path| next.starts_with(folder) && next != folder;
+        while let Some((path, mode, time)) = self.open.pop_if(|(it, ..)| !holds(it)) {
+            let _ = self.folder.set_mode(&path, mode);
+            let set = self.folder.at(&path, |folder, name| {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "a single name, which is not followed"
+                )]
+                utimensat(folder, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)
+            });
+            set.map_err(CopyError::at(&self.shown.join(path)))?;
+        }
+        Ok(())
+    }
+
+    fn set_owner(&self, folder: &Folder, name: &OsStr, entry: &Entry) -> io::Result<()> {
+        match self.keeps_owners {
+            true => folder.set_owner(name, Some(entry.owner), Some(entry.group)),
+            false => Ok(()),
+        }
+    }
+
+    /// With another owner, the bit for set-user-id would give away the rights of that owner.
+    fn mode(&self, entry: &Entry) -> u32 {
+        entry.mode & if self.keeps_owners { 0o7777 } else { 0o1777 }
+    }
+}

@@ -1,0 +1,178 @@
+//! `exec` and `cp` on their target: passes the bytes between a channel and the [helper](crate::runtime::inside).
+
+use std::future::pending;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use hedgerow_core::base::bounded::Blob;
+use hedgerow_core::trust::remote::{ServiceTask, Verb};
+use hedgerow_network::publish::door::Door;
+use rustix::termios::{Winsize, tcsetwinsize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::process::Child;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::service::details;
+use super::session::Failure;
+use super::tasks::{failed, inherited};
+use super::{CHUNK_BYTES_MAX, Channel, Frame};
+use crate::agent::Client;
+use crate::runtime::inside::{ExecDetails, Refusal, Told, Work};
+
+/// Programs in the background may hold the output open. After the end of the program, it is read for this time at most.
+const LINGER: Duration = Duration::from_secs(2);
+/// The most output after that time: no pipe holds more.
+const LEFT_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of the last words of a helper.
+const COMPLAINT_BYTES_MAX: u64 = 512;
+
+/// Returns the exit code.
+pub(super) async fn run(
+    task: ServiceTask,
+    client: &Client,
+    channel: &Channel,
+) -> Result<u8, Failure> {
+    let (mut site, home) =
+        (client.site(task.service.clone()).await.map_err(failed)?, client.home.clone());
+    // This reads the disk, and may ask a server for a user.
+    let started = tokio::task::spawn_blocking(move || {
+        let work = match task.verb {
+            Verb::Exec => match details::<ExecDetails>(&task)? {
+                details if details.on_board => {
+                    let text = |(name, value): (&str, std::ffi::OsString)| {
+                        (name.to_owned(), value.to_string_lossy().into_owned())
+                    };
+                    site.exec_on_board(details, inherited(&home).map(text).collect())?
+                }
+                details => site.exec(details)?,
+            },
+            verb => site.copy(details(&task)?, verb == Verb::PutFiles)?,
+        };
+        Ok::<_, Failure>((work, site.spawn()?))
+    });
+    let (work, (helper, mut child)) = started.await.map_err(failed)??;
+    let answer = async {
+        helper.send(&work, None).await?;
+        helper.receive().await
+    };
+    match answer.await {
+        Ok((Told::Started, end)) => {
+            let has_terminal = matches!(&work, Work::Exec(it, _) if it.terminal.is_some());
+            pass_on((&helper, child), end, has_terminal, channel).await
+        }
+        Ok((Told::Failed(refusal), _)) => Err(refusal.into()),
+        _ => {
+            let mut why = String::new();
+            if let Some(errors) = child.stderr.take() {
+                let _ = errors.take(COMPLAINT_BYTES_MAX).read_to_string(&mut why).await;
+            }
+            Err(if why.is_empty() { ended_first() } else { failed(why.trim()) })
+        }
+    }
+}
+
+/// `end` is the other end of the terminal, or of the input.
+async fn pass_on(
+    (helper, mut child): (&Door, Child),
+    end: Option<OwnedFd>,
+    has_terminal: bool,
+    channel: &Channel,
+) -> Result<u8, Failure> {
+    let share = |end: &OwnedFd| end.try_clone().map_err(failed);
+    end.iter().try_for_each(|it| rustix::io::ioctl_fionbio(it, true)).map_err(failed)?;
+    let terminal = end.as_ref().filter(|_| has_terminal).map(share).transpose()?;
+    let screen = terminal.as_ref().map(share).transpose()?;
+    let screen = screen.map(pipe::Receiver::from_owned_fd_unchecked).transpose().map_err(failed)?;
+    let input = end.map(pipe::Sender::from_owned_fd_unchecked).transpose().map_err(failed)?;
+    let ended_at = watch::Sender::new(None);
+    let result = async {
+        let told = helper.receive().await;
+        ended_at.send_replace(Some(Instant::now()));
+        Ok(told)
+    };
+    let output = async {
+        tokio::try_join!(
+            result,
+            send_output(screen, Frame::Output, &ended_at, channel),
+            send_output(child.stdout.take(), Frame::Output, &ended_at, channel),
+            send_output(child.stderr.take(), Frame::Errors, &ended_at, channel),
+        )
+    };
+    let (told, ..) = tokio::select! {
+        ended = output => ended?,
+        failure = take_input(input, terminal, helper, channel) => return Err(failure),
+    };
+    match told {
+        Ok((Told::Ended(code), _)) => Ok(code),
+        Ok((Told::Failed(refusal), _)) => Err(refusal.into()),
+        _ => Err(ended_first()),
+    }
+}
+
+async fn send_output(
+    source: Option<impl AsyncRead + Unpin>,
+    frame: fn(Blob<CHUNK_BYTES_MAX>) -> Frame,
+    ended_at: &watch::Sender<Option<Instant>>,
+    channel: &Channel,
+) -> Result<(), Failure> {
+    let Some(mut source) = source else { return Ok(()) };
+    let (mut buffer, mut ended_at, mut late) = (vec![0; CHUNK_BYTES_MAX], ended_at.subscribe(), 0);
+    while late < LEFT_BYTES_MAX {
+        let lingered = async {
+            let ended = ended_at.wait_for(Option::is_some).await.ok().and_then(|it| *it);
+            sleep_until(ended.unwrap_or_else(Instant::now) + LINGER).await;
+        };
+        let read = tokio::select! {
+            biased;
+            read = source.read(&mut buffer) => read,
+            () = lingered => break,
+        };
+        // A terminal has no end of file. It fails when no program has it open.
+        let Ok(count @ 1..) = read else { break };
+        if ended_at.borrow().is_some_and(|it| it.elapsed() > LINGER) {
+            late += count;
+        }
+        channel.send(frame(buffer[..count].to_vec().try_into().map_err(failed)?)).await?;
+    }
+    Ok(())
+}
+
+/// Passes input, sizes and signals on until the channel closes.
+async fn take_input(
+    mut input: Option<pipe::Sender>,
+    terminal: Option<OwnedFd>,
+    helper: &Door,
+    channel: &Channel,
+) -> Failure {
+    loop {
+        match (channel.receive().await, &mut input) {
+            (Ok(Frame::Input(bytes)), Some(open)) => {
+                if open.write_all(&bytes).await.is_err() {
+                    // The program does not want more, and the other side need not send it.
+                    return pending().await;
+                }
+            }
+            (Ok(Frame::InputEnd), _) => input = None,
+            (Ok(Frame::Resize { rows, columns }), _) => {
+                let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+                let _ = terminal.as_ref().map(|it| tcsetwinsize(it, size));
+            }
+            // The helper may have ended, and says so itself.
+            (Ok(Frame::Signal(number)), _) => drop(helper.send(&number, None).await),
+            (Ok(_), _) => {}
+            (Err(closed), _) => return closed.into(),
+        }
+    }
+}
+
+fn ended_first() -> Failure {
+    Failure::new("ended", "the service has ended before the command did")
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(refusal.kind.code(), refusal.message)
+    }
+}

@@ -1,0 +1,49 @@
+//! The arguments of `exec` and `cp`, as they travel in a task.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The details of `Verb::Exec`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ExecDetails {
+    /// Whether the program runs on the board itself. The name of the service means nothing then.
+    pub on_board: bool,
+    /// The container. A service with one container needs none.
+    pub container: Option<String>,
+    /// The program and its arguments.
+    pub words: Vec<String>,
+    /// Further variables. The board does not log their values.
+    pub env: BTreeMap<String, String>,
+    /// `USER` or `USER:GROUP`, in place of the user of the service.
+    pub user: Option<String>,
+    /// The working directory, in place of that of the service.
+    pub folder: Option<String>,
+    /// The rows and columns of its terminal, if it gets one.
+    pub terminal: Option<(u16, u16)>,
+    /// Whether it gets input.
+    pub has_input: bool,
+    /// Whether the task ends as soon as the program runs. It has no input and no output then.
+    pub detach: bool,
+}
+
+/// The details of `Verb::GetFiles` and `Verb::PutFiles`. The output or the input is a tar stream.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CopyDetails {
+    /// The container. A service with one container needs none.
+    pub container: Option<String>,
+    /// The path in the container, or in the folder of a process.
+    pub path: String,
+    /// The name of the copy in a folder. None: the input is an archive of the user.
+    pub name: Option<String>,
+    /// Whether a link at the source is followed.
+    pub follow: bool,
+    /// Whether the copy gets the owners that the stream names.
+    pub keeps_owners: bool,
+    /// Whether an operator has stopped the service on this board.
+    pub is_stopped: bool,
+}
