@@ -208,9 +208,11 @@ impl Flow {
     }
 
     /// Returns false if no frame was on its way.
-    fn on_taken(&mut self) -> bool {
+    ///
+    /// The pace grows only by what is taken from a full window. So it learns of receipts that arrive together with the last one.
+    fn on_taken(&mut self, is_last: bool) -> bool {
         let end = self.untaken.pop_front();
-        end.is_some_and(|end| self.pace.on_consumed(end, clock::now_ns()).is_ok())
+        end.is_some_and(|end| !is_last || self.pace.on_consumed(end, clock::now_ns()).is_ok())
     }
 }
 
@@ -227,7 +229,10 @@ async fn read(
         let mut body = (length <= FRAME_BYTES_MAX).then(|| vec![0; length])?;
         stream.read_exact(&mut body).await.ok()?;
         match codec::decode(&body).ok()? {
-            Frame::Taken => flow.send_if_modified(Flow::on_taken).then_some(())?,
+            Frame::Taken => {
+                let is_last = !stream.buffer().starts_with(&TAKEN);
+                flow.send_if_modified(|flow| flow.on_taken(is_last)).then_some(())?;
+            }
             Frame::Window(frames) => flow.send_modify(|flow| flow.on_offer(frames, outbox)),
             _ if WIDE - arrived.capacity() >= flow.borrow().own_window => return None,
             frame => arrived.try_send(frame).ok()?,
@@ -254,6 +259,8 @@ async fn write(
     Some(())
 }
 
+/// The bytes of [`Frame::Taken`], with their length.
+const TAKEN: [u8; 5] = [1, 0, 0, 0, 0];
 /// The window at the start, in frames.
 const NARROW: usize = 4;
 /// The largest window, in frames: 1 MiB. That is twice as much as QUIC lets one stream have on its way.
@@ -272,6 +279,7 @@ mod tests {
     #[tokio::test]
     async fn a_peer_that_breaks_a_rule_ends_the_channel() {
         let framed = |frame| [vec![1, 0, 0, 0], codec::encode(&frame).unwrap()].concat();
+        assert_eq!(framed(Frame::Taken), TAKEN);
         let beyond_the_window = framed(Frame::InputEnd).repeat(NARROW + 1);
         let (oversize, unknown) = (vec![0, 0, 1, 0], vec![1, 0, 0, 0, 99]);
         // An offer of the other side gives it no more room on this side.
