@@ -52,6 +52,7 @@ pub(crate) struct ExecArgs {
     #[arg(long)]
     board: Option<String>,
     /// SERVICE, SERVICE/CONTAINER, or a board. If a board has the name of a service, `SERVICE/` means the service.
+    #[arg(value_name = "SERVICE_CONTAINER_OR_BOARD")]
     target: String,
     /// The program and its arguments. No shell reads them.
     #[arg(required = true, trailing_var_arg = true)]
