@@ -140,7 +140,15 @@ impl Gateway {
 
 async fn connect(home: PathBuf, wishes: Wishes) -> Result<Link, Error> {
     let mut profile = Profile::read(&home)?;
-    let found = search::search(&profile, &profile.operator()?, &wishes).await?;
+    let found = match search::search(&profile, &profile.operator()?, &wishes).await {
+        // This client could make the ticket only through a board.
+        Err(Error::Refused { board, why }) if profile.root_key() == RootKey::Valid => {
+            let key = home.join("operator.key");
+            let why = format!("{why}. Or remove {}: the root key makes a new one", key.display());
+            return Err(Error::Refused { board, why });
+        }
+        found => found?,
+    };
     let before = profile.clone();
     let board = profile.learn(&found.board, &found.welcome, wishes.via.is_none());
     if profile != before {

@@ -14,6 +14,7 @@ use hedgerow::net::Home;
 pub(crate) use self::commands::{MeshCommand, run};
 use crate::args::{Args, Command, GLOBAL};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::folder;
 use crate::names::ShortName;
 
 /// The folder with one folder for each mesh. Its name begins with [`hedgerow_sys::files::RESERVED`].
@@ -95,7 +96,7 @@ impl Meshes {
         }
         let all = self.all();
         let is_free = self.is_given && self.chosen().is_none() && !self.has_board();
-        let new = match is_free && all.is_empty() {
+        let new = match is_free && all.is_empty() && !folder::is_awaited(&self.base) {
             true => self.base.clone(),
             false => self.base.join(FOLDER).join(&name),
         };
@@ -128,8 +129,8 @@ impl Meshes {
         }
     }
 
-    /// Whether a board lives in the data folder, or an agent waits for one.
-    pub(crate) fn has_board(&self) -> bool {
+    /// Whether a board lives in the data folder.
+    fn has_board(&self) -> bool {
         let home = Home::at(&self.base);
         home.journal().exists() || self.base.join("ticket").exists()
     }

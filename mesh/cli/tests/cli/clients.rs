@@ -101,6 +101,11 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
         assert!(!board.events().contains("refused"), "{}", board.events());
     }
 
+    let key = client.json(&["mesh", "ls"])[0]["operator"].clone();
+    client.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
+    until("it is refused", || client.ask(&["ps"]).err.contains("the root key makes a new one"));
+    fs::remove_file(client.home.join("operator.key")).unwrap();
+
     // The client does not trust its gateway with the revocation of that board.
     let gateway = client.json(&["status"])["node"].as_str().unwrap().to_owned();
     client.json(&["ticket", "revoke", "--node", &gateway]);
