@@ -8,6 +8,7 @@ use hedgerow_core::base::id::{Keypair, MeshId, NodeId, PublicKey};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::ticket::{Bootstrap, Ticket};
 use hedgerow_sys::files::write_durably;
+use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::Contact;
@@ -108,6 +109,8 @@ impl Profile {
     pub fn operator(&self) -> Result<Operator, Error> {
         let home = Home::open(&self.home)?;
         let root = home.key(KeyFile::Root).ok().filter(|key| key.public() == self.root);
+        // Commands run at the same time, and only one may make the key or the credential.
+        let _turn = root.is_some().then(|| self.lock()).transpose()?;
         let key = match home.key(KeyFile::Operator) {
             Err(HomeError::NoKey(_)) if root.is_some() => home.make_key(KeyFile::Operator)?,
             Err(HomeError::NoKey(_)) => return Err(self.lacks("operator.key")),
@@ -172,6 +175,13 @@ impl Profile {
             .and_then(|json| write_durably(&draft, &json))
             .and_then(|()| fs::rename(&draft, &path))
             .map_err(|error| Error::file("write", &path, error))
+    }
+
+    /// Waits for the lock of the folder.
+    fn lock(&self) -> Result<fs::File, Error> {
+        let lock = |folder| Ok(flock(&folder, FlockOperation::LockExclusive).map(|()| folder)?);
+        let locked = fs::File::open(&self.home).and_then(lock);
+        locked.map_err(|error| Error::file("lock", &self.home, error))
     }
 
     fn lasts(&self, operator: &Operator, key: &Keypair) -> bool {
