@@ -65,6 +65,7 @@ pub(crate) async fn export(
             written.map_err(Error::Refused)??;
             named
         }
+        Err(failure) if context.is_client() => return Err(failure),
         Err(failure) => match from_store(context, name, wanted, &file).await {
             // Without a daemon or a key, the store of this board is the only way.
             Err(local) if local.exit == Exit::NotFound && !is_locked_out(&failure) => {
