@@ -15,10 +15,10 @@
 mod ask;
 mod channel;
 pub(crate) mod clients;
-#[cfg(feature = "containers")]
-mod inside;
 #[cfg(feature = "net")]
 mod describe;
+#[cfg(feature = "containers")]
+mod inside;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod logs;
