@@ -34,9 +34,13 @@ pub(crate) fn beside_restic() {
 fn measure(layout: &str, bytes: u64, changes: &[Change]) {
     let (board, desk) = (Board::founder(), Place::new());
     fs::write(desk.0.join("passphrase"), "tulip and aster").unwrap();
-    fs::write(desk.0.join("db.toml"), "name = \"db\"\ncommand = [\"sleep\", \"100000\"]").unwrap();
+    fs::write(
+        desk.0.join("db.toml"),
+        "name = \"db\"\nstate = \"state\"\ncommand = [\"sleep\", \"100000\"]",
+    )
+    .unwrap();
     board.json(&["run", desk.0.join("db.toml").to_str().unwrap()]);
-    let state = board.home.join("services/db");
+    let state = board.home.join("services/db/state");
     let mut random = blake3::Hasher::new().finalize_xof();
     let count = if matches!(changes, [Change::Files]) { FILES } else { 1 };
     for number in 0..count {

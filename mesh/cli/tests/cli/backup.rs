@@ -13,8 +13,7 @@ use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::machine::SmallDisk;
 
 /// Gives its folder a random mark at its first start, and shows its secret at each start.
-const SCRIPT: &str =
-    "[ -e mark ] || head -c 5000 /dev/urandom > mark; echo $PASSWORD > /dev/null; exec sleep 1000";
+const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
 
 /// The files of a user, with the passphrase.
 struct Desk(Place);
@@ -44,8 +43,9 @@ impl Desk {
         let script =
             SCRIPT.replace("/dev/null", &format!("{:?}", self.path(&format!("{name}.got"))));
         let secrets = format!("secrets = {{ PASSWORD = {{ file = \"{name}.txt\" }} }}");
-        let text =
-            format!("name = \"{name}\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{secrets}\n{more}");
+        let text = format!(
+            "name = \"{name}\"\ncommand = [\"sh\", \"-c\", {script:?}]\nstate = \"state\"\n{secrets}\n{more}"
+        );
         fs::write(self.path(&format!("{name}.toml")), text).unwrap();
         fs::write(self.path(&format!("{name}.txt")), format!("secret-of-{name}")).unwrap();
         self.ask(board, &format!("run {name}.toml")).json();
@@ -75,7 +75,7 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
         let number: usize = it["active"].as_str().unwrap()["pi-".len()..].parse().unwrap();
         let folder = boards[number].home.join("services").join(name);
         until(&format!("{name} has its mark"), || {
-            let places = ["mark", "volumes/data/mark"].map(|it| fs::read(folder.join(it)));
+            let places = ["state/mark", "volumes/data/mark"].map(|it| fs::read(folder.join(it)));
             mark = places.into_iter().flatten().next().unwrap_or_default();
             mark.len() == 5000
         });
@@ -161,9 +161,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let at = made["backup"].as_str().unwrap();
     desk.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
     assert_eq!(fs::read(desk.path("plain/keys/root.key")).unwrap(), root_key);
-    assert!(
-        fs::read(desk.path("plain/services/wiki/state/volumes/data/first")).unwrap() == noise(1, 1)
-    );
+    assert!(fs::read(desk.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1));
     assert!(desk.path("plain/services/wiki/files/wiki.yaml").exists());
 }
 
@@ -171,7 +169,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
 fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     let Some(disk) = SmallDisk::new(60 << 10) else { return };
     let (desk, board) = (Desk::new(), Board::founder());
-    let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/data"));
+    let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/state/data"));
     let ask = |words: &str| desk.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
     desk.run(&board, "db", "");
     ask("backup USB --existing").failure(4, "no-repository");
@@ -197,7 +195,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 
     // The first service fits, and the second one does not.
     desk.run(&board, "cache", "");
-    fs::write(board.home.join("services/cache/data"), noise(3, 4)).unwrap();
+    fs::write(board.home.join("services/cache/state/data"), noise(3, 4)).unwrap();
     fs::write(&data, noise(2, 14)).unwrap();
     let before = files(&usb.join("data"));
     ask("backup USB --keep-last 1").failure(1, "disk-full");
@@ -222,7 +220,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 #[test]
 fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
     let (desk, board) = (Desk::new(), Board::founder());
-    let data = |name: &str| board.home.join("services").join(name).join("data");
+    let data = |name: &str| board.home.join("services").join(name).join("state/data");
     for (name, mib) in [("app", 1), ("db", 2)] {
         desk.run(&board, name, "");
         fs::write(data(name), noise(1, mib)).unwrap();
