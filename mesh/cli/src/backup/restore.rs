@@ -102,6 +102,9 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
             )
         }
         None => {
+            if names.is_empty() {
+                leave_out_single_runs(context, &repository, &mut plan);
+            }
             into_mesh(context, &repository, plan, args.yes, &mut done).await?;
             String::new()
         }
@@ -126,6 +129,20 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         Ok(())
     } else {
         Err(Failure::new(Exit::Incomplete, "incomplete", message))
+    }
+}
+
+/// A job that runs once would run a second time. If a description cannot be read, the verification says why.
+fn leave_out_single_runs(context: &Context, repository: &Repository, plan: &mut Plan) {
+    let runs_once = |it: &mut Chosen| {
+        let job =
+            Description::read(repository, &it.copy).ok().and_then(|it| it.present.spec.later.job);
+        job.is_some_and(|job| job.schedule.is_none())
+    };
+    for Chosen { name, .. } in plan.services.extract_if(.., runs_once) {
+        context.note(&format!(
+            "{name} is a job that runs once, and is left out. Name it to run it again."
+        ));
     }
 }
 
