@@ -208,7 +208,7 @@ impl Store {
     }
 
     /// Removes all unpacked images but these. Then removes the parts of other images, until all images together have at most
-    /// `quota` bytes. An image that is being fetched stays.
+    /// `quota` bytes. An image that is being fetched stays. A digest may also be that of packed files.
     ///
     /// Containers that use an image must have ended before: their files would disappear.
     ///
@@ -322,7 +322,10 @@ impl Folder {
         // An image from a file has no registry, so the next standby needs its parts from here.
         let mut needed = HashSet::new();
         for digest in digests {
-            let Some(recipe) = self.recipe(&Digest::parse(digest)?) else { continue };
+            let digest = Digest::parse(digest)?;
+            let recipe = self.recipe(&digest);
+            needed.insert(digest);
+            let Some(recipe) = recipe else { continue };
             roots.insert(recipe.manifest);
             needed.extend(recipe.small);
             needed.extend(recipe.layers.into_iter().map(|(part, _)| part.digest));

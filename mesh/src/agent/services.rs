@@ -321,7 +321,7 @@ impl Services {
     /// Removes the images that no service needs, and sets aside what had to wait. Called now and then.
     pub(super) fn tidy(&self, node: &Node) {
         self.sweeper.go_on(node);
-        if let Some(containers) = node.containers() {
+        if let Some(containers) = data::needed_containers(node) {
             self.workloads.tidy(containers);
         }
     }

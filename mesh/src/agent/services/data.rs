@@ -117,7 +117,7 @@ impl Client {
         };
         let also_parts = self.instances().await.is_ok_and(|all| all.iter().all(is_settled));
         let needed = self.look(|services, node| {
-            Some([node.containers()?, services.workloads.everywhere.containers()].concat())
+            Some([needed_containers(node)?, services.workloads.everywhere.containers()].concat())
         });
         let (Some(needed), Some(_)) = (needed.await?, &self.services.images) else {
             return Ok(Ok(0));
@@ -236,4 +236,18 @@ pub(super) async fn on_thread<T: Send + 'static>(
     let thread = std::thread::Builder::new().name("hedgerow-data".to_owned());
     thread.spawn(move || drop(done.send(work()))).map_err(|_| Gone)?;
     result.await.map_err(|_| Gone)
+}
+
+/// The containers whose images and archives stay on this board. None if it does not know all of them.
+pub(super) fn needed_containers(node: &Node) -> Option<Vec<String>> {
+    let mut all = node.containers()?;
+    // Only the encrypted part of an order names its archives.
+    for row in node.directory().newest()?.table.rows.iter() {
+        if [Some(row.active), row.standby, row.fill].contains(&Some(node.id())) {
+            let instance = row.instance();
+            let whole = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
+            all.extend(whole.map(|it| it.later.containers.to_string()).filter(|it| !it.is_empty()));
+        }
+    }
+    Some(all)
 }

@@ -331,11 +331,14 @@ impl Images {
     }
 }
 
-/// The digests of the images of these containers. None if a description cannot be read: it may need any image.
+/// The digests of the images of these containers, and of the archives of their read-only volumes, with which each further
+/// instance begins. None if a description cannot be read: it may need any image.
 fn digests_of(containers: &[String]) -> Option<Vec<String>> {
     let all =
         containers.iter().map(|text| Containers::parse(text).ok()).collect::<Option<Vec<_>>>()?;
-    Some(all.into_iter().flat_map(|all| all.containers).map(|it| it.image.digest).collect())
+    let images = all.iter().flat_map(|all| &all.containers).map(|it| &it.image.digest);
+    let read_only = all.iter().flat_map(|all| all.seeds.iter().filter(|it| !all.can_write(it.0)));
+    Some(images.chain(read_only.map(|(_, seed)| &seed.digest)).cloned().collect())
 }
 
 /// The containers in the order of their start, each with what its image says.
