@@ -9,7 +9,7 @@ use crate::error::if_whole;
 use crate::inventory::{INVENTORY, Inventory};
 use crate::key::KeyFiles;
 use crate::pack::{DATA, Pack};
-use crate::repository::KEYS;
+use crate::repository::{BACKUPS, KEYS};
 use crate::shelf::Health;
 use crate::{Backup, Repository, Result, Shelf};
 
@@ -147,6 +147,13 @@ impl Repository {
             .into_iter()
             .map(|(file, kind)| Fault { file, kind, affected: affected.clone() })
             .collect())
+    }
+}
+
+impl Fault {
+    /// The id of the backup, if this is its file.
+    pub fn backup(&self) -> Option<&str> {
+        self.file.strip_prefix(BACKUPS)?.strip_prefix('/')
     }
 }
 

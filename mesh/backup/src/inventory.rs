@@ -1,4 +1,4 @@
-//! The inventory: the files that should be there. It only gives missing files their names, and no data depends on it.
+//! The inventory: the files that should be there. It names missing files, and keeps a prune from deleting their data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,9 @@ pub(crate) struct Inventory {
     /// The services of each backup.
     pub(crate) backups: BTreeMap<String, Vec<String>>,
     pub(crate) packs: BTreeSet<String>,
+    /// The highest number of a backup. A new backup must be newer than one whose file comes back.
+    #[serde(default)]
+    pub(crate) number: u64,
     /// The files that were read.
     #[serde(skip)]
     pub(crate) files: Vec<String>,
@@ -33,6 +36,7 @@ impl Inventory {
                 Some(one) => {
                     all.backups.extend(one.backups);
                     all.packs.extend(one.packs);
+                    all.number = all.number.max(one.number);
                 }
                 None if repository.path().join(&file).exists() => all.damaged.push(file.clone()),
                 None => {}
@@ -45,6 +49,7 @@ impl Inventory {
     pub(crate) fn add(&mut self, backup: &Backup) {
         let names = backup.services.iter().map(|it| it.name.clone()).collect();
         self.backups.insert(backup.id.clone(), names);
+        self.number = self.number.max(backup.number);
     }
 
     /// Adds the packs that exist, and replaces the files that were read. Returns the size of the new file.

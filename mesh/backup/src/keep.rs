@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::record::KEYS;
-use crate::{Backup, Item};
+use crate::{Backup, Item, Service};
 
 /// How many backups of each service stay. If all numbers are 0, every backup stays. Periods are in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +27,19 @@ pub struct Keep {
     pub monthly: u32,
 }
 
+/// The copies of one service, newest first.
+#[derive(Default)]
+struct Series<'a> {
+    /// Those that were complete when they were made.
+    complete: Vec<&'a Backup>,
+    /// Those of them that are whole.
+    good: Vec<&'a Backup>,
+    /// The newest one that has anything.
+    newest: Option<&'a Backup>,
+    /// The one that a restore takes. It may be in doubt.
+    restored: Option<&'a Backup>,
+}
+
 const DAY: u64 = 86_400;
 
 impl Keep {
@@ -41,30 +54,37 @@ impl Keep {
         backups: &'a [Backup],
         is_whole: impl Fn(&Item) -> bool,
     ) -> BTreeSet<&'a str> {
-        // By mesh, service and whether images count: the good copies, and the newest one that has anything.
-        let mut series: BTreeMap<_, (Vec<&Backup>, Option<&Backup>)> = BTreeMap::new();
+        // By mesh, service and whether images count.
+        let mut series: BTreeMap<_, Series<'_>> = BTreeMap::new();
         for backup in backups.iter().rev() {
-            let mut note = |name: &'a str, with_images: bool, is_good: bool| {
-                let (good, newest) = series.entry((&backup.mesh, name, with_images)).or_default();
-                good.extend(is_good.then_some(backup));
-                newest.get_or_insert(backup);
+            let mut note = |name: &'a str, with_images, service: Option<&Service>, is_whole| {
+                let series = series.entry((&backup.mesh, name, with_images)).or_default();
+                let is_complete = service.is_none_or(Service::is_complete);
+                series.complete.extend(is_complete.then_some(backup));
+                series.good.extend((is_complete && is_whole).then_some(backup));
+                series.newest.get_or_insert(backup);
+                if service.is_none_or(|it| it.failure.is_none()) {
+                    series.restored.get_or_insert(backup);
+                }
             };
             for service in backup.services.iter().filter(|it| !it.items.is_empty()) {
-                let is_good = service.failure.is_none() && service.items.iter().all(&is_whole);
-                note(&service.name, false, is_good);
+                let is_whole = service.items.iter().all(&is_whole);
+                note(&service.name, false, Some(service), is_whole);
                 if service.has_images {
-                    note(&service.name, true, is_good);
+                    note(&service.name, true, Some(service), is_whole);
                 }
             }
             if let Some(keys) = &backup.keys {
-                note(KEYS, false, is_whole(keys));
+                note(KEYS, false, None, is_whole(keys));
             }
         }
         // `restore` takes the list of services from the newest backup of the whole mesh.
         let mut kept: Vec<_> = backups.last().into_iter().collect();
         kept.extend(backups.iter().rfind(|it| it.is_whole_mesh));
-        for ((mesh, name, _), (good, newest)) in &series {
-            kept.extend(self.of_series(good).into_iter().chain(*newest));
+        for ((mesh, name, _), Series { good, complete, newest, restored }) in &series {
+            kept.extend(self.of_series(good).into_iter().chain(*newest).chain(*restored));
+            // The damage may pass, so it must not cost a backup its place.
+            kept.extend(self.of_series(complete));
             if good.is_empty() {
                 // A missing file may come back, and a damaged copy is better than none.
                 let was_good = |it: &&Backup| {
@@ -108,12 +128,11 @@ fn month(time: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Service;
 
     /// 2026-01-01, a Thursday.
     const NEW_YEAR: u64 = 1_767_225_600;
 
-    /// The places of the backups that stay. A service with `!` has failed, and one with `?` is damaged.
+    /// The places of the backups that stay. A service with `!` has failed, one with `?` is damaged, and one with `~` is in doubt.
     fn kept(keep: Keep, backups: &[(u64, &str)]) -> Vec<usize> {
         let service = |text: &str| {
             let (name, shelf) = (text.to_owned(), String::new());
@@ -122,8 +141,9 @@ mod tests {
             let failure = text.ends_with('!').then(String::new);
             Service {
                 failure,
+                doubt: text.ends_with('~').then(String::new),
                 items: vec![item],
-                ..Service::new(text.trim_end_matches(['!', '?']))
+                ..Service::new(text.trim_end_matches(['!', '?', '~']))
             }
         };
         let backups = backups.iter().enumerate().map(|(place, (time, services))| Backup {
@@ -163,5 +183,7 @@ mod tests {
         assert_eq!(kept(keep, &all.map(|it| (0, it))), [1, 2, 5, 6]);
         let none_is_good = ["db?", "db?", "db!", "db!"];
         assert_eq!(kept(keep, &none_is_good.map(|it| (0, it))), [0, 1, 3]);
+        let in_doubt = ["db", "db", "db~", "db~", "db!"];
+        assert_eq!(kept(keep, &in_doubt.map(|it| (0, it))), [1, 3, 4]);
     }
 }

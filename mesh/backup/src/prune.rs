@@ -11,13 +11,14 @@ use std::fs;
 use serde::Serialize;
 
 use crate::error::if_whole;
-use crate::inventory::Inventory;
+use crate::inventory::{INVENTORY, Inventory};
 use crate::key::BlobId;
 use crate::mark::Mark;
 use crate::pack::{PACK_BYTES, Pack, PackWriter};
+use crate::record::short;
 use crate::repository::BACKUPS;
 use crate::shelf::Health;
-use crate::{Backup, Error, FaultKind, Item, Keep, Repository, Result, Shelf, folder};
+use crate::{Backup, Error, Fault, Item, Keep, Repository, Result, Shelf, folder};
 
 /// A pack is written again if less than so many percent of it are needed.
 const NEEDED_PERCENT_MIN: u64 = 80;
@@ -53,7 +54,8 @@ struct Prune<'a> {
 const IN_USE: &str = "another command uses these backups";
 
 impl Repository {
-    /// Removes the backups that `keep` does not keep and those with the ids in `remove`, and frees their space.
+    /// Removes the backups that `keep` does not keep and those with the ids in `remove`, and frees their space. It does
+    /// nothing while the file of a backup is missing or damaged, unless `remove` names that backup.
     pub fn prune(&self, keep: Keep, remove: &[String]) -> Result<Pruned> {
         self.prune_watched(keep, remove, &mut || {})
     }
@@ -72,11 +74,14 @@ impl Repository {
             return postponed(IN_USE.to_owned());
         }
         let listing = self.list()?;
-        if let Some(fault) = listing.faults.iter().find(|it| it.kind == FaultKind::Damaged) {
-            let file = self.path().join(&fault.file);
+        // Nothing tells which data these backups need, and their files may come back.
+        let lost: Vec<_> = listing.faults.iter().filter_map(Fault::backup).collect();
+        if lost.iter().any(|id| !remove.iter().any(|it| it == id)) {
+            let flags: String = lost.iter().map(|id| format!(" --remove {}", short(id))).collect();
+            let dir = self.path().display();
             return postponed(format!(
-                "{} is damaged. Bring back a copy of that file, or remove it",
-                file.display()
+                "files in {dir}/{BACKUPS} are missing or damaged. Bring them back, or give these backups up with \
+                 `hedgerow backup prune {dir}{flags}`"
             ));
         }
         let (mut going, mut kept): (Vec<_>, Vec<_>) =
@@ -91,7 +96,7 @@ impl Repository {
         let known = kept.iter().map(|it| it.id.clone()).collect();
         let (inventory, done) = (Inventory::read(self)?, Pruned::default());
         let mut prune = Prune { repository: self, mark: &mark, known, inventory, done };
-        prune.remove_backups(&going)?;
+        prune.remove_backups(&Vec::from_iter(going.iter().map(|it| &*it.id).chain(lost)))?;
         let needs = self.items_by_shelf(&kept);
         for folder in self.shelf_folders()? {
             let items = needs.get(&folder).map_or(&[][..], Vec::as_slice);
@@ -141,19 +146,26 @@ impl Repository {
 }
 
 impl Prune<'_> {
-    fn remove_backups(&mut self, going: &[Backup]) -> Result<()> {
+    fn remove_backups(&mut self, going: &[&str]) -> Result<()> {
         if going.is_empty() {
             return Ok(());
         }
-        self.inventory.backups.retain(|id, _| going.iter().all(|it| it.id != *id));
+        self.inventory.backups.retain(|id, _| !going.contains(&id.as_str()));
         self.write_inventory()?;
+        // An inventory that comes back after a power cut would miss these backups.
+        self.sync(INVENTORY)?;
         let backups = self.repository.path().join(BACKUPS);
-        for backup in going {
-            self.done.removed_bytes += folder::remove(&backups.join(&backup.id))?;
-            self.done.removed.push(backup.short_id().to_owned());
+        for id in going {
+            self.done.removed_bytes += folder::remove(&backups.join(id))?;
+            self.done.removed.push(short(id).to_owned());
         }
         // A backup must not come back after a power cut without its data.
-        folder::sync(&backups)
+        self.sync(BACKUPS)
+    }
+
+    fn sync(&self, name: &str) -> Result<()> {
+        let path = self.repository.path().join(name);
+        if path.exists() { folder::sync(&path) } else { Ok(()) }
     }
 
     /// On a full disk, no inventory is better than a wrong one.

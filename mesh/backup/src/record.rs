@@ -19,6 +19,8 @@ pub struct Backup {
     pub mesh: String,
     /// Whether it names every service that the mesh had.
     pub is_whole_mesh: bool,
+    /// Why it may lack services that it should name.
+    pub doubt: Option<String>,
     /// Its services, also those that could not be read.
     pub services: Vec<Service>,
     /// The keys of the mesh.
@@ -33,6 +35,8 @@ pub struct Service {
     pub name: String,
     /// Why items are lacking.
     pub failure: Option<String>,
+    /// Why its data may be older than the backup. It can be restored all the same.
+    pub doubt: Option<String>,
     /// Whether its images are among the items.
     pub has_images: bool,
     /// What was read.
@@ -66,9 +70,9 @@ impl Backup {
         short(&self.id)
     }
 
-    /// Whether every service could be read.
+    /// Whether it surely has the present data of every service.
     pub fn is_complete(&self) -> bool {
-        self.services.iter().all(|it| it.failure.is_none())
+        self.doubt.is_none() && self.services.iter().all(Service::is_complete)
     }
 
     /// Every item, with the name of its service.
@@ -83,6 +87,11 @@ impl Service {
     /// A service without items.
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    /// Whether it surely has the present data.
+    pub fn is_complete(&self) -> bool {
+        self.failure.is_none() && self.doubt.is_none()
     }
 
     /// The item of this name.

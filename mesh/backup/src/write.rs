@@ -84,7 +84,8 @@ impl Draft {
     pub fn commit(self, backup: &mut Backup) -> Result<u64> {
         let Self { repository, mark, earlier } = self;
         let listing = repository.list()?;
-        backup.number = listing.backups.last().map_or(1, |it| it.number + 1);
+        let highest = listing.backups.last().map_or(0, |it| it.number);
+        backup.number = highest.max(Inventory::read(&repository)?.number) + 1;
         backup.id = random_name();
         mark.confirm()?;
         let file = format!("{BACKUPS}/{}", backup.id);
@@ -94,7 +95,6 @@ impl Draft {
         let note = || {
             let mut inventory = Inventory::read(&repository)?;
             let present = folder::names(&repository.path().join(BACKUPS))?;
-            inventory.backups.retain(|id, _| present.contains(id));
             let known = earlier.backups.iter().filter(|it| present.contains(&it.id));
             known.chain([&*backup]).for_each(|it| inventory.add(it));
             inventory.write(&repository, &mark)

@@ -274,6 +274,35 @@ fn a_prune_keeps_the_last_good_copy_and_the_data_of_a_backup_that_it_cannot_read
 }
 
 #[test]
+fn old_backups_outlast_the_absence_of_a_pack_that_they_share() {
+    let (folder, repository) = new();
+    back_up(&repository, 0..10);
+    let pack = files(&folder.path().join("data")).pop_first().unwrap();
+    back_up(&repository, 0..10);
+    let bytes = fs::read(&pack).unwrap();
+    fs::remove_file(&pack).unwrap();
+    back_up(&repository, 10..20);
+    assert_eq!(repository.prune(last(3), &[]).unwrap().removed, [""; 0]);
+    fs::write(&pack, bytes).unwrap();
+    assert_whole(&repository, 3);
+}
+
+#[test]
+fn the_data_of_a_missing_backup_stays_until_a_prune_names_it() {
+    let (folder, repository) = new();
+    let old = [0..10, 10..20].map(|numbers| back_up(&repository, numbers));
+    let (backups, away) = (folder.path().join("backups"), folder.path().join("away"));
+    fs::rename(&backups, &away).unwrap();
+    let newest = back_up(&repository, 20..30);
+    assert!(repository.prune(last(1), &[]).unwrap().postponed.unwrap().contains(old[0].short_id()));
+    fs::rename(away.join(&old[1].id), backups.join(&old[1].id)).unwrap();
+    assert_eq!(repository.list().unwrap().backups, [old[1].clone(), newest]);
+    let pruned = repository.prune(Keep::default(), &[old[0].id.clone()]).unwrap();
+    assert!(pruned.postponed.is_none() && pruned.removed_bytes > 0, "{pruned:?}");
+    assert_whole(&repository, 2);
+}
+
+#[test]
 fn a_prune_leaves_the_data_of_a_backup_whose_list_is_missing() {
     let (folder, repository) = new();
     let data = folder.path().join("data");

@@ -156,6 +156,10 @@ fn newest(status: &Status, name: &str) -> u64 {
 
 /// Empty if the board runs an older release, or if its updater is busy with an import.
 pub(super) async fn status(orders: &Orders) -> Status {
-    let status = tokio::time::timeout(STATUS_WAIT, orders.board.updates()).await;
-    status.ok().and_then(Result::ok).unwrap_or_default()
+    known_status(orders).await.unwrap_or_default()
+}
+
+/// None if the updater does not answer.
+pub(super) async fn known_status(orders: &Orders) -> Option<Status> {
+    tokio::time::timeout(STATUS_WAIT, orders.board.updates()).await.ok()?.ok()
 }

@@ -12,6 +12,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hedgerow_core::base::id::{CellId, Digest16, MeshId, NodeId};
 use hedgerow_core::interface::io::{InstanceView, StatusView};
+use hedgerow_core::interface::views::UNKNOWN;
 use hedgerow_core::service::order::{Action, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::remote::Verb;
@@ -108,11 +109,27 @@ impl Orders {
     /// # Errors
     /// The board does not answer.
     pub async fn services(&self) -> Result<Vec<String>> {
-        let instances = self.board.instances().await?;
+        Ok(self.services_with_doubt().await?.0)
+    }
+
+    /// As [`Orders::services`], and why the list may lack some.
+    ///
+    /// # Errors
+    /// The board does not answer.
+    pub async fn services_with_doubt(&self) -> Result<(Vec<String>, Option<String>)> {
+        let (status, instances) = (self.board.status().await?, self.board.instances().await?);
         let mut all: BTreeSet<String> = instances.iter().map(|it| it.service().into()).collect();
-        let decrees = super::everywhere::status(self).await.decrees;
+        let updates = super::everywhere::known_status(self).await;
+        let doubt = if status.master.is_none() || instances.iter().any(|it| it.state == UNKNOWN) {
+            Some(format!("no master has told {} what runs", status.name))
+        } else if updates.is_none() {
+            Some(format!("{} has not told which services run everywhere", status.name))
+        } else {
+            None
+        };
+        let decrees = updates.unwrap_or_default().decrees;
         all.extend(decrees.into_iter().filter(|(_, runs)| *runs).map(|(name, _)| name));
-        Ok(all.into_iter().collect())
+        Ok((all.into_iter().collect(), doubt))
     }
 
     /// The revisions of a service, oldest first. There is at least one.

@@ -46,6 +46,9 @@ pub(super) struct Description {
     pub(super) count: u16,
     /// The instances that are stopped.
     pub(super) stopped: Vec<u16>,
+    /// Whether it is a job that has never run.
+    #[serde(default)]
+    pub(super) awaits_first_run: bool,
 }
 
 /// The chunks of a state in a repository.

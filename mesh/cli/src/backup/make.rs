@@ -9,6 +9,7 @@ use hedgerow_backup::{
     Backup, ContentWriter, Draft, Error, Item, Keep, Pruned, Repository, Service, ShelfWriter,
 };
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::UNKNOWN;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -43,8 +44,10 @@ pub(crate) struct Made {
     pub(crate) backup: String,
     /// When it began, unix seconds.
     pub(crate) at: u64,
-    /// Whether every service could be read.
+    /// Whether it surely has the present data of every service.
     pub(crate) complete: bool,
+    /// Why it may lack services that it does not name.
+    pub(crate) doubt: Option<String>,
     /// Its services.
     pub(crate) services: Vec<Saved>,
     /// Whether it has keys.
@@ -66,6 +69,8 @@ pub(crate) struct Saved {
     pub(crate) bytes: u64,
     /// Why it is incomplete.
     pub(crate) failure: Option<String>,
+    /// Why its data may be older than the backup.
+    pub(crate) doubt: Option<String>,
 }
 
 struct Maker<'a> {
@@ -106,11 +111,11 @@ pub(crate) async fn make(
     options: &Options,
     progress: &(dyn Fn(Progress<'_>) + Sync),
 ) -> Outcome<Made> {
-    let names = chosen(orders, options).await?;
+    let (names, doubt) = chosen(orders, options).await?;
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
     let open = if options.must_exist { Repository::open } else { Repository::create };
     let repository = open(&options.dir, passphrase)?;
-    let written = write(orders, &repository, options, (&names, keys), progress).await;
+    let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
     progress(Progress::Ended);
     if let Err(Error::Full(_)) = written {
         // The packs of this attempt would keep the disk full. The error of the backup says more than that of the prune.
@@ -138,9 +143,14 @@ pub(crate) async fn make(
 impl Made {
     /// Fails if the backup is incomplete.
     pub(crate) fn outcome(&self) -> Outcome {
-        let failed =
-            self.services.iter().filter_map(|it| Some((&it.service, it.failure.as_ref()?)));
-        let lines: String = failed.map(|(name, why)| format!("\n  {name}: {why}")).collect();
+        let line = |it: &Saved| match (&it.failure, &it.doubt) {
+            (Some(why), _) => Some(format!("\n  {}: {why}", it.service)),
+            (None, why) => {
+                Some(format!("\n  the newest writes of {}: {}", it.service, why.as_ref()?))
+            }
+        };
+        let others = self.doubt.iter().map(|why| format!("\n  perhaps other services: {why}"));
+        let lines: String = self.services.iter().filter_map(line).chain(others).collect();
         match self.complete {
             true => Ok(()),
             false => {
@@ -154,12 +164,14 @@ impl Made {
 impl Saved {
     pub(super) fn of(service: &Service) -> Self {
         let (bytes, failure) = (contents::bytes_of(&service.items), service.failure.clone());
-        Self { service: service.name.clone(), bytes, failure }
+        Self { service: service.name.clone(), bytes, failure, doubt: service.doubt.clone() }
     }
 }
 
-async fn chosen(orders: &Orders, options: &Options) -> Outcome<BTreeSet<String>> {
-    let mut all: BTreeSet<String> = orders.services().await?.into_iter().collect();
+/// The services to save, and why some may be lacking.
+async fn chosen(orders: &Orders, options: &Options) -> Outcome<(BTreeSet<String>, Option<String>)> {
+    let (all, doubt) = orders.services_with_doubt().await?;
+    let mut all = BTreeSet::from_iter(all);
     // A job that makes backups belongs to a board and its disk, so no other mesh could run it.
     for name in all.clone() {
         if orders.find(&name).await?.is_some_and(|it| it.job.is_some())
@@ -175,13 +187,14 @@ async fn chosen(orders: &Orders, options: &Options) -> Outcome<BTreeSet<String>>
     }
     // In a new mesh, an empty backup would hide the one that the user wants back.
     if all.is_empty() && options.keys.is_none() {
-        return Err(Failure::new(
-            Exit::NotFound,
-            "no-services",
-            "the mesh has no service to back up",
-        ));
+        let message = match doubt {
+            Some(why) => format!("no service is known: {why}. Try again later"),
+            None => "the mesh has no service to back up".to_owned(),
+        };
+        return Err(Failure::new(Exit::NotFound, "no-services", message));
     }
-    Ok(if options.services.is_empty() { all } else { options.services.iter().cloned().collect() })
+    let named = BTreeSet::from_iter(options.services.iter().cloned());
+    Ok(if named.is_empty() { (all, doubt) } else { (named, None) })
 }
 
 fn read_keys(home: &Path) -> Outcome<Zeroizing<Vec<u8>>> {
@@ -204,12 +217,13 @@ async fn write(
     orders: &Orders,
     repository: &Repository,
     options: &Options,
-    (names, keys): (&BTreeSet<String>, Option<Zeroizing<Vec<u8>>>),
+    (names, doubt, keys): (&BTreeSet<String>, Option<String>, Option<Zeroizing<Vec<u8>>>),
     progress: &(dyn Fn(Progress<'_>) + Sync),
 ) -> Result<Made, Error> {
     let (draft, mut backup) = (repository.begin()?, Backup::default());
     (backup.time, backup.mesh) = (unix_now(), options.mesh.clone());
-    backup.is_whole_mesh = options.services.is_empty() && !names.is_empty();
+    backup.is_whole_mesh = options.services.is_empty() && !names.is_empty() && doubt.is_none();
+    backup.doubt = doubt;
     let (warnings, parts) = Default::default();
     let mut maker =
         Maker { orders, options, draft: &draft, progress, written_bytes: 0, warnings, parts };
@@ -227,6 +241,7 @@ async fn write(
         backup: backup.short_id().to_owned(),
         at: backup.time,
         complete: backup.is_complete(),
+        doubt: backup.doubt.clone(),
         services: backup.services.iter().map(Saved::of).collect(),
         keys: backup.keys.is_some(),
         bytes: contents::bytes_of(backup.items().map(|(_, item)| item)),
@@ -250,6 +265,9 @@ impl Maker<'_> {
         let name = service.name.clone();
         (self.progress)(Progress::Began(&format!("reading {name}")));
         let views = self.orders.instances_of(&name).await?;
+        if views.iter().any(|it| it.state == UNKNOWN) {
+            service.doubt = Some("no master has told where it runs".to_owned());
+        }
         let description = describe(self.orders.revisions(&name).await?, &views)?;
         let json = Zeroizing::new(
             serde_json::to_vec(&description).map_err(|it| Stop::Service(it.to_string()))?,
@@ -264,7 +282,8 @@ impl Maker<'_> {
         // Replicas have no data of their own.
         let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
         for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
-            let saved = self.state(view).await.map(|item| service.items.extend(item));
+            let saved = self.state(view, &mut service.doubt).await;
+            let saved = saved.map(|item| service.items.extend(item));
             note_failure(service, saved)?;
         }
         self.parts_of(service, &description.present).await
@@ -277,13 +296,18 @@ impl Maker<'_> {
         Ok(item)
     }
 
-    async fn state(&mut self, view: &InstanceView) -> Result<Option<Item>, Stop> {
+    async fn state(
+        &mut self,
+        view: &InstanceView,
+        doubt: &mut Option<String>,
+    ) -> Result<Option<Item>, Stop> {
         let Some(mut reader) = self.orders.read_state(&view.instance, StateAt::Present).await?
         else {
             return Ok(None);
         };
-        if let Some(doubt) = reader.doubt() {
-            self.warn(format!("{}: {doubt}", view.instance));
+        if let Some(why) = reader.doubt() {
+            let (instance, board) = (&view.instance, reader.board());
+            *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
         }
         let mut shelf = self.draft.shelf(&format!("{STATE}{}", view.instance))?;
         (self.progress)(Progress::Downloading(&view.instance));
@@ -328,15 +352,27 @@ impl Maker<'_> {
         copied
     }
 
+    /// The data can be restored without an image, and without the archive of a volume that is in a saved state.
     async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), Stop> {
         let Some(all) = revision.spec.containers() else { return Ok(()) };
-        let mut parts: BTreeSet<_> =
-            all.seeds.values().map(|it| Part::new(it.digest.clone(), it.bytes)).collect();
         let images: BTreeSet<_> =
             all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
+        service.has_images = self.options.images;
         for (name, digest) in images {
             if self.options.images {
-                parts.extend(self.orders.image_parts(&service.name, digest).await?);
+                let saved = match self.orders.image_parts(&service.name, digest).await {
+                    Ok(parts) => self.parts(service, &parts).await,
+                    Err(error) => Err(error.into()),
+                };
+                if let Err(Stop::Service(why)) = saved {
+                    service.has_images = false;
+                    self.warn(format!(
+                        "the image {name} of {} is not in the backup: {why}",
+                        service.name
+                    ));
+                } else {
+                    saved?;
+                }
             } else if name.starts_with(['.', '/']) || revision.written.local_images.contains(name) {
                 self.warn(format!(
                     "the image {name} of {} comes from no registry, and is not in the backup: add --images",
@@ -344,14 +380,30 @@ impl Maker<'_> {
                 ));
             }
         }
-        service.has_images = self.options.images;
-        if parts.is_empty() {
-            return Ok(());
+        let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
+        for (volume, seed) in &all.seeds {
+            match self.parts(service, &[Part::new(seed.digest.clone(), seed.bytes)]).await {
+                // Boards do not keep this archive: the volume has begun with it, and has changed since.
+                Err(Stop::Service(_)) if has_state && all.can_write(volume) => {}
+                Err(Stop::Service(why)) if has_state => self.warn(format!(
+                    "the backup has the volume {volume} of {}, but not the archive with which further instances begin. \
+                     Run its file again: {why}",
+                    service.name
+                )),
+                saved => saved?,
+            }
         }
+        Ok(())
+    }
+
+    async fn parts(&mut self, service: &mut Service, parts: &[Part]) -> Result<(), Stop> {
         let mut shelf = self.draft.shelf(PARTS)?;
         let copied = async {
-            for part in &parts {
-                service.items.push(self.part(&service.name, part, &mut shelf).await?);
+            for part in parts {
+                let item = self.part(&service.name, part, &mut shelf).await?;
+                if service.item(&item.name).is_none() {
+                    service.items.push(item);
+                }
             }
             Ok(())
         };
@@ -401,7 +453,9 @@ fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Descrip
     let is_stopped = |it: &&InstanceView| matches!(it.state, "stopped" | "stopping");
     let stopped: Vec<_> = views.iter().filter(is_stopped).map(|it| it.ordinal).collect();
     let count = views.iter().filter(|it| it.state != "removing").map(|it| it.ordinal + 1).max();
-    Ok(Description { present, others, count: count.unwrap_or(1), stopped })
+    let mut jobs = views.iter().filter_map(|it| it.job.as_ref());
+    let awaits_first_run = jobs.any(|it| it.last.is_none() && it.running.is_none());
+    Ok(Description { present, others, count: count.unwrap_or(1), stopped, awaits_first_run })
 }
 
 fn keep_error(written: Result<(), Error>, failure: &mut Option<Error>) -> io::Result<()> {

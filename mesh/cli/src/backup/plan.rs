@@ -17,6 +17,8 @@ const ID_DIGITS_MIN: usize = 8;
 
 /// What to bring back.
 pub(super) struct Plan {
+    /// The id of the newest backup that counts.
+    pub(super) newest: String,
     pub(super) services: Vec<Chosen>,
     /// The newest keys. Only a restore of everything has them.
     pub(super) keys: Option<Item>,
@@ -51,11 +53,15 @@ impl Plan {
         let is_named = |file: &str| id.is_none_or(|id| file.contains(&format!("/{id}")));
         if faults.iter().any(|it| is_named(&it.file)) {
             // A file that cannot be read may be the newest backup.
-            let advice = "Nothing was changed. Choose another backup with `--at BACKUP`: `hedgerow backup list` names them.";
+            let advice = "Nothing was changed. Choose another backup with `--at BACKUP`: `hedgerow backup list` names them. \
+                          Or give this one up with `hedgerow backup prune DIR --remove BACKUP`.";
             return Err(damage(repository, &faults, advice));
         }
         match (id, at.map(At::from_str)) {
-            (Some(id), _) => backups.truncate(place_of(&backups, id)? + 1),
+            (Some(id), _) => {
+                let place = place_of(&Vec::from_iter(backups.iter().map(|it| &*it.id)), id)?;
+                backups.truncate(place + 1);
+            }
             (None, Some(Ok(At::Time(time)))) => backups.retain(|it| it.time <= time),
             (None, None) => {}
             (None, Some(_)) => {
@@ -65,12 +71,22 @@ impl Plan {
         }
         let newest =
             backups.last().ok_or_else(|| not_found(format!("there is no backup{}", so_old(at))))?;
-        let mut plan =
-            Self { services: Vec::new(), keys: None, lacking: Vec::new(), warnings: Vec::new() };
+        let mut plan = Self {
+            newest: newest.id.clone(),
+            services: Vec::new(),
+            keys: None,
+            lacking: Vec::new(),
+            warnings: Vec::new(),
+        };
         let mut wanted: BTreeSet<&String> = names.iter().collect();
         if names.is_empty() {
             let since = backups.iter().rposition(|it| it.is_whole_mesh).unwrap_or(0);
             wanted.extend(backups[since..].iter().flat_map(|it| &it.services).map(|it| &it.name));
+            // Without an earlier backup of the whole mesh, nothing makes up for a list that was not sure.
+            if let Some(why) = newest.doubt.as_ref().filter(|_| !backups[since].is_whole_mesh) {
+                let id = newest.short_id();
+                plan.warnings.push(format!("the backup {id} may lack services: {why}."));
+            }
             let of_mesh = backups.iter().rev().filter(|it| it.mesh == newest.mesh);
             plan.keys = of_mesh.filter_map(|it| it.keys.clone()).next();
         }
@@ -101,6 +117,20 @@ impl Plan {
                 newest.short_id(),
                 backup.short_id(),
                 local(backup.time)
+            ));
+        }
+        if let Some(why) = &copy.doubt {
+            let sure = copies.clone().find(|(_, it)| it.is_complete()).map(|(it, _)| {
+                format!(
+                    " The last sure copy is of {}: `--at {}` takes it.",
+                    local(it.time),
+                    it.short_id()
+                )
+            });
+            self.warnings.push(format!(
+                "{name} in the backup {} may lack the newest writes: {why}.{}",
+                backup.short_id(),
+                sure.unwrap_or_default()
             ));
         }
         let mut copy = copy.clone();
@@ -160,10 +190,10 @@ impl Plan {
     }
 }
 
-/// The place of the one backup whose id begins so.
-pub(super) fn place_of(backups: &[Backup], id: &str) -> Outcome<usize> {
-    let mut fitting = (0..backups.len())
-        .filter(|at| id.len() >= ID_DIGITS_MIN && backups[*at].id.starts_with(id));
+/// The place of the one id that begins so.
+pub(super) fn place_of(ids: &[&str], id: &str) -> Outcome<usize> {
+    let mut fitting =
+        (0..ids.len()).filter(|at| id.len() >= ID_DIGITS_MIN && ids[*at].starts_with(id));
     match (fitting.next(), fitting.next()) {
         (Some(place), None) => Ok(place),
         _ => Err(not_found(format!("there is no backup `{id}`"))),

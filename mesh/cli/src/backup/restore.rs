@@ -61,12 +61,21 @@ struct Done {
 /// How far a restore has come. The same restore leaves out what is done, because those services have written since.
 #[derive(Default, Serialize, Deserialize)]
 struct Unfinished {
-    mesh: String,
-    /// The backup of each service.
-    plan: BTreeMap<String, String>,
+    asked: Asked,
+    /// The id of the newest backup that counts. A later one may show the mesh half restored. None: the restore has not begun.
+    backup: Option<String>,
     /// The services that the mesh did not have, and that get their history back.
     new: BTreeSet<String>,
     done: BTreeSet<String>,
+}
+
+/// What makes two restores the same one.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Asked {
+    mesh: String,
+    from: String,
+    names: BTreeSet<String>,
+    at: Option<String>,
 }
 
 /// Runs either kind of `restore`.
@@ -85,7 +94,11 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     let repository = open(dir, args.passphrase_file.as_deref())?;
     let _held = repository.hold();
     let names: Vec<_> = args.names.iter().map(ToString::to_string).collect();
-    let mut plan = Plan::new(&repository, &names, args.at.as_deref())?;
+    let unfinished = match args.to {
+        Some(_) => Unfinished::default(),
+        None => Unfinished::of(context, &repository, &args).await?,
+    };
+    let mut plan = unfinished.plan(context, &repository, &names, args.at.as_deref())?;
     plan.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     let mut done =
         Done { done: "restored", failed: plan.lacking.drain(..).collect(), ..Done::default() };
@@ -103,9 +116,9 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         }
         None => {
             if names.is_empty() {
-                leave_out_single_runs(context, &repository, &mut plan);
+                leave_out_jobs(context, &repository, &mut plan);
             }
-            into_mesh(context, &repository, plan, args.yes, &mut done).await?;
+            into_mesh(context, &repository, (plan, unfinished), args.yes, &mut done).await?;
             String::new()
         }
     };
@@ -132,32 +145,38 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     }
 }
 
-/// A job that runs once would run a second time. If a description cannot be read, the verification says why.
-fn leave_out_single_runs(context: &Context, repository: &Repository, plan: &mut Plan) {
-    let runs_once = |it: &mut Chosen| {
-        let job =
-            Description::read(repository, &it.copy).ok().and_then(|it| it.present.spec.later.job);
-        job.is_some_and(|job| job.schedule.is_none())
-    };
-    for Chosen { name, .. } in plan.services.extract_if(.., runs_once) {
-        context.note(&format!(
-            "{name} is a job that runs once, and is left out. Name it to run it again."
-        ));
-    }
+/// No order makes a job that is done or stopped, so such a job could run. If a description cannot be read, the verification
+/// says why.
+fn leave_out_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
+    plan.services.retain(|Chosen { name, copy, .. }| {
+        let Ok(saved) = Description::read(repository, copy) else { return true };
+        let Some(job) = &saved.present.spec.later.job else { return true };
+        let (what, then) = match (job.schedule.is_some(), saved.stopped.is_empty()) {
+            (true, true) => return true,
+            (false, true) if saved.awaits_first_run => return true,
+            (false, true) => ("a job that has had its one run", "It then runs again"),
+            (false, false) => ("a stopped job", "It then runs once"),
+            (true, false) => ("a stopped job", "It then runs only if it is due at that moment"),
+        };
+        let command =
+            context.command(&format!("restore --from {} {name}", repository.path().display()));
+        context
+            .note(&format!("{name} is {what}, and is left out. `{command}` restores it. {then}."));
+        false
+    });
 }
 
 async fn into_mesh(
     context: &Context,
     repository: &Repository,
-    mut plan: Plan,
+    (mut plan, mut unfinished): (Plan, Unfinished),
     yes: bool,
     done: &mut Done,
 ) -> Outcome {
     let orders = context.orders();
     orders.operator().await?;
     let existing: BTreeSet<String> = orders.services().await?.into_iter().collect();
-    let mut unfinished =
-        Unfinished::of(context, context.client().status().await?.mesh.to_string(), &plan);
+    unfinished.backup = Some(plan.newest.clone());
     unfinished.done.retain(|name| existing.contains(name));
     done.services.extend(plan.services.extract_if(.., |it| unfinished.done.contains(&it.name)));
     if !done.services.is_empty() {
@@ -191,8 +210,8 @@ async fn into_mesh(
     for (_, chosen) in ordered {
         if !existing.contains(&chosen.name) {
             unfinished.new.insert(chosen.name.clone());
-            unfinished.store(context);
         }
+        unfinished.store(context);
         match service(context, &orders, repository, &chosen, unfinished.new.contains(&chosen.name))
             .await
         {
@@ -219,7 +238,7 @@ async fn service(
     chosen: &Chosen,
     is_new: bool,
 ) -> Outcome {
-    let Description { present, mut others, count, stopped } =
+    let Description { present, mut others, count, stopped, .. } =
         Description::read(repository, &chosen.copy)?;
     let mut with = Restored::default();
     for (ordinal, item) in contents::states(&chosen.copy) {
@@ -271,15 +290,36 @@ fn names<'a>(services: impl Iterator<Item = &'a Chosen>) -> String {
 }
 
 impl Unfinished {
-    fn of(context: &Context, mesh: String, plan: &Plan) -> Self {
-        let plan = plan.services.iter().map(|it| (it.name.clone(), it.backup.clone())).collect();
+    /// What an earlier run of the same command has left, or a new beginning.
+    async fn of(context: &Context, repository: &Repository, args: &RestoreArgs) -> Outcome<Self> {
+        let from = fs::canonicalize(repository.path());
+        let asked = Asked {
+            mesh: context.client().status().await?.mesh.to_string(),
+            from: from.as_deref().unwrap_or(repository.path()).display().to_string(),
+            names: args.names.iter().map(ToString::to_string).collect(),
+            at: args.at.clone(),
+        };
         let stored = fs::read(context.home.join(UNFINISHED)).unwrap_or_default();
         let stored = serde_json::from_slice::<Self>(&stored).ok();
-        stored.filter(|it| it.mesh == mesh && it.plan == plan).unwrap_or(Self {
-            mesh,
-            plan,
-            ..Self::default()
-        })
+        Ok(stored.filter(|it| it.asked == asked).unwrap_or(Self { asked, ..Self::default() }))
+    }
+
+    fn plan(
+        &self,
+        context: &Context,
+        repository: &Repository,
+        names: &[String],
+        at: Option<&str>,
+    ) -> Outcome<Plan> {
+        let Some(id) = &self.backup else { return Plan::new(repository, names, at) };
+        let told = format!(
+            "This command goes on with its unfinished restore from the backup {id:.8}. To begin again, name a backup with --at."
+        );
+        let plan = Plan::new(repository, names, Some(id));
+        let plan =
+            plan.map_err(|it| Failure { message: format!("{}\n{told}", it.message), ..it })?;
+        context.note(&told);
+        Ok(plan)
     }
 
     fn store(&self, context: &Context) {

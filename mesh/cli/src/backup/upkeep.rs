@@ -63,6 +63,7 @@ struct Row {
     at: u64,
     mesh: String,
     complete: bool,
+    doubt: Option<String>,
     whole_mesh: bool,
     services: Vec<Saved>,
     images: bool,
@@ -76,8 +77,10 @@ pub(super) fn run(context: &Context, command: Command, file: Option<&Path>) -> O
         Command::Check { dir } => check(context, &open(&dir, file)?),
         Command::Prune { dir, keep, remove } => {
             let repository = open(&dir, file)?;
-            let backups = repository.list()?.backups;
-            let ids = remove.iter().map(|id| Ok(backups[plan::place_of(&backups, id)?].id.clone()));
+            let listing = repository.list()?;
+            let lost = listing.faults.iter().filter_map(Fault::backup);
+            let all: Vec<_> = listing.backups.iter().map(|it| &*it.id).chain(lost).collect();
+            let ids = remove.iter().map(|id| Ok(all[plan::place_of(&all, id)?].to_owned()));
             let pruned = repository.prune(keep.rule(), &ids.collect::<Outcome<Vec<_>>>()?)?;
             context.show(&pruned, removed)?;
             let postponed = |why| {
@@ -161,6 +164,7 @@ impl Row {
             at: backup.time,
             mesh: backup.mesh.clone(),
             complete: backup.is_complete(),
+            doubt: backup.doubt.clone(),
             whole_mesh: backup.is_whole_mesh,
             services: backup.services.iter().map(Saved::of).collect(),
             images: backup.services.iter().any(|it| it.has_images),
@@ -181,7 +185,11 @@ impl Row {
         };
         held.extend(self.images.then(|| "images".to_owned()));
         held.extend(self.keys.then(|| "keys".to_owned()));
-        held.extend((!self.complete).then(|| format!("lacks {}", names(true).join(", "))));
+        let lacking = names(true);
+        held.extend((!lacking.is_empty()).then(|| format!("lacks {}", lacking.join(", "))));
+        let old = self.services.iter().filter(|it| it.failure.is_none() && it.doubt.is_some());
+        held.extend(old.map(|it| format!("{} may be old", it.service)));
+        held.extend(self.doubt.as_ref().map(|_| "may lack services".to_owned()));
         held.join(", ")
     }
 }

@@ -98,13 +98,15 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     save_image_with(&desk.0.0, &desk.path("image.tar"), script);
     fs::create_dir(desk.path("seed")).unwrap();
     fs::write(desk.path("seed/text"), noise(1, 1)).unwrap();
+    fs::create_dir(desk.path("first")).unwrap();
+    fs::write(desk.path("first/rows"), "imported").unwrap();
     for name in ["shop", "wiki"] {
         let text = format!(
             "name: {name}\nservices:\n  app:\n    image: ./image.tar\n    environment: [PASSWORD=first]\n    \
              volumes: [data:/data, ./seed:/seed:ro]\nvolumes:\n  data:\n"
         );
         fs::write(desk.path(&format!("{name}.yaml")), text).unwrap();
-        desk.ask(&old[0], &format!("run {name}.yaml")).json();
+        desk.ask(&old[0], &format!("run {name}.yaml --import data=./first")).json();
     }
     let processes: Vec<_> = (0..10).map(|number| format!("app-{number}")).collect();
     for name in &processes {
@@ -117,6 +119,8 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let before = seen(&old);
     assert_eq!(before.len(), 14);
 
+    // This leaves the archive of the read-only volume, and removes that of the writable one.
+    desk.ask(&old[0], "prune --yes").json();
     let warnings = desk.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
     assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
     let made = desk.ask(&old[0], "backup usb --images --keys").json();
@@ -144,6 +148,8 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
             .clone()
     };
     let of_shop = epoch("shop");
+    // A backup of the half restored mesh does not change what the command goes on with.
+    desk.ask(&new[0], "backup usb");
     let restored = desk.ask(&new[0], "restore --from usb --yes").json();
     assert_eq!(restored["services"].as_array().unwrap().len(), 12);
     assert_eq!(seen(&new), before);
@@ -284,4 +290,65 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
     );
     let services = desk.ask(&founder, "restore --from usb --to plain").json()["services"].clone();
     assert_eq!((&services[0]["backup"], &services[1]["backup"]), (&good, &backups[1]["backup"]));
+}
+
+#[test]
+fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
+    let (desk, board) = (Desk::new(), Board::founder());
+    let runs = desk.path("runs");
+    for (name, schedule) in [("once", "once"), ("paused", "0 3 1 1 *"), ("yearly", "0 3 1 1 *")] {
+        let script = format!("echo >> {runs:?}");
+        let text = format!(
+            "name = {name:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nschedule = {schedule:?}"
+        );
+        fs::write(desk.path("job.toml"), text).unwrap();
+        desk.ask(&board, "run job.toml").json();
+    }
+    desk.ask(&board, "stop paused").json();
+    desk.ask(&board, "backup usb").json();
+    let new = Board::founder();
+    let services = desk.ask(&new, "restore --from usb").json()["services"].clone();
+    assert_eq!((&services[0]["service"], &services[1]), (&"yearly".into(), &Value::Null));
+    assert_eq!(fs::read(&runs).unwrap().len(), 1);
+    desk.ask(&new, "restore --from usb once").json();
+    assert_eq!(fs::read(&runs).unwrap().len(), 2);
+}
+
+#[test]
+fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
+    let (desk, founder) = (Desk::new(), Board::founder());
+    let mut guest = Board::guest(&founder, "guest");
+    let script =
+        "[ -e state/data ] || echo good > state/data; grep -q good state/data && exec sleep 1000";
+    let run = |script: &str| {
+        let text = format!(
+            "name = \"db\"\nstate = \"state\"\nupdate = \"move\"\ncommand = [\"sh\", \"-c\", {script:?}]"
+        );
+        fs::write(desk.path("db.toml"), text).unwrap();
+        desk.ask(&founder, "run db.toml").json();
+        until("the standby is ready", || founder.ps()[0]["ready"] == true);
+    };
+    run(script);
+    let good = desk.ask(&founder, "backup usb").json()["backup"].clone();
+    run("echo migrated > state/data; exec sleep 1000");
+    // The saved version fails on the present data.
+    desk.ask(&founder, "restore --from usb --yes").json();
+    let is_on_guest = || founder.ps()[0]["active"] == "guest";
+    let home = if is_on_guest() { &guest.home } else { &founder.home };
+    assert_eq!(fs::read(home.join("services/db/state/data")).unwrap(), b"good\n");
+
+    until("the standby is ready", || founder.ps()[0]["ready"] == true);
+    if !is_on_guest() {
+        desk.ask(&founder, "failover db").json();
+        until("it has moved", || is_on_guest() && founder.ps()[0]["ready"] == true);
+    }
+    // No board takes over a stopped service.
+    desk.ask(&founder, "stop db").json();
+    guest.signal(Signal::KILL);
+    guest.ends();
+    let said = desk.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+    assert!(said.contains("the newest writes of db"), "{said}");
+    assert_eq!(desk.backups(&founder, "usb")[0]["backup"], good);
+    let told = finish(desk.command(&founder, "restore --from usb --to plain"), "");
+    assert!(told.code == Some(0) && told.err.contains(good.as_str().unwrap()), "{told:?}");
 }

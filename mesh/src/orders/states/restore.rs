@@ -84,6 +84,9 @@ impl Orders {
         }
         let mut before = self.instances_of(&name).await?;
         before.retain(|it| it.service() == &*name);
+        if !before.is_empty() && !with.states.is_empty() {
+            self.fit_for_replacing(&mut revision, with)?;
+        }
         if let Some((parts, open)) = &with.parts {
             self.put_parts(&mut revision.spec, parts, open).await?;
         }
@@ -110,6 +113,34 @@ impl Orders {
         }
         let first = self.follow(&goal).await?.into_iter().next();
         Ok(first.map_or(Started::Pending(name.to_string()), |it| Started::Running(it.into())))
+    }
+
+    /// In a service that exists, the revision first runs on the present data. Nothing in that step may keep the states out.
+    fn fit_for_replacing(&self, revision: &mut Revision, with: &Restored) -> Result<()> {
+        let Revision { spec, adds_trial, .. } = revision;
+        // A trial on the present data may fail, and would bring the present version back.
+        let is_of_pull = std::mem::take(adds_trial);
+        if std::mem::take(&mut spec.later.update_by_move) && !is_of_pull {
+            self.report(Progress::Note(&format!(
+                "{} is restored without `update = \"move\"`. The next `{} run` of its file sets that again.",
+                spec.name, self.program
+            )));
+        }
+        // The board fetches each archive before it takes a new version, but the states have these files.
+        let Some(mut all) = spec.containers() else { return Ok(()) };
+        let has_state = |ordinal| with.states.iter().any(|it| it.ordinal == ordinal);
+        let each_has_state = (0..spec.later.placement.instances()).all(has_state);
+        let parts = with.parts.as_ref().map_or(&[][..], |(parts, _)| parts);
+        let mut seeds = all.seeds.clone();
+        seeds.retain(|volume, seed| {
+            let is_in_states = if all.can_write(volume) { has_state(0) } else { each_has_state };
+            !is_in_states || parts.iter().any(|it| it.digest == seed.digest)
+        });
+        if seeds != all.seeds {
+            all.seeds = seeds;
+            spec.later.containers = Text::capped(&all.to_json()?);
+        }
+        Ok(())
     }
 
     /// Checks that the mesh can take these states, and gives the service an instance for each of them.
