@@ -10,6 +10,7 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::drill::Drill;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::directory::Announcement;
+use hedgerow_core::state::jobs::JobStep;
 use hedgerow_core::state::table::{CheckpointId, Generation, Row, Table, Version};
 use hedgerow_core::state::voters::{KnownVoters, SignedTable, VoterChange};
 use hedgerow_core::trust::ticket::Ticket;
@@ -18,7 +19,7 @@ use hedgerow_core::wire::authority::{
     App, AppOk, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal, Word,
 };
 use hedgerow_core::wire::copies::Offer;
-use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, Renew, Submit, WantKey};
+use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, JobClaim, Renew, Submit, WantKey};
 use hedgerow_core::wire::gossip::{
     Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Standing, Summary,
 };
@@ -195,8 +196,8 @@ fn about_voters() -> [Message; 5] {
     ]
 }
 
-/// The messages about secrets, drills and trials.
-fn about_services() -> [Message; 3] {
+/// The messages about secrets, drills, trials and jobs.
+fn about_services() -> [Message; 4] {
     let (instance, node) = (|| Instance { service: service(0), ordinal: 0 }, SCENE.peer(0));
     let drill = Drill { node, at: 1, took_ms: 300, fault: Text::capped("it has ended") };
     let claim = Claimed::Revert(SCENE.orders[0].hash());
@@ -204,6 +205,7 @@ fn about_services() -> [Message; 3] {
         WantKey { instance: instance(), origin: node, id: Digest16::of(b"key") }.into(),
         Drilled { instance: instance(), drill }.into(),
         Claim { instance: instance(), epoch: Epoch(3), revision: 5, claim }.into(),
+        JobClaim::new(instance(), Epoch(3), JobStep::Plan(crate::scene::UNIX)).into(),
     ]
 }
 

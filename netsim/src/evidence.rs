@@ -69,6 +69,8 @@ pub struct ServiceRecord {
     pub longest_gap: Nanos,
     /// Since when it is down, if it ran before and does not run now.
     pub down_since: Option<Nanos>,
+    /// The runs that have begun, if it is a job.
+    pub job_runs: u64,
     /// Commits that were acknowledged to its client.
     pub commits: u64,
     /// When the last one was acknowledged.

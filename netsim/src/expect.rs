@@ -112,6 +112,13 @@ pub enum Expect {
         /// Milliseconds.
         ms: u64,
     },
+    /// So many runs of a job have begun.
+    JobRuns {
+        /// Its name.
+        service: String,
+        /// Exactly so many.
+        count: u64,
+    },
     /// This board keeps a state of a service.
     Keeps {
         /// Its name.
@@ -236,6 +243,10 @@ impl Expect {
             }
             Self::NeverDownFor { service, ms } => never_down_for(evidence, service, *ms),
             Self::CommitsEvery { service, ms } => commits_every(evidence, service, *ms),
+            Self::JobRuns { service, count } => match evidence.service(service)?.record.job_runs {
+                runs if runs == *count => Ok(()),
+                runs => Err(format!("{runs} runs have begun")),
+            },
             Self::Keeps { service, node } => {
                 let kept = &evidence.service(service)?.kept_by;
                 if kept.contains(node) { Ok(()) } else { Err(format!("only {kept:?} keep it")) }
@@ -292,6 +303,7 @@ impl Expect {
             Self::RunsNowhere { .. }
             | Self::Rights { .. }
             | Self::NeverDownFor { .. }
+            | Self::JobRuns { .. }
             | Self::CommitsEvery { .. }
             | Self::Commits { .. }
             | Self::SetBack { .. }
@@ -321,6 +333,7 @@ impl Expect {
             | Self::Roles { service, .. }
             | Self::Rights { service, .. }
             | Self::NeverDownFor { service, .. }
+            | Self::JobRuns { service, .. }
             | Self::CommitsEvery { service, .. }
             | Self::Commits { service, .. }
             | Self::SetBack { service, .. }

@@ -86,6 +86,8 @@ pub struct Shim {
     pub spec: Digest16,
     /// The version of the service.
     pub release: Release,
+    /// The run, if the service is a job and is not only prepared.
+    pub turn: Option<hedgerow_core::service::job::Turn>,
     /// Whether the service takes a slot.
     pub is_heavy: bool,
     /// The memory that is measured for it, MiB.

@@ -11,6 +11,7 @@ mod answers_wait;
 mod bounded_effects;
 mod chosen_is_kept;
 mod commits_kept;
+mod due_once;
 mod durable_states;
 mod epochs_rise;
 mod granted;
@@ -93,6 +94,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(acks_durable::AcksDurable::default()),
         Box::new(no_wrong_byte::NoWrongByte::default()),
         Box::new(durable_states::DurableStates::default()),
+        Box::new(due_once::DueOnce::new(plan)),
         Box::new(n_plus_k::NPlusK::new(plan)),
     ]
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::job::{Job, Schedule};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::Constraint;
 use hedgerow_core::service::spec::{
@@ -22,6 +23,9 @@ use crate::time::{MILLI, Nanos};
 
 /// Time between two writes of a service's client.
 pub const WRITE_INTERVAL: Nanos = 50 * MILLI;
+
+/// How a run of a job ends that has done its work.
+pub(crate) const DONE: &str = "done";
 
 /// A service that an operator wants to run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +50,26 @@ pub struct Service {
     pub keep_states: KeepStates,
     /// Its instances, and what they need.
     pub placing: Placing,
+    /// Its runs, if it is a job.
+    pub job: Option<JobPlan>,
+}
+
+/// When a job runs, and for how long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JobPlan {
+    /// Seconds between two due times. 0: it runs once.
+    pub period: u64,
+    /// The length of a run, ns.
+    pub takes: Nanos,
+}
+
+impl JobPlan {
+    fn job(self) -> Job {
+        let schedule = Schedule::new(Text::capped(&self.period.to_string()), Text::default());
+        let mut job = Job::default();
+        job.schedule = (self.period > 0).then_some(schedule);
+        job
+    }
 }
 
 /// What placement knows of a service. Zero values mean "not given".
@@ -99,6 +123,7 @@ impl Service {
     pub fn spec(&self) -> ServiceSpec {
         let every_ms = u32::try_from(self.every / MILLI).unwrap_or(u32::MAX);
         let mut later = Later { keep_states: self.keep_states, ..Later::default() };
+        later.job = self.job.map(JobPlan::job);
         let (placement, placing) = (&mut later.placement, &self.placing);
         (placement.count, placement.is_sharded) = (placing.count, placing.is_sharded);
         placement.reserve_bytes = u64::from(placing.reserve_mib) << 20;
@@ -178,6 +203,15 @@ pub enum ServiceEvent {
         from: Option<Point>,
         /// Whether it has a state.
         stateful: bool,
+    },
+    /// The container that has just begun is a run of a job.
+    Works {
+        /// The job.
+        instance: Instance,
+        /// The due time, unix seconds.
+        due: u64,
+        /// The number of the run, among those of the job.
+        number: u64,
     },
     /// The last instruction of a container has run.
     Ends {

@@ -193,6 +193,7 @@ impl Story {
             | ServiceEvent::Wakes { .. }
             | ServiceEvent::Isolated { .. }
             | ServiceEvent::Answered { .. }
+            | ServiceEvent::Works { .. }
             | ServiceEvent::Connected { .. }
             | ServiceEvent::Anew { .. }
             | ServiceEvent::Forgiven { .. } => {}

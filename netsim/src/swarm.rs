@@ -27,6 +27,7 @@
 
 mod copies;
 mod cued;
+mod jobs;
 mod placing;
 mod relays;
 mod rough;
@@ -117,7 +118,7 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
     plan_with(seed, boards, family, true)
 }
 
-/// Without `places`, each service has one instance and asks nothing of its boards.
+/// Without `places`, each service has one instance and asks nothing of its boards, and there is no job.
 pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places: bool) -> Plan {
     let mut options = Stream::new(seed, Purpose::Options, 0, 0);
     let faulty = match family {
@@ -163,6 +164,9 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     shutdowns::add(&mut plan, heal_at, family);
     if family == Schedule::Swarm {
         relays::add(&mut plan, heal_at);
+    }
+    if places {
+        jobs::add(&mut plan, heal_at);
     }
     plan
 }

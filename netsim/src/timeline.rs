@@ -190,6 +190,9 @@ impl Words {
             ServiceEvent::Connected { instance, run, .. } => {
                 format!("SERVICE {instance} gets a lease again: run {run}")
             }
+            ServiceEvent::Works { instance, due, number } => {
+                format!("SERVICE {instance} works: its run {number}, due at {due}")
+            }
             ServiceEvent::Answered { instance, .. } => {
                 format!("SERVICE {instance}: the operator has the answer")
             }

@@ -23,6 +23,7 @@ mod copy;
 mod dial;
 mod driver;
 mod gate;
+mod jobs;
 mod judge;
 mod operator;
 mod process;

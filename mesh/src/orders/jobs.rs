@@ -131,6 +131,34 @@ fn own_zone() -> Option<String> {
 }
 
 impl Orders {
+    /// `start` of a job: lets a stopped one follow its schedule again. Any other one runs now, unless it does already. Waits for
+    /// the end of that run.
+    ///
+    /// # Errors
+    /// As for [`Orders::start`] and [`Orders::run_job`].
+    pub async fn start_job(&self, name: &Name) -> Result<InstanceView> {
+        let it = self.find(name).await?.unwrap_or_default();
+        if matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping) {
+            return Ok(self.start(name).await?.into_iter().next().unwrap_or(it));
+        }
+        match it.job.and_then(|job| job.running) {
+            Some(turn) => self.await_run(name, turn.number).await,
+            None => self.run_job(name).await,
+        }
+    }
+
+    /// Stops the run of a job that is under way, and runs the job again.
+    ///
+    /// # Errors
+    /// As for [`Orders::run_job`].
+    pub async fn restart_job(&self, name: &Name) -> Result<InstanceView> {
+        if self.find(name).await?.is_some_and(|it| it.service_state() == ServiceState::Running) {
+            self.stop(name).await?;
+            self.start(name).await?;
+        }
+        self.run_job(name).await
+    }
+
     /// Runs a job now, beside its schedule, and waits for the end of that run. It follows a run that is under way.
     ///
     /// # Errors

@@ -18,6 +18,7 @@ const TWO_ARE_ONE: &[&str] = &[
     "grantors-keep-their-promises",
     "no-board-is-overbooked",
     "no-incarnation-is-used-twice",
+    "once-for-each-due-time",
     "one-vote-per-term",
     "own-vote-rule",
     "reigns-never-overlap",
@@ -33,6 +34,7 @@ const GONE_ARE_THERE: &[&str] = &[
     "confirmed-states-are-kept",
     "epochs-of-starts-rise",
     "grantors-keep-their-promises",
+    "once-for-each-due-time",
     "own-vote-rule",
     "reigns-never-overlap",
 ];

@@ -145,7 +145,7 @@ impl CommitsKept {
                 let all = self.forgiven.iter_mut().filter(|((of, _), _)| of == instance);
                 all.for_each(|(_, pardon)| pardon.upto = Some(*upto));
             }
-            ServiceEvent::Read { .. } | ServiceEvent::Opened(_) => {}
+            ServiceEvent::Read { .. } | ServiceEvent::Opened(_) | ServiceEvent::Works { .. } => {}
         }
     }
 

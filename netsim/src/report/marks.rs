@@ -116,6 +116,12 @@ fn service(event: &ServiceEvent) -> Option<Said> {
             let text = format!("{instance} gets a lease again: epoch {epoch}, run {run}");
             said("runs", 3, &format!("{instance} leased"), &text)
         }
+        ServiceEvent::Works { instance, due, number } => said(
+            "runs",
+            2,
+            &format!("{instance} #{number}"),
+            &format!("run {number} of {instance}, due at {due}"),
+        ),
         ServiceEvent::Answered { instance, .. } => {
             let text = format!("the operator has the answer to the order about {instance}");
             said("order", 2, &format!("{instance} answered"), &text)

@@ -12,7 +12,7 @@ use super::{Wrong, check_boards, duration, limited, sense};
 use crate::hardware::Hardware;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
-use crate::service::{Placing, Service};
+use crate::service::{JobPlan, Placing, Service};
 use crate::time::SECOND;
 
 /// A service that the operator orders.
@@ -51,6 +51,23 @@ pub(super) struct ServiceEntry {
     near: String,
     #[serde(default)]
     constraints: Vec<String>,
+    job: Option<JobEntry>,
+}
+
+/// The due times of a job, and the length of its runs.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JobEntry {
+    /// Without it, the job runs once.
+    period: Option<Spanned<String>>,
+    takes: Spanned<String>,
+}
+
+impl JobEntry {
+    fn plan(&self) -> Result<JobPlan, Wrong> {
+        let period = self.period.as_ref().map(duration).transpose()?;
+        Ok(JobPlan { period: period.unwrap_or(0).div_ceil(SECOND), takes: duration(&self.takes)? })
+    }
 }
 
 /// The older states that are kept.
@@ -170,6 +187,7 @@ pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Res
                 daily: entry.keep_states.daily,
             },
             placing: placing.clone(),
+            job: entry.job.as_ref().map(JobEntry::plan).transpose()?,
         };
         sense::of_service(&service, plan, entry.kilobytes).map_err(wrong)?;
         plan.services.push(service);

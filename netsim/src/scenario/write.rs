@@ -120,6 +120,15 @@ fn service(service: &Service) -> Table {
         let kept = kept.map(|(key, count)| (key.to_owned(), Value::from(i64::from(count))));
         put("keep-states", Value::Table(kept.into_iter().collect()));
     }
+    if let Some(job) = service.job {
+        let times =
+            [("period", job.period * crate::time::SECOND), ("takes", job.takes)].into_iter();
+        let given = times.filter(|(key, time)| *time > 0 || *key == "takes");
+        put(
+            "job",
+            Value::Table(given.map(|(key, time)| (key.to_owned(), duration(time))).collect()),
+        );
+    }
     put("kilobytes", i64::try_from(service.bytes / 1024).unwrap_or(i64::MAX).into());
     table.extend(placing(&service.placing));
     table

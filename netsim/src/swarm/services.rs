@@ -64,6 +64,7 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
             bytes: draw.between(1, 600) * 1024,
             keep_states: KeepStates::default(),
             placing: Placing::default(),
+            job: None,
         });
     }
     let chaos = family == Schedule::Chaos;

@@ -219,7 +219,10 @@ impl World {
             Effect::Stop { instance, kill } => self.stop_service(board, instance, kill),
             // The folders of services that continue without a lease are not simulated, so there is nothing to
             // keep aside.
-            Effect::KeepAside { .. } | Effect::Calendar { .. } => {}
+            Effect::KeepAside { .. } => {}
+            Effect::Calendar { instance, question } => {
+                self.tell_due_times(board, &instance, question)
+            }
             Effect::Thaw { instance } => self.thaw(board, &instance),
             Effect::Commit { instance, ticket, outcome } => {
                 self.commit_answered(board, instance, ticket, outcome);

@@ -31,6 +31,9 @@ impl World {
                 record.is_back(now);
                 self.count_heavy(board);
             }
+            ServiceEvent::Works { instance, .. } => {
+                self.records.entry(instance.to_string()).or_default().job_runs += 1;
+            }
             ServiceEvent::Wakes { instance, .. } => {
                 self.records.entry(instance.to_string()).or_default().is_back(now);
             }
@@ -168,10 +171,14 @@ impl World {
             if row.retiring {
                 continue;
             }
-            if known.runs.iter().any(|(_, epoch)| *epoch == row.epoch.0) {
+            let runs = known.runs.iter().any(|(_, epoch)| *epoch == row.epoch.0);
+            if runs && service.job.is_none() || self.is_on_duty(row) {
                 continue;
             }
-            if !self.can_serve(service, row) || !self.could_start(evidence, row) {
+            if !self.can_serve(service, row)
+                || !self.could_start(evidence, row)
+                || self.lacks_clock(row)
+            {
                 self.orphans += 1;
                 continue;
             }
@@ -203,7 +210,7 @@ impl World {
         for (name, known) in &evidence.services {
             let Some(service) = self.plan.service_of(name) else { continue };
             let Some(row) = known.row.as_ref().filter(|row| !row.retiring) else { continue };
-            if known.runs.is_empty() || service.placing.spare == Some(0) {
+            if known.runs.is_empty() && !self.is_on_duty(row) || service.placing.spare == Some(0) {
                 continue;
             }
             let standby = row.standby.and_then(|standby| self.running(&standby));

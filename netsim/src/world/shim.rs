@@ -51,6 +51,7 @@ impl World {
             epoch: start.epoch,
             spec: start.spec.digest(),
             release: Release::of(&start.spec),
+            turn: state.node.as_ref().and_then(|node| node.job_turn(&instance)),
             is_heavy: start.spec.later.placement.is_heavy,
             uses_mib: uses_mib.into(),
             is_measured: false,
@@ -149,6 +150,10 @@ impl World {
             stateful,
         };
         self.see(board, What::Service(&begins));
+        let job = self.plan.service_of(&instance.service).and_then(|service| service.job);
+        if job.is_some_and(|job| !self.job_begins(board, instance, job)) {
+            return;
+        }
         let report = match started_by == process {
             true => Report::Started { epoch, ports: ports() },
             false => Report::Found(Found { epoch, spec, ports: ports() }),

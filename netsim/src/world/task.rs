@@ -23,6 +23,8 @@ pub(super) enum Task {
     Stopped(BoardIndex, Instance, u64),
     /// A version that fails ends by itself.
     Exit(BoardIndex, Instance, u64),
+    /// A run of a job has done its work.
+    Done(BoardIndex, Instance, u64),
     /// A client commits.
     Commit(BoardIndex, Instance, u64),
     /// A capture takes its snapshot, for the agent's process with this number.
@@ -56,6 +58,7 @@ impl Task {
             | Self::Deadline(board, ..)
             | Self::Stopped(board, ..)
             | Self::Exit(board, ..)
+            | Self::Done(board, ..)
             | Self::Commit(board, ..)
             | Self::Snapshot(board, ..)
             | Self::Captured(board, ..) => Some(*board),
@@ -101,6 +104,7 @@ impl World {
             Some(Task::Exit(board, instance, serial)) => {
                 self.version_fails(board, &instance, serial);
             }
+            Some(Task::Done(board, instance, serial)) => self.job_is_done(board, &instance, serial),
             Some(Task::Commit(board, instance, serial)) => {
                 self.client_commits(board, &instance, serial);
             }

@@ -81,7 +81,7 @@ pub(crate) fn active(instance: &InstanceView) -> &str {
 
 /// Whether its file says `spare = 0`. Every other instance that runs without a standby has a reason for that.
 pub(crate) fn wants_no_standby(it: &InstanceView) -> bool {
-    it.state == "running" && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
+    it.is_up() && it.standby.is_none() && it.why.is_empty() && !it.is_everywhere()
 }
 
 /// Whether the standby could take over, and the age of its state: `standby ready, 0.4 s old`. Empty without a

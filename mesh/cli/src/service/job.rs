@@ -26,7 +26,7 @@ impl JobArgs {
 }
 
 /// The runs of a job in a few words each. Empty for another service.
-pub(crate) fn lines(instance: &InstanceView) -> Vec<String> {
+pub(super) fn lines(instance: &InstanceView) -> Vec<String> {
     let Some(job) = &instance.job else { return Vec::new() };
     let last = job.last.as_ref().map(|run| {
         let took = run.took().map(|took| format!(" after {took}")).unwrap_or_default();
@@ -44,7 +44,9 @@ pub(crate) fn lines(instance: &InstanceView) -> Vec<String> {
 /// A job that is ready, or has run.
 pub(super) fn sentence(instance: &InstanceView) -> String {
     let InstanceView { instance: name, active, .. } = instance;
-    format!("{name} is a job on {active}: {}.", lines(instance).join("; "))
+    let lines = lines(instance);
+    let runs = if lines.is_empty() { "it has not run yet".to_owned() } else { lines.join("; ") };
+    format!("{name} is a job on {active}: {runs}.")
 }
 
 /// A time in the zone of this computer.

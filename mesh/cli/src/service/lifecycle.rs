@@ -44,13 +44,17 @@ pub(crate) struct RestartArgs {
     board: Option<String>,
 }
 
-/// Starts stopped services, and waits until they run.
+/// Starts stopped services, and waits until they run. A job that is not stopped runs now.
 ///
 /// # Errors
 /// As for [`stop`]; or a service does not run in time.
 pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
     each(context, target::or_project(names.targets)?, async |target| {
         let name = whole(context, target, "start").await?;
+        if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
+            let it = context.orders().start_job(&name).await?;
+            return done(context, "started", &name, &super::job::sentence(&it));
+        }
         let all =
             context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
                 failure if failure.code == "update-first" => {
@@ -122,6 +126,13 @@ pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
                 .await;
         }
         let Known { mut instances, container } = target.known(context).await?;
+        if let [it] = &instances[..]
+            && it.job.is_some()
+        {
+            let name = whole(context, target, "restart").await?;
+            let it = context.orders().restart_job(&name).await?;
+            return done(context, "restarted", &name, &super::job::sentence(&it));
+        }
         // Shards that `scale` has stopped stay so.
         if instances.iter().any(|it| it.state != "stopped") {
             instances.retain(|it| it.state != "stopped");

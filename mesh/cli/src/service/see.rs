@@ -209,8 +209,9 @@ fn detailed(
         let mut last =
             if instance.ordinal == 0 { reach_with(instance, published) } else { Vec::new() };
         last.extend(instance.endpoints.iter().cloned());
-        let of_process = detail.filter(|it| it.containers.is_empty());
+        let of_process = detail.filter(|it| it.containers.is_empty() && instance.job.is_none());
         last.extend(of_process.and_then(|it| Some(up(it.uptime_ms?) + &restarts(it.restarts))));
+        last.extend(super::job::lines(instance));
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
         last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
         last.extend((!instance.why.is_empty()).then(|| instance.why.clone()));

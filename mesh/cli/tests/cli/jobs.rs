@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Stdio;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::board::{Board, Place, until};
-use crate::harness::loopback::{mesh_of, own_network};
+use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::health::file;
 
 /// Notes each run outside, and in its state. A run hangs while the file `hang` is there.
@@ -128,7 +129,68 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     assert_eq!(outside.runs(), ["1", "2"]);
 
     outside.set("hang", true);
+    let mut start = board.command(&["start", "once"]).stderr(Stdio::null()).spawn().unwrap();
+    outside.until_it_hangs();
+    kill(&mut board);
+    start.wait().unwrap();
+    outside.set("hang", false);
+    board.up(&name);
+    until("the run is over", || seen(&board, "once")["job"]["last"]["turn"]["number"] == 3);
+    assert_eq!(outside.runs(), ["1", "2", "3"]);
+    assert!(board.text(&["ps"]).prose().contains("last run"));
+
+    outside.set("hang", true);
     let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");
     let told = board.ask(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
     assert!(told.contains("timed out"), "{told}");
+}
+
+/// Has a volume with one file.
+const SHOP: &str = r#"
+name = "shop"
+image = "../tool.tar"
+command = ["sh", "-c", "echo 42 > /data/answer; exec busybox sleep 1000"]
+volumes = ["db:/data"]
+"#;
+
+/// `helper` would run for ever.
+const DUMP: &str = r#"
+name: dump
+services:
+  helper: { image: ../tool.tar, command: [busybox, sleep, "1000"], stop_signal: SIGKILL }
+  dump:
+    image: ../tool.tar
+    command: [sh, -c, 'echo "read $$(busybox cat /backup/answer) in run $$HEDGEROW_JOB_RUN"; echo 0 > /backup/answer']
+    depends_on: [helper]
+x-hedgerow:
+  schedule: once
+  reads: { /backup: shop/db }
+  place: { constraints: [node.hostname != SHOP] }
+"#;
+
+const CHECK: &str = r#"
+name = "check"
+command = ["grep", "42", "reads/all/db/answer"]
+schedule = "@yearly"
+reads = { all = "shop" }
+"#;
+
+#[test]
+fn a_job_reads_a_copy_of_a_volume_on_another_board() {
+    let Some(_network) = own_network() else { return };
+    let boards = mesh_of(2);
+    let (board, folder) = (&boards[0], boards[0].home.parent().unwrap());
+    save_image_with(folder, &folder.join("tool.tar"), "exit 1");
+    let shop = board.json(&["run", &file(board, SHOP)]);
+    let path = board.home.join("compose.yaml");
+    fs::write(&path, DUMP.replace("SHOP", shop["active"].as_str().unwrap())).unwrap();
+    let ran = board.json(&["run", path.to_str().unwrap()]);
+    assert_ne!(ran["active"], shop["active"]);
+    board.json(&["start", "dump"]);
+    let logs = board.text(&["logs", "dump"]).out;
+    assert!(logs.contains("read 42 in run 1") && logs.contains("read 42 in run 2"), "{logs}");
+    assert!(boards.iter().all(|it| !it.home.join("services/dump/reads").exists()));
+
+    assert_eq!(board.json(&["run", &file(board, CHECK)])["state"], "idle");
+    board.json(&["restart", "check"]);
 }

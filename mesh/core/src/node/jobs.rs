@@ -81,3 +81,45 @@ pub(super) fn with_job(row: &Row, job: Option<&JobView>, other: Reason) -> Reaso
     let (name, job) = (row.service.to_string(), Box::new(job.clone()));
     ServiceReason::JobWentWrong { name, job, also }.into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::{List, Text};
+    use crate::node::door::tests::node;
+    use crate::service::job::{Job, Read};
+    use crate::state::directory::Announcement;
+    use crate::state::table::Table;
+    use crate::state::table::samples::row;
+
+    #[test]
+    fn only_the_active_of_a_job_reads_and_only_what_its_order_names() {
+        let (mut node, peer) = node();
+        let [dump, backup, stopped] = [1, 2, 3].map(|n| crate::base::id::PublicKey([n; 32]));
+        let rows = vec![
+            row("backup", backup, Some(peer.id())),
+            row("db", peer.id(), None),
+            Row { ordinal: 1, ..row("db", peer.id(), None) },
+            row("dump", dump, Some(peer.id())),
+            Row { retiring: true, ..row("old", stopped, None) },
+        ];
+        let mut table = Table { rows, ..Table::default() };
+        let reads = List::capped([Read { service: Text::capped("db"), ..Read::default() }]);
+        let all = Job { reads_all: true, ..Job::default() };
+        for (name, job) in
+            [("backup", &all), ("dump", &Job { reads, ..Job::default() }), ("old", &all)]
+        {
+            table.follow_job(&Text::capped(name), None, Some(job));
+        }
+        table.version.number = 1;
+        assert!(node.directory.put(Announcement { master: peer.id(), table }));
+        let may = |from, name, verb| {
+            node.is_reader(from, &ServiceTask::new(Text::capped(name), verb, Text::default()))
+        };
+        assert!(may(dump, "db", Verb::GetState) && may(dump, "db.1", Verb::GetState));
+        assert!(!may(dump, "backup", Verb::GetState) && !may(dump, "db", Verb::GetRevisions));
+        assert!(may(backup, "db", Verb::GetRevisions) && may(backup, "dump", Verb::GetPart));
+        assert!(!may(backup, "db", Verb::Exec) && !may(backup, "db", Verb::PutState));
+        assert!(!may(peer.id(), "db", Verb::GetState) && !may(stopped, "db", Verb::GetState));
+    }
+}
