@@ -186,7 +186,6 @@ impl Node {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_soon(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
-        let id = identity.public();
         let config = config(&settings, identity.clone(), facts::read(&home, hardware));
         let (stores, held, dates) = services::open_stores(home.path()).await?;
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
@@ -200,7 +199,7 @@ impl Node {
         let no_thread = |source| StartError::System { what: "a thread", source };
         let journal = journal.spawn(lock.clone()).map_err(no_thread)?;
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
-        let (stop, observer) = (Arc::new(Notify::new()), Observer::new());
+        let (id, stop, observer) = (identity.public(), Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
         let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);

@@ -99,7 +99,8 @@ impl Keep {
     /// `series` is sorted, newest first.
     fn of_series<'a>(&self, series: &[&'a Backup]) -> Vec<&'a Backup> {
         let mut kept: Vec<_> = series.iter().copied().take(self.last.max(1) as usize).collect();
-        let periods: [(u32, fn(u64) -> u64); 4] = [
+        type Period = fn(u64) -> u64;
+        let periods: [(u32, Period); 4] = [
             (self.hourly, |time| time / 3600),
             (self.daily, |time| time / DAY),
             // 1970 began on a Thursday.

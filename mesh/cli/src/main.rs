@@ -86,6 +86,7 @@ fn main() -> ExitCode {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn run(context: &Context, command: Command) -> Outcome {
     match command {
         Command::Join { ticket, client: true, flags, .. } => {

@@ -88,26 +88,34 @@ pub(super) async fn find(
                 build.image
             )));
         }
-        let context = build.arguments.last().map(Path::new);
-        let digest = match (digest, &engine, context.filter(|it| it.is_absolute() && !it.exists()))
-        {
-            (Some(digest), ..) => digest,
-            (None, _, Some(context)) => {
-                let missing =
-                    format!("{}: the folder {} does not exist", build.at, context.display());
-                images::as_before(orders, name, &build.image, Error::Build(missing)).await?
-            }
-            (None, Ok(engine), _) => run(orders, engine, build).await?,
-            (None, Err(why), _) => {
-                return Err(Error::Build(format!(
-                    "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
-                    build.at, build.image
-                )));
-            }
+        let digest = match digest {
+            Some(digest) => digest,
+            None => build_or_keep(orders, name, &engine, build).await?,
         };
         users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
     }
     Ok(())
+}
+
+/// Builds the image. Without its sources, the service keeps its present one.
+async fn build_or_keep(
+    orders: &Orders,
+    service: &str,
+    engine: &Result<&'static str, String>,
+    build: &Build,
+) -> Result<String> {
+    let context = build.arguments.last().map(Path::new);
+    match (engine, context.filter(|it| it.is_absolute() && !it.exists())) {
+        (_, Some(context)) => {
+            let missing = format!("{}: the folder {} does not exist", build.at, context.display());
+            images::as_before(orders, service, &build.image, Error::Build(missing)).await
+        }
+        (Ok(engine), None) => run(orders, engine, build).await,
+        (Err(why), None) => Err(Error::Build(format!(
+            "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
+            build.at, build.image
+        ))),
+    }
 }
 
 /// A dry run builds nothing.

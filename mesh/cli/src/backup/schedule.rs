@@ -88,10 +88,8 @@ pub(super) async fn order(
 ) -> Outcome {
     let (given, orders) = (&args.schedule, context.orders());
     let name = given.job.to_name();
-    let schedule = hedgerow::orders::schedule(
-        given.schedule.as_deref().unwrap_or_default(),
-        given.time_zone.as_deref(),
-    )?;
+    let cron = given.schedule.as_deref().unwrap_or_default();
+    let schedule = hedgerow::orders::schedule(cron, given.time_zone.as_deref())?;
     let board = board(context, given).await?;
     let before = match orders.find(&name).await? {
         Some(_) => Some(orders.present_revision(&name).await?),

@@ -114,7 +114,7 @@ impl Node {
         let failing = failing.filter(|it| state == Phase::Running && !it.is_empty());
         let why =
             self.with_failing(row, failing, self.instance_why(now, row, state, here, serving));
-        let job = self.job_view(now, row);
+        let (job, spec) = (self.job_view(now, row), self.specs.get(&row.spec));
         InstanceView {
             instance: instance.to_string(),
             state: self.with_runs(row, state).name(),
@@ -134,15 +134,11 @@ impl Node {
                 .source(&instance)
                 .and_then(Source::confirmed_at)
                 .map(|at| now.since(at).as_millis() as u64),
-            spec: self.specs.get(&row.spec).map(ServiceSpec::digest),
+            spec: spec.map(ServiceSpec::digest),
             current: containers.is_some_and(|it| !it.is_starting || job.is_some())
                 && !self.awaits_version(row),
             why: with_job(row, job.as_ref(), why),
-            about: self
-                .specs
-                .get(&row.spec)
-                .map(|spec| spec.later.about.to_string())
-                .unwrap_or_default(),
+            about: spec.map(|spec| spec.later.about.to_string()).unwrap_or_default(),
             // The end of the run with the former specification is no failure of the present one.
             failing: failing.is_some()
                 || job.as_ref().is_some_and(|job| job.went_wrong && !row.retiring)

@@ -199,10 +199,6 @@ impl Unpacker {
         while let Some((path, mode, time)) = self.open.pop_if(|(it, ..)| !holds(it)) {
             let _ = self.folder.set_mode(&path, mode);
             let set = self.folder.at(&path, |folder, name| {
-                #[expect(
-                    clippy::disallowed_methods,
-                    reason = "a single name, which is not followed"
-                )]
                 utimensat(folder, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)
             });
             set.map_err(CopyError::at(&self.shown.join(path)))?;

@@ -295,7 +295,7 @@ mod tests {
 
     /// How many small frames `from` sends while nobody takes them.
     #[cfg(feature = "net")]
-    async fn room(from: &Channel) -> usize {
+    fn room(from: &Channel) -> usize {
         use futures::FutureExt as _;
         let send = || tokio::task::unconstrained(from.send(Frame::InputEnd)).now_or_never();
         std::iter::from_fn(send).take_while(Result::is_ok).count()
@@ -314,9 +314,9 @@ mod tests {
                 from.send(Frame::InputEnd).await.unwrap();
                 to.receive().await.unwrap();
             }
-            assert_eq!(room(&asker).await, window);
+            assert_eq!(room(&asker), window);
             target.receive().await.unwrap();
-            assert_eq!(room(&target).await, window);
+            assert_eq!(room(&target), window);
         }
     }
 

@@ -80,13 +80,12 @@ impl Cursor {
     }
 }
 
+type Opened = (BufReader<File>, Mark);
+
 /// The files from the newest one back to that of the mark, and whether that was found. A rotation moves them in the same
 /// direction, so one may be met twice, but none is missed.
-fn open_files(
-    newest: &Path,
-    mark: Option<Mark>,
-) -> io::Result<(Vec<(BufReader<File>, Mark)>, bool)> {
-    let mut files: Vec<(BufReader<File>, Mark)> = Vec::new();
+fn open_files(newest: &Path, mark: Option<Mark>) -> io::Result<(Vec<Opened>, bool)> {
+    let mut files: Vec<Opened> = Vec::new();
     for age in 0..FILES_MAX {
         let mut file = match File::open(older(newest, age)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
