@@ -6,10 +6,7 @@ pub(crate) mod facts;
 pub(crate) mod faults;
 pub(crate) mod home;
 pub(crate) mod journal;
-#[cfg_attr(
-    not(feature = "orders"),
-    expect(unreachable_pub, reason = "`orders` publishes its types")
-)]
+#[cfg_attr(not(feature = "net"), expect(unreachable_pub, reason = "`orders` publishes its types"))]
 pub(crate) mod operator;
 #[cfg(feature = "containers")]
 pub(crate) mod registries;

@@ -218,7 +218,10 @@ fn editors_save_the_same_file_in_different_forms() {
         wide(u16::to_le_bytes),
         wide(u16::to_be_bytes),
     ] {
-        assert_eq!(read("saved", &saved).as_ref(), Ok(&expected), "{saved:?}");
+        // The sources are the texts as they were saved.
+        let read =
+            read("saved", &saved).map(|it| Compose { sources: expected.sources.clone(), ..it });
+        assert_eq!(read.as_ref(), Ok(&expected), "{saved:?}");
     }
     let latin1: Vec<u8> = plain.chars().map(|c| c as u8).collect();
     assert!(read("saved", latin1).unwrap_err().ends_with("save it as UTF-8"));

@@ -12,19 +12,33 @@ use crate::board::Board;
 use crate::observe::What;
 use crate::queue::BoardIndex;
 use crate::service::{DONE, JobPlan, ServiceEvent};
-use crate::time::SECOND;
+use crate::time::{MILLI, SECOND};
 
 /// A due time may wait so many seconds: for the run before it, and for the copy of its state.
 const LATE_SECONDS_MAX: u64 = 45;
 
 impl World {
+    /// The answer comes later, because the node must get no input while its effects are carried out.
+    pub(super) fn ask_calendar(
+        &mut self,
+        board: BoardIndex,
+        instance: Instance,
+        question: Question,
+    ) {
+        let process = self.board(board).process;
+        self.later(self.now + MILLI, Task::Calendar(board, process, instance, Box::new(question)));
+    }
+
     /// A simulated schedule is a number of seconds. Each multiple of it is a due time.
     pub(super) fn tell_due_times(
         &mut self,
-        board: BoardIndex,
+        (board, process): (BoardIndex, u32),
         instance: &Instance,
         question: Question,
     ) {
+        if self.board(board).process != process {
+            return;
+        }
         let period = question.schedule.cron.parse::<u64>().map_err(|error| error.to_string());
         let answer = period.map(|period| question.answer(|after| (after / period + 1) * period));
         self.report(board, instance, Report::DueTimes { question, answer });

@@ -1,5 +1,6 @@
 //! Later work of hosts and operators. The event queue holds only the number of a task.
 
+use hedgerow_core::service::job::Question;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::state::table::CheckpointId;
@@ -15,6 +16,8 @@ use crate::time::Nanos;
 pub(super) enum Task {
     /// The agent's process with this number gets the answer whether a service could be started.
     Check(BoardIndex, u32, Instance, SpecHash),
+    /// The agent's process with this number gets the due times of a job.
+    Calendar(BoardIndex, u32, Instance, Box<Question>),
     /// A service is prepared. The number is that of its shim.
     Begin(BoardIndex, Instance, u64),
     /// The deadline of a shim may have come.
@@ -54,6 +57,7 @@ impl Task {
     fn host(&self) -> Option<BoardIndex> {
         match self {
             Self::Check(board, ..)
+            | Self::Calendar(board, ..)
             | Self::Begin(board, ..)
             | Self::Deadline(board, ..)
             | Self::Stopped(board, ..)
@@ -91,6 +95,9 @@ impl World {
         match self.tasks.remove(&number) {
             Some(Task::Check(board, process, instance, order)) => {
                 self.service_checked(board, process, &instance, order);
+            }
+            Some(Task::Calendar(board, process, instance, question)) => {
+                self.tell_due_times((board, process), &instance, *question);
             }
             Some(Task::Begin(board, instance, serial)) => {
                 self.service_begins(board, &instance, serial);

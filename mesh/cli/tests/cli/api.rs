@@ -176,9 +176,15 @@ fn the_commands_print_the_fields_that_the_socket_answers() {
     let service = "name = 'a'\ncommand = ['sleep', '1000']\nstate = 'state'";
     board.json(&["run", &crate::health::file(&board, service)]);
     let fields = |it: &Value| it.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    // `ps` adds the fields of `/v1/details`.
+    let mut instance = board.json(&["ps"])[0].take();
+    instance
+        .as_object_mut()
+        .unwrap()
+        .retain(|key, _| !["uptime_ms", "restarts", "containers"].contains(&&**key));
     for (printed, answered) in [
         (board.json(&["status"]), board.status().unwrap()),
-        (board.json(&["ps"])[0].take(), board.ps()[0].take()),
+        (instance, board.ps()[0].take()),
         (board.json(&["nodes"])[0].take(), board.nodes()[0].take()),
         (board.json(&["states", "a"]), board.states("a")),
         (board.json(&["update", "status"]), board.updates()),

@@ -64,6 +64,7 @@ pub(crate) struct Welcome {
 /// A board that a client can dial.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
+#[cfg_attr(not(feature = "orders"), allow(unreachable_pub, reason = "only `orders` exports it"))]
 pub struct Contact {
     /// Its key.
     pub node: NodeId,

@@ -7,6 +7,10 @@
 //! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names |
 
 pub(crate) mod chunks;
+#[cfg_attr(
+    not(feature = "orders"),
+    allow(dead_code, unreachable_pub, reason = "only `orders` needs all of it")
+)]
 mod reader;
 
 use std::sync::Arc;
@@ -17,6 +21,10 @@ use hedgerow_replication::ChunkId;
 use serde::{Deserialize, Serialize};
 
 use self::chunks::{Arriving, blocking, distinct, offer, pack};
+#[cfg_attr(
+    not(feature = "orders"),
+    allow(unreachable_pub, reason = "only `orders` exports it")
+)]
 pub use self::reader::StateReader;
 pub(crate) use self::reader::on_thread;
 use super::Channel;
