@@ -81,6 +81,7 @@ fn point(point: &Option<Point>) -> String {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each event")]
 fn service(event: &ServiceEvent) -> Option<Said> {
     Some(match event {
         ServiceEvent::Begins { instance, epoch, run, from, .. } => said(

@@ -18,6 +18,8 @@ use super::contents::{self, DESCRIPTION, Description, KEY_FILES, KEYS, Keys, PAR
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 
+type KeyBytes = Zeroizing<Vec<u8>>;
+
 /// What to save, and where.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
@@ -217,7 +219,7 @@ async fn write(
     orders: &Orders,
     repository: &Repository,
     options: &Options,
-    (names, doubt, keys): (&BTreeSet<String>, Option<String>, Option<Zeroizing<Vec<u8>>>),
+    (names, doubt, keys): (&BTreeSet<String>, Option<String>, Option<KeyBytes>),
     progress: &(dyn Fn(Progress<'_>) + Sync),
 ) -> Result<Made, Error> {
     let (draft, mut backup) = (repository.begin()?, Backup::default());

@@ -90,6 +90,7 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one scene, from the old mesh to the new one")]
 fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let Some(_network) = own_network() else { return };
     let (desk, mut old) = (Desk::new(), mesh_of(3));
