@@ -124,7 +124,7 @@ fn the_board_loses_power() {
     assert!(boards.iter().any(|board| *board != boards[0]), "nobody went on");
 }
 
-/// Whoever begins knows every number that was given out.
+/// A run that begins knows every number that was given out.
 fn forgotten(notes: &[Note<Saw>]) -> Option<Finding> {
     let mut given = 0;
     for note in notes {

@@ -81,8 +81,11 @@ fn point(point: &Option<Point>) -> String {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each event")]
 fn service(event: &ServiceEvent) -> Option<Said> {
+    about_runs(event).or_else(|| about_data(event))
+}
+
+fn about_runs(event: &ServiceEvent) -> Option<Said> {
     Some(match event {
         ServiceEvent::Begins { instance, epoch, run, from, .. } => said(
             "runs",
@@ -127,6 +130,12 @@ fn service(event: &ServiceEvent) -> Option<Said> {
             let text = format!("the operator has the answer to the order about {instance}");
             said("order", 2, &format!("{instance} answered"), &text)
         }
+        _ => return None,
+    })
+}
+
+fn about_data(event: &ServiceEvent) -> Option<Said> {
+    Some(match event {
         ServiceEvent::Acknowledged { instance, point: upto } => {
             let upto = point(&Some(*upto));
             let text = format!(
@@ -153,9 +162,7 @@ fn service(event: &ServiceEvent) -> Option<Said> {
             let text = format!("its copy {epoch}/{seq} of {instance} can no longer be read");
             said("spoilt", 2, &format!("spoilt {epoch}/{seq}"), &text)
         }
-        ServiceEvent::Dropped { .. } | ServiceEvent::Read { .. } | ServiceEvent::Opened(_) => {
-            return None;
-        }
+        _ => return None,
     })
 }
 
