@@ -35,8 +35,8 @@ use tokio::time::{sleep, timeout};
 
 pub use self::short_path::ShortPath;
 use crate::agent::Client as NodeClient;
-use crate::agent::remote::Stream;
 use crate::board::home::Home;
+use crate::remote::Stream;
 
 /// The most connections at once. Further ones wait in the kernel.
 const CONNECTIONS_MAX: usize = 64;

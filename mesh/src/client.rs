@@ -23,9 +23,9 @@ use tokio::time::timeout;
 
 pub use self::join::{Joined, join};
 pub use self::profile::{Profile, RootKey};
-use crate::agent::remote::Stream;
 pub use crate::agent::remote::clients::Contact;
 use crate::orders;
+use crate::remote::Stream;
 pub use hedgerow_images::Packed;
 
 /// A gateway that gives no sign of life for so long is gone. It gives one each second.

@@ -86,6 +86,8 @@ mod notes;
 #[cfg(feature = "orders")]
 #[doc(hidden)]
 pub mod orders;
+#[cfg(feature = "membership")]
+mod remote;
 #[cfg(feature = "net")]
 mod runtime;
 #[cfg(feature = "net")]

@@ -56,7 +56,7 @@ use hedgerow_core::trust::secrets::SecretsKey;
 use hedgerow_core::wire::WIRE_VERSION_MIN;
 use tokio::time::sleep;
 
-use crate::agent::remote::{Asker, Channel};
+use crate::remote::{Asker, Channel};
 
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
 pub use self::choices::{Choices, UpdateBy};

@@ -22,10 +22,7 @@ const PAGES: [&str; 7] = [
 /// Rules that no change of one place in the core can break, and why.
 const WITHOUT_MUTANT: [(&str, &str); 9] = [
     ("copies-stay-inside", "the simulator has no files; mesh/images/tests/copy.rs has real ones"),
-    (
-        "chunks-are-verified",
-        "the driver reads states; mesh/src/agent/remote/states/chunks.rs tests it",
-    ),
+    ("chunks-are-verified", "the driver reads states; mesh/src/remote/states/chunks.rs tests it"),
     (
         "given-state-or-no-start",
         "the simulator has no uploads; mesh/cli/tests/cli/states/given.rs has real ones",

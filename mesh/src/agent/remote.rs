@@ -1,19 +1,5 @@
-//! Remote commands: `exec`, `logs` and `status` of another board, over the stream `/hedgerow/remote/1`.
-//!
-//! ```text
-//! command line ── api.sock ── its agent ── mesh ── target
-//!                                          ◀── Challenge
-//!   Request, signed ──▶
-//!   Input … InputEnd ──▶                   ◀── Output, Errors …
-//!                                          ◀── Exit, or Failed
-//! ```
-//!
-//! The operator's agent only passes the bytes on: it signs nothing. The target's core
-//! [judges](hedgerow_core::trust::remote) the request.
+//! The target of [remote commands](crate::remote): it judges each request, and carries out its task.
 
-#[cfg(feature = "net")]
-mod ask;
-mod channel;
 pub(crate) mod clients;
 #[cfg(feature = "net")]
 mod describe;
@@ -23,9 +9,7 @@ mod inside;
 #[doc(hidden)]
 pub mod logs;
 #[cfg(feature = "containers")]
-pub(crate) mod parts;
-#[cfg(feature = "net")]
-pub(crate) mod pipe;
+mod parts;
 #[cfg(feature = "net")]
 mod restart;
 #[cfg(feature = "net")]
@@ -34,7 +18,7 @@ mod revisions;
 mod service;
 mod session;
 #[cfg(feature = "net")]
-pub(crate) mod states;
+mod states;
 mod tasks;
 
 use hedgerow_core::base::id::NodeId;
@@ -50,9 +34,6 @@ use tokio::task::JoinSet;
 use tracing::Level;
 
 #[cfg(feature = "net")]
-pub use self::ask::{Asker, service_task};
-pub use self::channel::{CHUNK_BYTES_MAX, Channel, Closed, Frame, Stream};
-#[cfg(feature = "net")]
 pub use self::logs::log_files;
 #[cfg(feature = "net")]
 #[doc(hidden)]
@@ -61,6 +42,7 @@ use self::session::Failure;
 use super::Client;
 use super::observe::{Kind, Observer};
 use crate::agent::error::Gone;
+use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 #[cfg(feature = "containers")]
 pub use crate::runtime::inside::{CopyDetails, ExecDetails};
 

@@ -1,4 +1,4 @@
-//! `POST /v1/remote/{node}`: turns the connection into a stream for one [remote command](crate::agent::remote).
+//! `POST /v1/remote/{node}`: turns the connection into a stream for one [remote command](crate::remote).
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};

@@ -26,6 +26,7 @@ pub mod faults {
 /// Remote commands.
 pub mod remote {
     pub use crate::agent::remote::*;
+    pub use crate::remote::*;
 }
 
 /// Signed updates.

@@ -25,8 +25,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 pub use self::hide::Hider;
 pub use self::written::{FileKind, Written, WrittenFile};
 use super::{Error, LOOK_AGAIN, Operator, Orders, Progress, Result};
-use crate::agent::remote::{CHUNK_BYTES_MAX, Frame, service_task};
 use crate::board::revisions::{Held, REVISION_BYTES_MAX, Sealed, Wanted, from_text};
+use crate::remote::{CHUNK_BYTES_MAX, Frame, service_task};
 
 /// How long the first board may take to answer, or to store a revision.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);

@@ -13,10 +13,10 @@ use sha2::{Digest as _, Sha256};
 
 pub use self::restore::{GivenState, OpenPart, Restored};
 use super::{Channel, Error, Orders, Result};
-pub use crate::agent::remote::parts::Part;
-use crate::agent::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
-pub use crate::agent::remote::states::StateReader;
-use crate::agent::remote::{parts, service_task, states};
+pub use crate::remote::parts::Part;
+use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
+pub use crate::remote::states::StateReader;
+use crate::remote::{parts, service_task, states};
 
 /// The most boards that are asked for one state or part.
 const BOARDS_MAX: usize = 32;

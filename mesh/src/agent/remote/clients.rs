@@ -30,8 +30,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::session::{Failure, judge, operator_ends};
-use super::{Asked, By, Closed, Stream};
+use super::{Asked, By};
 use crate::agent::Client;
+use crate::remote::{Closed, Stream};
 
 /// The most boards that a client knows.
 pub(crate) const CONTACTS_MAX: usize = 32;

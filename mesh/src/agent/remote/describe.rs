@@ -9,8 +9,8 @@ use hedgerow_core::service::containers::CONTAINERS_MAX;
 use hedgerow_core::trust::remote::Verb;
 use tokio::time::timeout;
 
-use super::{Asker, Channel, service_task};
 use crate::agent::{AskError, Client, Detail};
+use crate::remote::{Asker, Channel, service_task};
 
 /// `ps` waits so long for a board that has died and is not suspected yet.
 const BOARD_WAIT: Duration = Duration::from_secs(1);

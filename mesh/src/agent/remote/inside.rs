@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until};
 use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, inherited};
-use super::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::agent::Client;
+use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::runtime::inside::{ExecDetails, Refusal, Told, Work};
 
 /// Programs in the background may hold the output open. After the end of the program, it is read for this time at most.

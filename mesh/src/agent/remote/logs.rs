@@ -24,8 +24,8 @@ use self::cursor::{Cursor, Mark};
 use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
-use super::{Channel, Frame};
 use crate::board::home::{RUN, further_instance};
+use crate::remote::{Channel, Frame};
 use crate::runtime::everywhere::Ordinal;
 
 /// A board that follows a log sends a batch at least this often, so silence means that it is gone.

@@ -12,9 +12,9 @@ use tokio::time::sleep;
 use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
-use super::{Channel, Frame};
 use crate::agent::services::Here;
 use crate::agent::{AskError, Client};
+use crate::remote::{Channel, Frame};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// A service that ends at once does not count as running.

@@ -5,9 +5,9 @@ use hedgerow_core::trust::remote::ServiceTask;
 use super::service::{answer, details};
 use super::session::Failure;
 use super::tasks::failed;
-use super::{Channel, Frame};
 use crate::agent::Client;
 use crate::board::revisions::REVISION_BYTES_MAX;
+use crate::remote::{Channel, Frame};
 
 pub(super) async fn get(
     task: ServiceTask,

@@ -1,21 +1,22 @@
 //! Passes each task about a service to the module that carries it out.
 
+use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::{ServiceTask, Verb};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::session::Failure;
 use super::tasks::{failed, send_all};
-use super::{Channel, Frame};
 use crate::agent::Client;
+use crate::remote::pipe::{NO_PART, NO_STATE, NO_VOLUME, Pipe};
+use crate::remote::{Channel, Frame};
 
-/// Returns the exit code.
-pub(super) async fn run(
-    task: ServiceTask,
-    client: &Client,
-    channel: &Channel,
-) -> Result<u8, Failure> {
+/// The exit code of a task.
+pub(super) type Ended = Result<u8, Failure>;
+
+pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -> Ended {
     let unknown = || Err(failed("the program on this board does not have that command"));
+    let pipe = Pipe::of_target(channel);
     match task.verb {
         Verb::Describe => answer(&client.details_here().await.map_err(failed)?, channel).await,
         Verb::Logs => super::logs::serve(&task, &client.home, channel).await,
@@ -29,13 +30,13 @@ pub(super) async fn run(
         Verb::GetRevisions => super::revisions::get(task, client, channel).await,
         Verb::PutRevision => super::revisions::put(task, client, channel).await,
 
-        Verb::GetState => super::states::get(&task, client, channel).await,
-        Verb::PutState => super::states::put(&task, client, channel).await,
-        Verb::GetUpload => super::states::get_upload(&task, client, channel).await,
+        Verb::GetState => super::states::get(&task, client, pipe).await,
+        Verb::PutState => super::states::put(&task, client, pipe).await,
+        Verb::GetUpload => super::states::get_upload(&task, client, pipe).await,
         #[cfg(feature = "containers")]
-        Verb::GetPart => super::parts::get(&task, client, channel).await,
+        Verb::GetPart => super::parts::get(&task, client, pipe).await,
         #[cfg(feature = "containers")]
-        Verb::PutPart => super::parts::put(&task, client, channel).await,
+        Verb::PutPart => super::parts::put(&task, client, pipe).await,
 
         _ => unknown(),
     }
@@ -48,7 +49,14 @@ pub(super) fn details<T: DeserializeOwned>(task: &ServiceTask) -> Result<T, Fail
 }
 
 /// Sends a value as the whole output of a task.
-pub(super) async fn answer(value: &impl Serialize, channel: &Channel) -> Result<u8, Failure> {
+pub(super) async fn answer(value: &impl Serialize, channel: &Channel) -> Ended {
     let json = serde_json::to_vec(value).map_err(failed)?;
     send_all(&json[..], Frame::Output, channel).await.map(|()| 0)
+}
+
+impl From<ReplyError> for Failure {
+    fn from(error: ReplyError) -> Self {
+        let code = [NO_STATE, NO_PART, NO_VOLUME].into_iter().find(|code| *code == error.code);
+        Self::new(code.unwrap_or("failed"), error.message)
+    }
 }

@@ -9,8 +9,9 @@ use hedgerow_sys::random_seed;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::{Asked, By, Call, Channel, Closed, Frame, tasks};
+use super::{Asked, By, Call, tasks};
 use crate::agent::Client;
+use crate::remote::{Channel, Closed, Frame};
 
 /// Why a task did not run to its end.
 #[derive(Debug)]

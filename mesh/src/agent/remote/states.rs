@@ -1,63 +1,21 @@
-//! The tasks that move a state between a board and a command, or from the board that took it to the one that needs it.
-//!
-//! | verb | the target |
-//! |---|---|
-//! | `GetState` | sends a [`Head`], and [offers](chunks) a state of its store |
-//! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an [upload](crate::copies::uploads) |
-//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names |
-
-pub(crate) mod chunks;
-#[cfg_attr(
-    not(feature = "orders"),
-    allow(dead_code, unreachable_pub, reason = "only `orders` needs all of it")
-)]
-mod reader;
+//! The target of the [tasks that move a state](crate::remote::states).
 
 use std::sync::Arc;
 
-use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
-use serde::{Deserialize, Serialize};
 
-use self::chunks::{Arriving, blocking, distinct, offer, pack};
-#[cfg_attr(
-    not(feature = "orders"),
-    allow(unreachable_pub, reason = "only `orders` exports it")
-)]
-pub use self::reader::StateReader;
-pub(crate) use self::reader::on_thread;
-use super::Channel;
-use super::pipe::{NO_STATE, NO_VOLUME, Pipe, error, failed};
-use super::service::details;
-use super::session::Failure;
+use super::service::{Ended, details};
 use crate::agent::Client;
 use crate::copies::lent::volume_of;
 use crate::copies::store_worker::STATES;
 use crate::copies::uploads::{self, Uploads};
+use crate::remote::pipe::{NO_STATE, NO_VOLUME, Pipe, error, failed};
+use crate::remote::states::chunks::{self, Arriving, blocking, distinct, offer, pack};
+use crate::remote::states::{Head, Which, on_thread};
 
-/// The details of `GetState`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Which {
-    /// None: the present state.
-    pub(crate) state: Option<CheckpointId>,
-    /// Only this folder of the state.
-    pub(crate) volume: Option<String>,
-}
-
-/// What precedes a manifest.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Head {
-    at: Option<u64>,
-    doubt: Option<String>,
-}
-
-pub(super) async fn get(
-    task: &ServiceTask,
-    client: &Client,
-    channel: &Channel,
-) -> Result<u8, Failure> {
-    let (pipe, Which { state, volume }) = (Pipe::of_target(channel), details(task)?);
+pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let Which { state, volume } = details(task)?;
     let Some((lent, doubt)) = pipe.working(client.lend_state(&task.service, state)).await?? else {
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
@@ -79,12 +37,7 @@ pub(super) async fn get(
     Ok(0)
 }
 
-pub(super) async fn put(
-    task: &ServiceTask,
-    client: &Client,
-    channel: &Channel,
-) -> Result<u8, Failure> {
-    let pipe = Pipe::of_target(channel);
+pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let state = chunks::manifest(pipe).await?;
     let named = client.base_of(&task.service).await?;
     let (of, service, uploads) = (state.clone(), task.service.clone(), Uploads::at(&client.home));
@@ -100,12 +53,8 @@ pub(super) async fn put(
     Ok(0)
 }
 
-pub(super) async fn get_upload(
-    task: &ServiceTask,
-    client: &Client,
-    channel: &Channel,
-) -> Result<u8, Failure> {
-    let (pipe, named) = (Pipe::of_target(channel), client.base_of(&task.service).await?);
+pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let named = client.base_of(&task.service).await?;
     let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
     let opened = blocking(move || named.map(|id| uploads.open(&service, id)).transpose());
     let opened = pipe.working(opened).await??.map_err(failed)?.flatten();

@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::session::Failure;
-use super::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::agent::Client;
+use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
 
 /// Kills the process group of a program that is dropped before its end.
 struct Program(Child);

@@ -17,12 +17,12 @@ use tokio::time::sleep;
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::agent::remote::pipe::{NO_STATE, failed};
-use crate::agent::remote::states::chunks::distinct;
-use crate::agent::remote::states::{StateReader, Which, on_thread};
 use crate::copies::lent::Pin;
 use crate::copies::store_worker::Queue;
 use crate::copies::uploads::{Upload, Uploads, check_name};
+use crate::remote::pipe::{NO_STATE, failed};
+use crate::remote::states::chunks::distinct;
+use crate::remote::states::{StateReader, Which, on_thread};
 
 /// The time until the boards are asked again. It doubles after each round: at first, they may not know the row yet.
 const ASK_AGAIN_MIN: Duration = Duration::from_millis(100);

@@ -10,9 +10,9 @@ use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::DataTask;
 use hedgerow_core::wire::WIRE_VERSION;
 
-use crate::agent::remote::Channel;
 use crate::agent::{AskError, Client};
 use crate::orders::{Answer, Board, Error};
+use crate::remote::Channel;
 use crate::updates::Request;
 
 impl Board for Client {

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::data::on_thread;
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::agent::remote::{Asker, Channel, service_task};
 use crate::board::revisions::{Held, REVISIONS_MAX, Sealed, Shelf, Wanted, to_text};
+use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Images;
 
 /// The pause before the first question. The revision mostly comes from its command within this time.

@@ -14,13 +14,13 @@ use hedgerow_core::trust::remote::Verb;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::agent::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
-use crate::agent::remote::states::{StateReader, Which, on_thread};
-use crate::agent::remote::{Asker, Channel, service_task};
 use crate::agent::{AskError, Client};
 use crate::copies::earlier::Earlier;
 use crate::copies::folder::adopt_after_reboot;
 use crate::copies::lent::Lent;
+use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
+use crate::remote::states::{StateReader, Which, on_thread};
+use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Reader;
 
 /// How often a capture is tried. It fails while the service is being started.

@@ -22,11 +22,11 @@ use hedgerow_replication::{ChunkId, SealedManifest};
 use super::super::follow::{Goal, IMAGES_WAIT};
 use super::super::{Channel, Error, Orders, Progress, Result, Revision, Run, Started};
 use super::{Boards, Failures, Part, of_board, refused};
-use crate::agent::remote::parts;
-use crate::agent::remote::pipe::{self, Pipe, failed};
-use crate::agent::remote::states::chunks::{blocking, offer, pack};
 use crate::copies::store_worker::named;
 use crate::copies::uploads::as_given;
+use crate::remote::parts;
+use crate::remote::pipe::{self, Pipe, failed};
+use crate::remote::states::chunks::{blocking, offer, pack};
 
 /// The boards that are tried for one upload.
 const TRIES_MAX: usize = 3;

@@ -12,7 +12,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
-use super::session::Failure;
 use super::{CHUNK_BYTES_MAX, Channel, Closed, Frame};
 
 /// How long a board may send nothing.
@@ -43,7 +42,7 @@ impl<'a> Pipe<'a> {
         Self { channel, is_target: false }
     }
 
-    pub(super) fn of_target(channel: &'a Channel) -> Self {
+    pub(crate) fn of_target(channel: &'a Channel) -> Self {
         Self { channel, is_target: true }
     }
 
@@ -97,7 +96,7 @@ impl<'a> Pipe<'a> {
     }
 
     /// Waits for `work`, and tells the other side so.
-    pub(super) async fn working<T>(self, work: impl Future<Output = T>) -> Result<T> {
+    pub(crate) async fn working<T>(self, work: impl Future<Output = T>) -> Result<T> {
         let signs = async {
             loop {
                 tokio::time::sleep(WORKING_EVERY).await;
@@ -141,13 +140,6 @@ impl<'a> Pipe<'a> {
                 return error;
             }
         }
-    }
-}
-
-impl From<ReplyError> for Failure {
-    fn from(error: ReplyError) -> Self {
-        let code = [NO_STATE, NO_PART, NO_VOLUME].into_iter().find(|code| *code == error.code);
-        Self::new(code.unwrap_or("failed"), error.message)
     }
 }
 

@@ -29,7 +29,7 @@ const LEVEL: i32 = 1;
 
 /// A chunk that is wanted, with its length.
 pub(crate) type Wanted = (ChunkId, u32);
-pub(super) type Batch = Vec<(ChunkId, Vec<u8>)>;
+pub(crate) type Batch = Vec<(ChunkId, Vec<u8>)>;
 
 /// Verified chunks in the order in which they were asked for, for a thread that may block.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ pub(crate) fn pack(
 }
 
 /// The manifest that the other side offers.
-pub(super) async fn manifest(pipe: Pipe<'_>) -> Result<SealedManifest> {
+pub(crate) async fn manifest(pipe: Pipe<'_>) -> Result<SealedManifest> {
     let packed = pipe.expect(compress_bound(MANIFEST_BYTES_MAX)).await?;
     let open = move || {
         let bytes = zstd::bulk::decompress(&packed, MANIFEST_BYTES_MAX).map_err(|_| garbled())?;
@@ -93,12 +93,12 @@ pub(super) async fn manifest(pipe: Pipe<'_>) -> Result<SealedManifest> {
 }
 
 /// The way from [`fetch`] to a thread.
-pub(super) fn queue() -> (mpsc::Sender<Batch>, mpsc::Receiver<Batch>) {
+pub(crate) fn queue() -> (mpsc::Sender<Batch>, mpsc::Receiver<Batch>) {
     mpsc::channel(WAITING_MAX)
 }
 
 /// Asks for chunks, verifies them, and passes them on. It ends early, without an error, if `to` is closed.
-pub(super) async fn fetch(
+pub(crate) async fn fetch(
     pipe: Pipe<'_>,
     wanted: &[Wanted],
     to: mpsc::Sender<Batch>,
@@ -142,7 +142,7 @@ fn unpack(wanted: &[Wanted], packed: &[u8], bytes: usize) -> Result<Batch> {
 }
 
 impl Arriving {
-    pub(super) fn new(batches: mpsc::Receiver<Batch>) -> Self {
+    pub(crate) fn new(batches: mpsc::Receiver<Batch>) -> Self {
         Self(RefCell::new((batches, Vec::new().into_iter())))
     }
 
@@ -178,7 +178,7 @@ mod tests {
     use hedgerow_replication::{CkptId, Layer};
 
     use super::*;
-    use crate::agent::remote::Channel;
+    use crate::remote::Channel;
 
     /// Fetches one chunk from a side that has the state `ours`, a chunk `other`, and a disk that gives `sent` for each chunk.
     async fn fetched(wanted: &[u8], sent: &'static [u8]) -> Result<()> {

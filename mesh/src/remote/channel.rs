@@ -127,8 +127,8 @@ impl Channel {
         Self { outbox, inbox: Mutex::new(inbox), flow, turn: Mutex::new(()), task }
     }
 
-    /// On the target: offers the wide window, if whoever gives this task knows it.
-    pub(super) fn offer_window(&self, task: &Task) {
+    /// On the target: offers the wide window, if the side that gives this task knows it.
+    pub(crate) fn offer_window(&self, task: &Task) {
         if matches!(task, Task::Service(_) | Task::Control) {
             self.flow.send_modify(|flow| flow.offer(&self.outbox));
         }

@@ -1,0 +1,40 @@
+//! The tasks that move a state between a board and a command, or from the board that took it to the one that needs it.
+//!
+//! | verb | the target |
+//! |---|---|
+//! | `GetState` | sends a [`Head`], and [offers](chunks) a state of its store |
+//! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an upload |
+//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names |
+
+pub(crate) mod chunks;
+#[cfg_attr(
+    not(feature = "orders"),
+    allow(dead_code, unreachable_pub, reason = "only `orders` needs all of it")
+)]
+mod reader;
+
+use hedgerow_core::state::table::CheckpointId;
+use serde::{Deserialize, Serialize};
+
+#[cfg_attr(
+    not(feature = "orders"),
+    allow(unreachable_pub, reason = "only `orders` exports it")
+)]
+pub use self::reader::StateReader;
+pub(crate) use self::reader::on_thread;
+
+/// The details of `GetState`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Which {
+    /// None: the present state.
+    pub(crate) state: Option<CheckpointId>,
+    /// Only this folder of the state.
+    pub(crate) volume: Option<String>,
+}
+
+/// What precedes a manifest.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) at: Option<u64>,
+    pub(crate) doubt: Option<String>,
+}
