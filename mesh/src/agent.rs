@@ -225,7 +225,7 @@ impl Node {
         #[cfg(feature = "net")]
         services.connect(client.clone());
         #[cfg(feature = "net")]
-        client.begin_history(&lock).map_err(no_thread)?;
+        client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
         let driver = Driver {
             node,
             swarm,

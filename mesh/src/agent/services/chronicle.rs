@@ -90,14 +90,18 @@ impl Course {
 
 impl Client {
     /// Reads the events of earlier runs, and follows the mesh until the node stops. Call it before the driver runs.
-    pub(in crate::agent) fn begin_history(&self, lock: &Arc<HomeLock>) -> std::io::Result<()> {
+    pub(in crate::agent) fn begin_history(
+        &self,
+        lock: &Arc<HomeLock>,
+        is_first_start: bool,
+    ) -> std::io::Result<()> {
         self.watcher.history().keep_in(&self.home, Arc::downgrade(lock))?;
-        tokio::spawn(self.clone().keep_chronicle());
+        tokio::spawn(self.clone().keep_chronicle(Changes::new(is_first_start)));
         Ok(())
     }
 
-    async fn keep_chronicle(self) {
-        let (mut moves, mut changes) = (self.moves(), Changes::default());
+    async fn keep_chronicle(self, mut changes: Changes) {
+        let mut moves = self.moves();
         while self.look_for_changes(&mut changes).await.is_ok() {
             sleep(PAUSE).await;
             if let Ok(Err(_)) = timeout(LOOK_INTERVAL, moves.changed()).await {

@@ -16,6 +16,8 @@ use crate::agent::problems::Examined;
 /// The last state that was seen.
 #[derive(Default, Debug)]
 pub(super) struct Changes {
+    /// Whether this board runs for the first time.
+    is_first_start: bool,
     placed: Option<Placed>,
     conditions: BTreeMap<String, Condition>,
     /// The state of each rollout, by package, channel, architecture and version.
@@ -25,8 +27,10 @@ pub(super) struct Changes {
 }
 
 /// The table, with the names of boards.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(super) struct Placed {
+    /// Whether this board is the master that announced it.
+    is_own: bool,
     rows: BTreeMap<String, (Row, String)>,
     drained: BTreeSet<String>,
 }
@@ -43,10 +47,12 @@ struct Condition {
 impl Placed {
     /// None until a master has told a table.
     pub(super) fn of(node: &Node) -> Option<Self> {
-        let table = &node.directory().newest()?.table;
+        let newest = node.directory().newest()?;
+        let table = &newest.table;
         let named =
             |row: &Row| (row.instance().to_string(), (row.clone(), node.name_of(&row.active)));
         Some(Self {
+            is_own: newest.master == node.id(),
             rows: table.rows.iter().map(named).collect(),
             drained: table.drained.iter().map(|board| node.name_of(board)).collect(),
         })
@@ -54,9 +60,17 @@ impl Placed {
 }
 
 impl Changes {
+    pub(super) fn new(is_first_start: bool) -> Self {
+        Self { is_first_start, ..Self::default() }
+    }
+
     /// Tells orders, takeovers and moves. Returns the instances that have a new version.
     pub(super) fn of_table(&mut self, now: Placed, told: &mut Vec<EventLine>) -> BTreeSet<String> {
         let mut replaced = BTreeSet::new();
+        // The first table that a board sees is no news. But a new mesh began empty, and its first order can come before this look.
+        if self.is_first_start && now.is_own {
+            self.placed.get_or_insert_default();
+        }
         if let Some(before) = &self.placed {
             for (boards, others, kind) in [
                 (&now.drained, &before.drained, "drained"),
