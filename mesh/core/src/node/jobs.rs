@@ -54,13 +54,13 @@ impl Node {
         let job = self.specs.get(&row.spec).and_then(|spec| spec.later.job.as_ref());
         let schedule = job.and_then(|job| job.schedule.clone()).unwrap_or_default();
         let next = Some(record.next).filter(|next| !matches!(*next, 0 | NEVER));
-        // A due time waits for the run before it.
+        // A due time that has waited for the run before it gets its time after that run.
         let end = |run: &JobRun| run.turn.started.saturating_add((run.took_ms / 1000).into());
         let free_since = record.last.as_ref().map_or(0, end);
         let is_late = |next: u64| {
             next.max(free_since).saturating_add(OVERDUE_SECONDS) < self.clock.shown(now)
         };
-        let is_overdue = record.running.is_none() && next.is_some_and(is_late);
+        let is_overdue = next.is_some_and(is_late);
         Some(JobView {
             schedule: schedule.cron.to_string(),
             time_zone: schedule.time_zone.to_string(),
@@ -86,11 +86,31 @@ pub(super) fn with_job(row: &Row, job: Option<&JobView>, other: Reason) -> Reaso
 mod tests {
     use super::*;
     use crate::base::bounded::{List, Text};
+    use crate::base::id::Incarnation;
     use crate::node::door::tests::node;
     use crate::service::job::{Job, Read};
     use crate::state::directory::Announcement;
+    use crate::state::jobs::Runner;
     use crate::state::table::Table;
     use crate::state::table::samples::row;
+
+    #[test]
+    fn a_run_that_hangs_makes_the_next_due_time_overdue() {
+        const DUE: u64 = 1_900_000_000;
+        let (mut node, peer) = node();
+        let row = row("dump", peer.id(), None);
+        let mut table = Table { rows: vec![row.clone()], ..Table::default() };
+        table.follow_job(&row.service, None, Some(&Job::default()));
+        let runner = Runner { epoch: row.epoch, life: Incarnation(1), appointed: 0 };
+        let mut record = table.jobs[0].clone();
+        (record.next, record.running) = (DUE, Some((Turn::default(), runner)));
+        (table.jobs, table.version.number) = (vec![record], 1);
+        assert!(node.directory.put(Announcement { master: peer.id(), table }));
+        for (late, is_overdue) in [(OVERDUE_SECONDS, false), (OVERDUE_SECONDS + 1, true)] {
+            node.clock.read_clock(DUE + late, Time(0));
+            assert_eq!(node.job_view(Time(0), &row).unwrap().went_wrong, is_overdue);
+        }
+    }
 
     #[test]
     fn only_the_active_of_a_job_reads_and_only_what_its_order_names() {

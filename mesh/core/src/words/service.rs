@@ -17,6 +17,12 @@ impl Explain for ServiceReason {
             ),
             Self::JobWentWrong { name, job, also } => {
                 match (job.next.filter(|_| job.is_overdue), &job.last) {
+                    (Some(due), _) if job.running.is_some() => write!(
+                        f,
+                        "it was due at {} UTC, but the run before has not ended; `{hedgerow} restart {name}` ends that run, and \
+                         `timeout` limits each run",
+                        super::plain::date(due)
+                    )?,
                     (Some(due), _) => write!(f, "it was due at {} UTC, and has not run", super::plain::date(due))?,
                     (None, Some(last)) => write!(f, "{last}; `{hedgerow} start {name}` runs it now")?,
                     (None, None) => {}
