@@ -37,6 +37,8 @@ const GOODBYE: Duration = Duration::from_millis(2);
 pub struct Gateway {
     home: PathBuf,
     wishes: Wishes,
+    /// Boards that are no gateways for this command.
+    avoided: Mutex<Vec<NodeId>>,
     link: Mutex<Option<Link>>,
 }
 
@@ -89,7 +91,7 @@ pub enum Error {
 impl Gateway {
     /// For the client in this folder.
     pub fn new(home: PathBuf, wishes: Wishes) -> Self {
-        Self { home, wishes, link: Mutex::new(None) }
+        Self { home, wishes, avoided: Mutex::default(), link: Mutex::new(None) }
     }
 
     /// Opens a stream to the control API of the gateway.
@@ -110,12 +112,17 @@ impl Gateway {
         Ok(self.link().await?.0)
     }
 
-    /// Never takes this board as the gateway again, because it is being revoked.
+    /// Takes none of these boards as the gateway, until the next call.
+    pub async fn avoid(&self, boards: &[NodeId]) {
+        self.link.lock().await.take_if(|link| boards.contains(&link.board.node));
+        *self.avoided.lock().await = boards.to_vec();
+    }
+
+    /// Never takes this board as the gateway again, because it is revoked.
     ///
     /// # Errors
     /// The folder cannot be written.
-    pub async fn shun(&self, board: NodeId) -> Result<(), Error> {
-        self.link.lock().await.take_if(|link| link.board.node == board);
+    pub fn shun(&self, board: NodeId) -> Result<(), Error> {
         Ok(Profile::read(&self.home)?.shun(board)?)
     }
 
@@ -130,7 +137,9 @@ impl Gateway {
         let link = match &mut *kept {
             Some(link) => link,
             None => {
-                let connect = runtime()?.spawn(connect(self.home.clone(), self.wishes.clone()));
+                let avoided = self.avoided.lock().await.clone();
+                let connect =
+                    runtime()?.spawn(connect(self.home.clone(), self.wishes.clone(), avoided));
                 kept.insert(connect.await.map_err(failed)??)
             }
         };
@@ -138,9 +147,9 @@ impl Gateway {
     }
 }
 
-async fn connect(home: PathBuf, wishes: Wishes) -> Result<Link, Error> {
+async fn connect(home: PathBuf, wishes: Wishes, avoided: Vec<NodeId>) -> Result<Link, Error> {
     let mut profile = Profile::read(&home)?;
-    let found = match search::search(&profile, &profile.operator()?, &wishes).await {
+    let found = match search::search(&profile, &profile.operator()?, &wishes, &avoided).await {
         // This client could make the ticket only through a board.
         Err(Error::Refused { board, why }) if profile.root_key() == RootKey::Valid => {
             let key = home.join("operator.key");
@@ -150,7 +159,8 @@ async fn connect(home: PathBuf, wishes: Wishes) -> Result<Link, Error> {
         found => found?,
     };
     let before = profile.clone();
-    let board = profile.learn(&found.board, &found.welcome, wishes.via.is_none());
+    let board =
+        profile.learn(&found.board, &found.welcome, wishes.via.is_none() && avoided.is_empty());
     if profile != before {
         // The command works without it, and the next one tries again.
         let _ = profile.write();

@@ -33,7 +33,7 @@ pub async fn join(home: &Path, ticket: &Ticket, wishes: &Wishes) -> Result<Joine
         let (credential, mesh_name) =
             (ticket.bind_operator(&key.public()), ticket.body().mesh_name);
         let operator = Operator { key, credential, mesh: profile.mesh(), mesh_name };
-        search(&profile, &operator, wishes).await
+        search(&profile, &operator, wishes, &[]).await
     };
     let fresh = || Keypair::from_seed(&random_seed());
     let earlier = Home::at(home).key(KeyFile::Operator).ok();

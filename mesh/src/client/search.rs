@@ -10,6 +10,7 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::codec;
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::signed::Signed;
 use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::trust::remote::{Request, SignedRequest, Task};
@@ -61,8 +62,10 @@ pub(super) async fn search(
     profile: &Profile,
     operator: &Operator,
     wishes: &Wishes,
+    avoided: &[NodeId],
 ) -> Result<Found, Error> {
-    let boards = candidates(profile, wishes)?;
+    let mut boards = candidates(profile, wishes)?;
+    boards.retain(|it| !avoided.contains(&it.node));
     let is_local = |address: &Text<128>| ip_in(address).is_some_and(|ip| ip.is_loopback());
     let looks = !wishes.no_mdns && !boards.iter().flat_map(|it| &it.addresses).all(is_local);
     let on_lan = sleep(LAN_AFTER).map(|()| discover()).flatten_stream().filter_map(|(node, at)| {

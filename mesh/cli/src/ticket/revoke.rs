@@ -50,7 +50,7 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
     };
     if let (Some(gateway), Some(board)) = (&context.gateway, board) {
         // A stolen board would not pass its own revocation on.
-        gateway.shun(board).await?;
+        gateway.avoid(&[board]).await;
     } else if target == Revoked::Node(status.node) {
         let message = "this is the board on which you run the command: use `hedgerow leave` to take \
                        it out of the mesh, or revoke it on another board with the root key";
@@ -62,6 +62,9 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
         .and_then(|signed| codec::encode(&signed))
         .map_err(|error| Failure::failed(format!("cannot sign the revocation: {error}")))?;
     client.post("/v1/revoke", body).await?;
+    if let (Some(gateway), Some(board)) = (&context.gateway, board) {
+        gateway.shun(board)?;
+    }
     let done = Done { done: "revoked".to_owned(), object: target.to_string() };
     let object = operator.as_ref().unwrap_or(&done.object);
     context.show(&done, |_| text::wrap(&format!("Revoked: {object}. {effect}"), 2))
@@ -94,10 +97,23 @@ fn which_ticket(context: &Context, given: &str) -> Outcome<Digest16> {
 
 /// A board that the mesh has forgotten is named by its full id.
 async fn which_node(context: &Context, given: &str) -> Outcome<NodeId> {
-    match NodeId::parse(given) {
-        Some(id) => Ok(id),
-        None => Ok(which::board_for_good(context, given).await?.node),
+    if let Some(id) = NodeId::parse(given) {
+        return Ok(id);
     }
+    let id = which::board_for_good(context, given).await?.node;
+    let Some(gateway) = &context.gateway else { return Ok(id) };
+    // The gateway may be the stolen board, and give the id of another one. So a second board confirms the id, if there is one.
+    let first = gateway.board().await?.node;
+    gateway.avoid(&[first, id]).await;
+    if gateway.board().await.is_ok() && which::board_for_good(context, given).await?.node != id {
+        let message = format!(
+            "two boards give different ids for `{given}`, so nothing is revoked. Take the id from `{}` with `--via` and a board \
+             that you trust",
+            context.command("nodes")
+        );
+        return Err(Failure::new(Exit::Failed, "boards-disagree", message));
+    }
+    Ok(id)
 }
 
 fn which_operator(given: &str) -> Outcome<PublicKey> {

@@ -87,7 +87,9 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     drop(boards.remove(0));
     let changed = file(&client, &vault("aster"));
     until("the service is changed", || client.ask(&["run", &changed]).code == Some(0));
-    until("it has the new password", || has(&boards, "ASTER"));
+    until("it has the new password", || has(&boards, "ASTER") && !has(&boards, "TULIP"));
+    until("it is rolled back", || client.ask(&["rollback", "vault"]).code == Some(0));
+    until("it has the old password", || has(&boards, "TULIP"));
 
     boards.insert(0, client);
     add_board(&mut boards, &[]);
@@ -108,7 +110,11 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
 
     // The client does not trust its gateway with the revocation of that board.
     let gateway = client.json(&["status"])["node"].as_str().unwrap().to_owned();
-    client.json(&["ticket", "revoke", "--node", &gateway]);
+    client
+        .ask(&["--via", &gateway, "ticket", "revoke", "--node", &gateway])
+        .failure(3, "no-gateway");
+    let name = client.json(&["--via", &gateway, "status"])["name"].as_str().unwrap().to_owned();
+    client.json(&["ticket", "revoke", "--node", &name]);
     client.ask(&["--via", &gateway, "ps"]).failure(4, "not-found");
     assert_ne!(client.json(&["status"])["node"], gateway);
 }
