@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::os::unix::fs::chown;
-use std::path::Path;
 
 use hedgerow_lab::{Host, Lab, Link, Nat};
 use rustix::process::Signal;
@@ -36,7 +35,6 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
     let Some(_lan) = own_network() else { return };
     let Some(lab) = Lab::or_skip() else { return };
     let host = |nat, name| lab.site(nat, Link::WAN).unwrap().host(name).unwrap();
-    let program = Path::new(env!("CARGO_BIN_EXE_hedgerow"));
     let hosts = [host(Nat::Public, "hub"), host(Nat::PortChanging, "barn")];
     let (mut hub, mut barn) = (Board::new(), Board::new());
     hub.json(&["init", "home"]);
@@ -54,6 +52,9 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
     let script = "busybox wc -l /pages/index.html; exec busybox httpd -f -h /pages";
     save_image_with(&place.0, &project.join("image.tar"), script);
     chown(&place.0, Some(NOBODY), Some(NOBODY)).unwrap();
+    // The build may lie in a folder that only its owner can enter.
+    let (built, program) = (env!("CARGO_BIN_EXE_hedgerow"), &place.0.join("hedgerow"));
+    fs::hard_link(built, program).or_else(|_| fs::copy(built, program).map(drop)).unwrap();
     let hedgerow = |words: &[&str]| {
         let mut command = laptop.command("setpriv");
         command.args([&format!("--reuid={NOBODY}"), &format!("--regid={NOBODY}")]);
