@@ -88,7 +88,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     let changed = file(&client, &vault("aster"));
     until("the service is changed", || client.ask(&["run", &changed]).code == Some(0));
     until("it has the new password", || has(&boards, "ASTER") && !has(&boards, "TULIP"));
-    until("it is rolled back", || client.ask(&["rollback", "vault"]).code == Some(0));
+    client.json(&["rollback", "vault"]);
     until("it has the old password", || has(&boards, "TULIP"));
 
     boards.insert(0, client);
