@@ -74,9 +74,10 @@ impl Orders {
         let mut first_failure = None;
         loop {
             // The nonce stays the same, so the order is carried out once even if it is sent several times.
+            let sent = Instant::now();
             match self.board.submit(signed.clone()).await {
                 Err(error)
-                    if is_between_masters(&error)
+                    if is_between_masters(&error, sent.elapsed())
                         && first_failure.get_or_insert_with(Instant::now).elapsed()
                             < MASTER_WAIT => {}
                 done => return done,
@@ -164,6 +165,8 @@ impl Operator {
 }
 
 /// Whether the order failed because the mesh is electing a master.
-fn is_between_masters(error: &Error) -> bool {
+fn is_between_masters(error: &Error, waited: Duration) -> bool {
+    // A result that is unknown before any timeout comes from a master that has resigned, for instance after `drain`.
     matches!(error.code(), "no-master" | "not-master")
+        || (error.code() == "unknown" && waited < MASTER_WAIT / 2)
 }
