@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::bounded::{OverLimit, Text};
+use hedgerow_core::base::id::Digest16;
 use hedgerow_core::service::containers::ContainersError;
 use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
 use hedgerow_core::trust::record::Name;
@@ -13,6 +14,9 @@ use serde::Deserialize;
 use super::syntax::read_text;
 use super::{Error, FileKind, Orders, Result, Written};
 use crate::board::home::{Home, KeyFile};
+
+/// A client asks so many gateways for a key, if they die one after the other.
+const GATEWAYS_MAX: usize = 3;
 
 /// Environment variables whose values only the boards of the service can read.
 #[derive(Deserialize, Debug, Default)]
@@ -105,11 +109,19 @@ async fn encrypt_as_client(orders: &Orders, spec: ServiceSpec) -> Result<Service
     let Some(id) = spec.secrets_id(&orders.operator_key()?).map_err(too_long)? else {
         return Ok(spec);
     };
-    let (origin, key) = orders.board.secrets_key(spec.name.to_string(), id).await?;
-    if key.id != id {
-        return Err(Error::Failed("the gateway has sent the key of other secrets".to_owned()));
+    let mut gateway = orders.board.status().await?.node;
+    for _ in 0..GATEWAYS_MAX {
+        // Boards find a key by its id, and each gateway derives another key. So the same secrets need another id there.
+        let id = Digest16::of(blake3::keyed_hash(&gateway.0, &id.0).as_bytes());
+        let (origin, key) = orders.board.secrets_key(spec.name.to_string(), id).await?;
+        if key.id != id {
+            return Err(Error::Failed("the gateway has sent the key of other secrets".to_owned()));
+        }
+        if std::mem::replace(&mut gateway, origin) == origin {
+            return spec.encrypt_with(origin, &key).map_err(too_long);
+        }
     }
-    spec.encrypt_with(origin, &key).map_err(too_long)
+    Err(Error::Failed("the gateway changes again and again: choose one with `--via`".to_owned()))
 }
 
 impl Secret {

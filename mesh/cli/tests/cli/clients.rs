@@ -74,7 +74,8 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     assert_eq!((&listed[0]["root_key"], &listed[0]["expires"]), (&"valid".into(), &0.into()));
     client.json(&["doctor"]);
     client.json(&["drain", "pi-0"]);
-    client.json(&["run", &file(&client, &vault("tulip"))]);
+    // The rollback below orders the same secrets through another gateway.
+    client.json(&["--via", "pi-0", "run", &file(&client, &vault("tulip"))]);
     until("the service has its password", || has(&boards, "TULIP"));
     let status = client.text(&["--via", "pi-0", "status"]);
     assert!(status.prose().ends_with("looks through the board pi-0."), "{status:?}");
