@@ -53,7 +53,7 @@ impl Orders {
         .clone();
         self.check_signed(&history, &revision, number.is_some())?;
         self.keep_count(&mut revision.spec).await?;
-        self.find_packers(&mut revision.spec).await?;
+        self.find_packers(&mut revision.spec, &history).await?;
         let number = revision.number;
         let run = Run { set_aside, ..Run::of_revision(revision, format!("rollback to {number}")) };
         Ok((number, self.run(&run).await?))
@@ -104,7 +104,7 @@ impl Orders {
         }
         revision.spec.later.containers = Text::capped(&all.to_json()?);
         self.keep_count(&mut revision.spec).await?;
-        self.find_packers(&mut revision.spec).await?;
+        self.find_packers(&mut revision.spec, &history).await?;
         let mut tried = revision.spec.clone();
         tried.later.update_by_move = true;
         if !revision.is_everywhere && tried.check().is_ok() {
@@ -174,8 +174,9 @@ impl Orders {
         Ok(())
     }
 
-    /// Boards fetch the archive of an import only from its packer. If that board is gone, a board of the service takes its place.
-    async fn find_packers(&self, spec: &mut ServiceSpec) -> Result<()> {
+    /// Boards fetch the archive of an import only from its packer. If that board is gone, a board of the service takes its place,
+    /// or the packer of the same archive in another revision. After a restore, only that board may have the archive.
+    async fn find_packers(&self, spec: &mut ServiceSpec, history: &History) -> Result<()> {
         let Some(mut all) = spec.containers() else { return Ok(()) };
         let nodes = self.board.status().await?.nodes;
         let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");
@@ -185,7 +186,12 @@ impl Orders {
             return Ok(());
         }
         let digests = lost.iter().map(|seed| seed.digest.clone()).collect();
-        let holders = self.holders(&spec.name, digests).await.unwrap_or_default();
+        let mut holders = self.holders(&spec.name, digests).await.unwrap_or_default();
+        let others = history.revisions.iter().rev().filter_map(|it| it.spec.containers());
+        let others = others.flat_map(|all| all.seeds.into_values());
+        holders.extend(
+            others.filter_map(|it| Some((it.digest, it.packer.filter(|board| is_up(*board))?))),
+        );
         for seed in &mut lost {
             let holder = holders.iter().find(|(digest, _)| *digest == seed.digest);
             seed.packer = holder.map(|(_, board)| *board).or(seed.packer);
