@@ -3,6 +3,7 @@
 use std::io::{self, BufReader, BufWriter, IsTerminal as _};
 use std::os::fd::OwnedFd;
 
+use futures::FutureExt as _;
 use hedgerow::control::schema::NodeView;
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, CopyDetails, Frame, service_task};
 use hedgerow_core::trust::remote::Verb;
@@ -20,6 +21,8 @@ use crate::{remote, text};
 
 /// The bytes that are read or written at once.
 const BUFFER_BYTES: usize = 4 * CHUNK_BYTES_MAX;
+/// No further frame is added to a write of this size.
+const GATHERED_BYTES_MAX: usize = 16 * CHUNK_BYTES_MAX;
 
 /// The arguments of `cp`.
 #[derive(Debug, clap::Args)]
@@ -139,11 +142,22 @@ async fn get(
     }
 }
 
-/// Writes the output of the task.
+/// Writes the output of the task. Frames that have arrived are written together, because each write waits for another thread.
 async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + Unpin) -> Outcome {
+    let mut gathered = Vec::new();
     loop {
-        match channel.receive().await {
-            Ok(Frame::Output(bytes)) => remote::write(&mut to, &bytes).await?,
+        let mut next = Some(channel.receive().await);
+        while let Some(Ok(Frame::Output(bytes))) = &next {
+            gathered.extend_from_slice(bytes);
+            let has_room = gathered.len() < GATHERED_BYTES_MAX;
+            next = has_room.then(|| channel.receive().now_or_never()).flatten();
+        }
+        if !gathered.is_empty() {
+            remote::write(&mut to, &gathered).await?;
+            gathered.clear();
+        }
+        let Some(last) = next else { continue };
+        match last {
             Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(no_pipe),
             other => return Err(remote::broken_off(board, other)),
         }
