@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 
 use hedgerow_containers::plan::Plan;
@@ -316,9 +316,15 @@ fn in_volume(
 }
 
 /// The rest of `path` behind the folder `top`. It is empty or begins with `/`, and keeps a `/` or `/.` at its end.
+/// None: `path` lies elsewhere, or leaves `top` through `..`.
 fn below(path: &str, top: &str) -> Option<String> {
     let inside = Path::new("/").join(path);
-    let inside = inside.strip_prefix(Path::new("/").join(top)).ok()?.to_str()?;
+    let inside = inside.strip_prefix(Path::new("/").join(top)).ok()?;
+    inside.components().try_fold(0_usize, |depth, part| match part {
+        Component::ParentDir => depth.checked_sub(1),
+        _ => Some(depth + 1),
+    })?;
+    let inside = inside.to_str()?;
     let end = ["/.", "/"].into_iter().find(|end| path.ends_with(end)).unwrap_or_default();
     Some(if inside.is_empty() { end.to_owned() } else { format!("/{inside}{end}") })
 }
