@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::order::Action;
-use hedgerow_core::service::placement::PlacementError;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
@@ -33,7 +32,8 @@ pub enum Stopped {
 }
 
 impl Orders {
-    /// Starts the stopped instances of a service, or one such as `web.2`. Returns them when they run.
+    /// Starts the stopped instances of a service, or one such as `web.2`. Returns them when they run. A shard that `scale`
+    /// has taken away starts only by its own name.
     ///
     /// # Errors
     /// As for [`Orders::stop`]; or an instance does not run in time.
@@ -53,9 +53,31 @@ impl Orders {
         let _step = self.step(Progress::Began(&format!("{name} starts")));
         // The old process would look like the new one.
         self.await_end(name, |it| it.state == "stopping").await?;
-        self.order(Action::Start(name.clone())).await?;
+        let surplus = self.surplus_shards(name, &all).await?;
+        all.retain(|it| !surplus.contains(&it.ordinal));
+        if surplus.is_empty() {
+            self.order(Action::Start(name.clone())).await?;
+        } else {
+            for it in &all {
+                self.order(Action::Start(Name::capped(&format!("{name}.{}", it.ordinal)))).await?;
+            }
+        }
         self.follow(&Goal::of_start(all.first().map_or(name, |it| it.service()), &all)).await?;
-        self.instances_of(name).await
+        let mut started = self.instances_of(name).await?;
+        started.retain(|it| !surplus.contains(&it.ordinal));
+        Ok(started)
+    }
+
+    /// The ordinals of the shards that `scale` has stopped, if `all` are the instances of a whole service.
+    async fn surplus_shards(&self, name: &str, all: &[InstanceView]) -> Result<Vec<u16>> {
+        let stopped = all.iter().filter(|it| matches!(it.state, "stopped" | "stopping"));
+        let mut ordinals: Vec<u16> = stopped.map(|it| it.ordinal).collect();
+        if all.len() < 2 || ordinals.is_empty() {
+            return Ok(Vec::new());
+        }
+        let shards = self.history(name, false).await?.shards();
+        ordinals.retain(|ordinal| shards.is_some_and(|shards| *ordinal >= shards));
+        Ok(ordinals)
     }
 
     /// Stops a service, or one instance such as `web.2`. Its state is kept.
@@ -108,12 +130,15 @@ impl Orders {
                 "{name} runs once on every board that fits: to choose a number, remove it, and run a file with `replicas`"
             )));
         }
-        if let Err(error) = self.order(Action::Scale { service: name.clone(), count }).await {
-            let is_trial = error.to_string().contains(&PlacementError::UpdateByMove.to_string());
-            if !(is_trial && self.scale_after_pull(name, count).await?) {
+        let action = Action::Scale { service: name.clone(), count };
+        if let Err(error) = self.order(action.clone()).await {
+            if !(error.code() == "refused" && self.drop_trial_of_pull(name, count).await?) {
                 return Err(error);
             }
+            // Only the master knows whether each replica would have a volume of its own.
+            self.order(action).await?;
         }
+        self.record_shards(name, count).await?;
         let _step = self.step(Progress::Began(&format!("{name} is scaled")));
         self.follow(&Goal::of_scale(name, count, &before)).await?;
         self.await_surplus(name, count).await?;

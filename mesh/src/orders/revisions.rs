@@ -17,6 +17,7 @@ use hedgerow_core::service::order::{Action, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::trust::secrets::SecretsKey;
+use hedgerow_core::trust::ticket::Revoked;
 use hedgerow_core::wire::WIRE_NETWORKS;
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,9 @@ pub struct Revision {
     /// Whether the operator who has signed it is revoked.
     #[serde(skip)]
     pub is_revoked: bool,
+    /// Each revocation that would end the right of its signer. Empty: it is only the word of a board.
+    #[serde(skip)]
+    pub ended_by: Vec<Revoked>,
 }
 
 /// What the boards know about one service.
@@ -232,7 +236,8 @@ impl Orders {
         }
         // A derived revision gets its files under its own number, or is kept so that `rollback` can go back to it.
         let is_replaced = is_same && history.derived.is_some();
-        let earlier = present.filter(|_| !is_same && history.derived == Some(Derived::FromOrder));
+        let is_ordered = history.derived == Some(Derived::FromOrder);
+        let earlier = present.filter(|it| !is_same && is_ordered && !it.is_revoked);
         let numbers = history.revisions.iter().map(|it| it.number).chain(source.map(|it| it.0));
         let previous = match present {
             Some(present) if is_replaced => present.previous,
@@ -370,11 +375,10 @@ impl History {
             for sealed in held.revisions.iter().filter(|it| it.open(&held.root, service).is_some())
             {
                 let Ok(revision) = serde_json::from_str::<Revision>(&sealed.body) else { continue };
-                let is_revoked = sealed
-                    .ended_by()
-                    .is_some_and(|ends| ends.iter().any(|it| revoked.contains(it)));
+                let ended_by = sealed.ended_by().unwrap_or_default();
+                let is_revoked = ended_by.iter().any(|it| revoked.contains(it));
                 if seen.insert((revision.number, revision.at, revision.digest)) {
-                    history.revisions.push(Revision { is_revoked, ..revision });
+                    history.revisions.push(Revision { is_revoked, ended_by, ..revision });
                 }
             }
         }
@@ -395,6 +399,7 @@ impl History {
         let is_stored = stored.map(|it| it.is_present = true).is_some();
         let Some((mut present, ordered)) = running else { return history };
         if !is_stored {
+            present.is_revoked = present.ended_by.iter().any(|it| revoked.contains(it));
             present.previous = history.revisions.last().map(|it| it.number);
             present.number = present.previous.unwrap_or(0).saturating_add(1);
             history.revisions.push(present);
@@ -406,6 +411,13 @@ impl History {
 
     pub(super) fn present(&self) -> Option<&Revision> {
         self.revisions.iter().find(|it| it.is_present)
+    }
+
+    /// The number of shards that the last `run` or `scale` has set. The table cannot tell it: a shard that `scale` takes away
+    /// stays as a stopped instance.
+    pub(super) fn shards(&self) -> Option<u16> {
+        let placement = &self.present()?.spec.later.placement;
+        placement.is_sharded.then(|| placement.instances())
     }
 
     pub(super) fn require_present(&self, service: &str) -> Result<&Revision> {
@@ -421,10 +433,13 @@ impl History {
 impl Revision {
     /// What a board runs, without files and without a number. Also the specification in its signed order, if it has one.
     fn running(held: &Held, service: &str) -> Option<(Self, Option<ServiceSpec>)> {
+        let mut ended_by = Vec::new();
         let (spec, ordered, at, operator) = match &held.order {
             Some(text) => {
                 let (signed, key): (SignedOrder, Option<SecretsKey>) = from_text(text)?;
                 let order = signed.verify(&held.root, CellId::default()).ok()?;
+                ended_by
+                    .extend(signed.credential.ended_by().chain([Revoked::Node(order.operator)]));
                 let Action::Run(ordered) = order.action else { return None };
                 let spec = match ordered.later.secrets {
                     Some(_) => ordered.decrypt(&key?)?,
@@ -451,6 +466,7 @@ impl Revision {
             written: Written { has_secrets, ..Written::default() },
             is_present: true,
             is_revoked: false,
+            ended_by,
         };
         (revision.service == service).then_some((revision, ordered))
     }
@@ -478,6 +494,7 @@ impl Draft {
             written: self.written.clone(),
             is_present: false,
             is_revoked: false,
+            ended_by: Vec::new(),
         }
     }
 }

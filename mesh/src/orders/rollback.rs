@@ -7,7 +7,7 @@ use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
-use super::revisions::{Derived, History};
+use super::revisions::{Derived, Draft, History};
 use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images};
 
 /// What `pull` has done.
@@ -52,7 +52,7 @@ impl Orders {
         }
         .clone();
         self.check_signed(&history, &revision, number.is_some())?;
-        self.keep_count(&mut revision.spec).await?;
+        self.keep_count(&history, &mut revision.spec).await?;
         self.find_packers(&mut revision.spec, &history).await?;
         let number = revision.number;
         let run = Run { set_aside, ..Run::of_revision(revision, format!("rollback to {number}")) };
@@ -103,7 +103,7 @@ impl Orders {
             return Ok(Pulled { images: changed, started: None });
         }
         revision.spec.later.containers = Text::capped(&all.to_json()?);
-        self.keep_count(&mut revision.spec).await?;
+        self.keep_count(&history, &mut revision.spec).await?;
         self.find_packers(&mut revision.spec, &history).await?;
         let mut tried = revision.spec.clone();
         tried.later.update_by_move = true;
@@ -123,19 +123,35 @@ impl Orders {
         Ok(Pulled { images: changed, started: Some(started) })
     }
 
-    /// Orders a service with several instances if its present order has the trial of a `pull`, which allows only one. Returns
-    /// whether it has done that.
-    pub(super) async fn scale_after_pull(&self, service: &str, count: u16) -> Result<bool> {
+    /// Orders a service without the trial that a `pull` has added, if only that trial keeps it from having `count` instances.
+    /// Returns whether it has done that.
+    pub(super) async fn drop_trial_of_pull(&self, service: &str, count: u16) -> Result<bool> {
         let history = self.history(service, false).await?;
         let Some(mut revision) = history.present().filter(|it| it.adds_trial).cloned() else {
             return Ok(false);
         };
         (revision.adds_trial, revision.spec.later.update_by_move) = (false, false);
-        revision.spec.later.placement.count = count;
-        if revision.is_revoked || revision.spec.check().is_err() {
+        let mut scaled = revision.spec.clone();
+        scaled.later.placement.count = count;
+        if count == 1 || revision.is_revoked || scaled.check().is_err() {
             return Ok(false);
         }
-        self.run(&Run::of_revision(revision, "scale".to_owned())).await.map(|_| true)
+        let run = Run { drops_trial: true, ..Run::of_revision(revision, "scale".to_owned()) };
+        self.run(&run).await.map(|_| true)
+    }
+
+    /// Stores the number of shards after an accepted `scale` as a revision, see [`History::shards`].
+    pub(super) async fn record_shards(&self, service: &str, count: u16) -> Result<()> {
+        let history = self.history(service, false).await?;
+        let is_changed = history.shards().is_some_and(|shards| shards != count);
+        let present = history.present().filter(|it| is_changed && !it.is_revoked).cloned();
+        let Some(Revision { mut spec, digest, written, adds_trial, .. }) = present else {
+            return Ok(());
+        };
+        spec.later.placement.count = count;
+        let draft = Draft { history, written, cause: "scale".to_owned(), adds_trial, source: None };
+        self.record(draft, (&spec, digest), false).await;
+        Ok(())
     }
 
     /// An operator signs only what an operator has signed before (rule `revisions-are-signed`).
@@ -156,14 +172,15 @@ impl Orders {
         Err(Error::refused("untrusted-revision", message))
     }
 
-    /// `scale` makes no revision, so the count of a revision may be outdated.
-    async fn keep_count(&self, spec: &mut ServiceSpec) -> Result<()> {
+    /// Gives an earlier specification the present number of instances.
+    async fn keep_count(&self, history: &History, spec: &mut ServiceSpec) -> Result<()> {
         let views = self.instances_of(&spec.name).await?;
         // `scale` leaves the shards that it takes away as stopped instances.
         let is_stopped = |it: &InstanceView| matches!(it.state, "stopped" | "stopping");
-        let skips_stopped = spec.later.placement.is_sharded && !views.iter().all(is_stopped);
-        let counted =
-            views.iter().filter(|it| it.state != "removing" && !(skips_stopped && is_stopped(it)));
+        let shards = history.shards().unwrap_or(u16::MAX);
+        let counted = views
+            .iter()
+            .filter(|it| it.state != "removing" && !(it.ordinal >= shards && is_stopped(it)));
         let Some(last) = counted.map(|it| it.ordinal).max() else { return Ok(()) };
         let mut counted = spec.clone();
         counted.later.placement.count = if last == 0 { 0 } else { last + 1 };

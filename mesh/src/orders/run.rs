@@ -38,6 +38,8 @@ pub struct Run {
     pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
     pub(crate) is_release: bool,
+    /// Whether the trial that a `pull` has added goes, also if nothing else changes.
+    pub(super) drops_trial: bool,
 }
 
 /// The description of a service.
@@ -111,6 +113,7 @@ impl Run {
             build: false,
             options: Vec::new(),
             is_release: false,
+            drops_trial: false,
         }
     }
 }
@@ -170,7 +173,8 @@ impl Orders {
         }
         let wants_trial = spec.later.update_by_move;
         let encrypted;
-        (spec, encrypted) = match self.unchanged(&spec, &draft).await? {
+        (spec, encrypted) = match self.unchanged(&spec, &draft).await?.filter(|_| !run.drops_trial)
+        {
             Some(present) => present,
             None => (spec.clone(), encrypt(spec).await?),
         };

@@ -21,7 +21,7 @@ secrets = {{ WORD = "{password}", FROM_FILE = {{ file = "word.txt" }} }}
     )
 }
 
-fn operator(founder: &Board, name: &str) -> Board {
+pub(crate) fn operator(founder: &Board, name: &str) -> Board {
     let mut board = Board::new();
     board.joins(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
     board.up(name);
@@ -204,4 +204,20 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
 
     command(&home, &folder, &["rollback", "shop"]).json();
     until("the image from before the failed one serves", || home.page(0, "version") == "one");
+}
+
+#[test]
+fn the_trial_of_a_pull_does_not_keep_a_service_from_scaling() {
+    let Some(home) = Home::new("sd", "") else { return };
+    let folder = home.place.0.join("shop");
+    fs::create_dir_all(&folder).unwrap();
+    let file = "services:\n  web:\n    image: 127.0.0.1:5000/site:1\n    command: [httpd, -f]\n    stop_grace_period: 1s\n";
+    fs::write(folder.join("compose.yaml"), file).unwrap();
+    push(&home, "one");
+    command(&home, &folder, &["run"]).json();
+    push(&home, "two");
+    command(&home, &folder, &["pull"]).json();
+    command(&home, &folder, &["scale", "shop", "2"]).json();
+    assert_eq!(history(&home.boards[0], "shop"), ["1 run false", "2 pull false", "3 scale true"]);
+    assert_eq!(home.boards[0].ps().as_array().unwrap().len(), 2);
 }
