@@ -8,8 +8,8 @@
 //! | `keys` | `keys` | the names of the key files and their bytes, as JSON |
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Mutex, PoisonError};
+use std::{fmt, io};
 
 use hedgerow::orders::{Part, Revision};
 use hedgerow_backup::{Item, Repository, Service, Shelf};
@@ -49,6 +49,20 @@ pub(super) struct Description {
     /// Whether it is a job that has never run.
     #[serde(default)]
     pub(super) awaits_first_run: bool,
+    /// Why `present` was not to be trusted at the time of the backup.
+    #[serde(default)]
+    pub(super) distrust: Option<Distrust>,
+    /// For `present`, and then for each of `others`: the revocations that would end the right of its signer.
+    #[serde(default)]
+    pub(super) ended_by: Vec<Vec<String>>,
+}
+
+/// Why a restore does not sign a revision by itself (rule `revisions-are-signed`).
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Distrust {
+    Unsigned,
+    Revoked,
 }
 
 /// The chunks of a state in a repository.
@@ -58,6 +72,26 @@ impl Description {
     pub(super) fn read(repository: &Repository, service: &Service) -> Outcome<Self> {
         let lacking = || unreadable(format!("the backup has no files of {}", service.name));
         json(repository, service.item(DESCRIPTION).ok_or_else(lacking)?)
+    }
+
+    /// Applies the revocations of a mesh, which may be newer than the backup. Drops the other revisions that they end.
+    pub(super) fn judge(mut self, revocations: &[String]) -> Self {
+        let ended_by = std::mem::take(&mut self.ended_by);
+        let mut revoked = ended_by.iter().map(|all| all.iter().any(|it| revocations.contains(it)));
+        if revoked.next() == Some(true) {
+            self.distrust = Some(Distrust::Revoked);
+        }
+        self.others.retain(|_| revoked.next() != Some(true));
+        self
+    }
+}
+
+impl fmt::Display for Distrust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unsigned => "no operator has signed its settings",
+            Self::Revoked => "a revoked operator has ordered it",
+        })
     }
 }
 
@@ -109,7 +143,7 @@ pub(super) fn instance(service: &str, ordinal: u16) -> String {
 }
 
 /// The bytes are as they were written, so another release has written them.
-fn newer(item: &Item, why: &dyn std::fmt::Display) -> Failure {
+fn newer(item: &Item, why: &dyn fmt::Display) -> Failure {
     unreadable(format!(
         "this release cannot read `{}` of the backup ({why}). Update hedgerow",
         item.shelf

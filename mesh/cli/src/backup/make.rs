@@ -14,7 +14,9 @@ use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::contents::{self, DESCRIPTION, Description, KEY_FILES, KEYS, Keys, PART, PARTS, STATE};
+use super::contents::{
+    self, DESCRIPTION, Description, Distrust, KEY_FILES, KEYS, Keys, PART, PARTS, STATE,
+};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 
@@ -271,6 +273,11 @@ impl Maker<'_> {
             service.doubt = Some("no master has told where it runs".to_owned());
         }
         let description = describe(self.orders.revisions(&name).await?, &views)?;
+        if let Some(why) = description.distrust {
+            self.warn(format!(
+                "{name} will be restored only with --trust, because {why}. Run its file again."
+            ));
+        }
         let json = Zeroizing::new(
             serde_json::to_vec(&description).map_err(|it| Stop::Service(it.to_string()))?,
         );
@@ -457,7 +464,12 @@ fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Descrip
     let count = views.iter().filter(|it| it.state != "removing").map(|it| it.ordinal + 1).max();
     let mut jobs = views.iter().filter_map(|it| it.job.as_ref());
     let awaits_first_run = jobs.any(|it| it.last.is_none() && it.running.is_none());
-    Ok(Description { present, others, count: count.unwrap_or(1), stopped, awaits_first_run })
+    let unsigned = present.ended_by.is_empty().then_some(Distrust::Unsigned);
+    let distrust = present.is_revoked.then_some(Distrust::Revoked).or(unsigned);
+    let texts = |it: &Revision| it.ended_by.iter().map(ToString::to_string).collect();
+    let ended_by = [&present].into_iter().chain(&others).map(texts).collect();
+    let count = count.unwrap_or(1);
+    Ok(Description { present, others, count, stopped, awaits_first_run, distrust, ended_by })
 }
 
 fn keep_error(written: Result<(), Error>, failure: &mut Option<Error>) -> io::Result<()> {

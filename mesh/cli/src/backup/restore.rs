@@ -42,6 +42,9 @@ pub(crate) struct RestoreArgs {
     /// Replace services that exist without a question. Their files are set aside.
     #[arg(long, short, requires = "from")]
     yes: bool,
+    /// Also restore the named services if a revoked operator has ordered them, or if no operator has signed their settings.
+    #[arg(long, requires = "from", requires = "names", conflicts_with = "to")]
+    trust: bool,
     /// Read the passphrase of the backups from the first line of this file.
     #[arg(long, env = "HEDGEROW_PASSPHRASE_FILE", value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
@@ -118,7 +121,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
             if names.is_empty() {
                 leave_out_jobs(context, &repository, &mut plan);
             }
-            into_mesh(context, &repository, (plan, unfinished), args.yes, &mut done).await?;
+            into_mesh(context, &repository, (plan, unfinished), &args, &mut done).await?;
             String::new()
         }
     };
@@ -166,11 +169,38 @@ fn leave_out_jobs(context: &Context, repository: &Repository, plan: &mut Plan) {
     });
 }
 
+/// A restore signs each order, so it leaves out those that no present operator stands behind. Returns why, by service.
+fn leave_out_untrusted(
+    context: &Context,
+    repository: &Repository,
+    plan: &mut Plan,
+    (revocations, trusts): (&[String], bool),
+) -> BTreeMap<String, String> {
+    let mut left = BTreeMap::new();
+    plan.services.retain(|Chosen { name, copy, backup, .. }| {
+        // If a description cannot be read, the verification says why.
+        let Ok(saved) = Description::read(repository, copy) else { return true };
+        let Some(why) = saved.judge(revocations).distrust else { return true };
+        if trusts {
+            context.note(&format!("warning: {name} gets your signature, although {why}."));
+        } else {
+            let from = repository.path().display();
+            let command = context.command(&format!("restore --from {from} {name} --at {backup}"));
+            let advice = format!(
+                "{why}. Read its revisions.json with `{command} --to FOLDER`. If it is right, give --trust in place of --to"
+            );
+            left.insert(name.clone(), advice);
+        }
+        trusts
+    });
+    left
+}
+
 async fn into_mesh(
     context: &Context,
     repository: &Repository,
     (mut plan, mut unfinished): (Plan, Unfinished),
-    yes: bool,
+    args: &RestoreArgs,
     done: &mut Done,
 ) -> Outcome {
     let orders = context.orders();
@@ -185,8 +215,15 @@ async fn into_mesh(
             names(done.services.iter())
         ));
     }
+    let revocations: Vec<String> = context.client().get("/v1/revocations").await?;
+    done.failed.extend(leave_out_untrusted(
+        context,
+        repository,
+        &mut plan,
+        (&revocations, args.trust),
+    ));
     let replaced = names(plan.services.iter().filter(|it| existing.contains(&it.name)));
-    if !replaced.is_empty() && !yes {
+    if !replaced.is_empty() && !args.yes {
         let unasked = format!("nothing was changed. To replace {replaced}, add --yes");
         context.note(&format!(
             "The mesh has {replaced} already. The present files will be set aside."
@@ -212,9 +249,8 @@ async fn into_mesh(
             unfinished.new.insert(chosen.name.clone());
         }
         unfinished.store(context);
-        match service(context, &orders, repository, &chosen, unfinished.new.contains(&chosen.name))
-            .await
-        {
+        let is_new = unfinished.new.contains(&chosen.name);
+        match service(context, &orders, repository, (&chosen, is_new), &revocations).await {
             Ok(()) => {
                 context.note(&format!("{} is restored.", chosen.name));
                 unfinished.done.insert(chosen.name.clone());
@@ -235,11 +271,11 @@ async fn service(
     context: &Context,
     orders: &Orders,
     repository: &Repository,
-    chosen: &Chosen,
-    is_new: bool,
+    (chosen, is_new): (&Chosen, bool),
+    revocations: &[String],
 ) -> Outcome {
     let Description { present, mut others, count, stopped, .. } =
-        Description::read(repository, &chosen.copy)?;
+        Description::read(repository, &chosen.copy)?.judge(revocations);
     let mut with = Restored::default();
     for (ordinal, item) in contents::states(&chosen.copy) {
         let (manifest, chunks) = contents::state(repository, item)?;
@@ -254,6 +290,12 @@ async fn service(
     // A service that does not start has its order all the same.
     if started.is_err() && (!is_new || orders.instances_of(&chosen.name).await?.is_empty()) {
         return Ok(started.map(drop)?);
+    }
+    // Each shard has got its state. Those that `scale` had taken away go in the same way, so that `start` leaves them stopped.
+    let shards = present.spec.later.placement.instances();
+    let is_scaled = present.spec.later.placement.is_sharded && shards < count;
+    if is_scaled && started.is_ok() && (shards..count).all(|it| stopped.contains(&it)) {
+        orders.scale(&Name::capped(&chosen.name), shards.into()).await?;
     }
     let is_stopped = stopped.len() >= count.into();
     if is_stopped {

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::harness::board::{Board, Ended, PATIENCE, Place, finish, finish_within, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::machine::SmallDisk;
+use crate::revisions::operator;
 
 /// Gives its folder a random mark at its first start, and shows its secret at each start.
 const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
@@ -89,11 +90,8 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
     all
 }
 
-#[test]
-#[expect(clippy::too_many_lines, reason = "one scene, from the old mesh to the new one")]
-fn three_new_boards_and_a_backup_give_twelve_services_again() {
-    let Some(_network) = own_network() else { return };
-    let (desk, mut old) = (Desk::new(), mesh_of(3));
+/// Two containers with imports, and ten processes, whose names it returns. One has shards, one a history, and one is stopped.
+fn run_twelve_services(desk: &Desk, old: &[Board]) -> Vec<String> {
     let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
                   trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
     save_image_with(&desk.0.0, &desk.path("image.tar"), script);
@@ -115,8 +113,31 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     }
     desk.run(&old[0], "app-1", "about = \"the second revision\"");
     desk.ask(&old[0], "scale app-0 3").json();
-    seen(&old);
+    seen(old);
+    desk.ask(&old[0], "scale app-0 2").json();
     desk.ask(&old[0], "stop app-2").json();
+    processes
+}
+
+/// Without a mesh, the backup `at` gives its keys and files, and a backup of `restored` the history.
+fn check_plain_files(desk: &Desk, restored: &Board, at: &str, root_key: &[u8]) {
+    let history = desk.ask(restored, "backup usb app-1").json();
+    desk.ask(&Board::new(), "restore --from usb app-1 --to history").json();
+    let revisions = fs::read(desk.path("history/services/app-1/revisions.json")).unwrap();
+    let revisions: Value = serde_json::from_slice(&revisions).unwrap();
+    assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
+
+    desk.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
+    assert_eq!(fs::read(desk.path("plain/keys/root.key")).unwrap(), root_key);
+    assert!(fs::read(desk.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1));
+    assert!(desk.path("plain/services/wiki/files/wiki.yaml").exists());
+}
+
+#[test]
+fn three_new_boards_and_a_backup_give_twelve_services_again() {
+    let Some(_network) = own_network() else { return };
+    let (desk, mut old) = (Desk::new(), mesh_of(3));
+    let processes = run_twelve_services(&desk, &old);
     let before = seen(&old);
     assert_eq!(before.len(), 14);
 
@@ -159,17 +180,9 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
         let got = || fs::read_to_string(desk.path(&format!("{name}.got"))).unwrap_or_default();
         until("the service has its secret", || got() == format!("secret-of-{name}\n"));
     }
-    let history = desk.ask(&new[0], "backup usb app-1").json();
-    desk.ask(&Board::new(), "restore --from usb app-1 --to history").json();
-    let revisions = fs::read(desk.path("history/services/app-1/revisions.json")).unwrap();
-    let revisions: Value = serde_json::from_slice(&revisions).unwrap();
-    assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
-
-    let at = made["backup"].as_str().unwrap();
-    desk.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
-    assert_eq!(fs::read(desk.path("plain/keys/root.key")).unwrap(), root_key);
-    assert!(fs::read(desk.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1));
-    assert!(desk.path("plain/services/wiki/files/wiki.yaml").exists());
+    assert_eq!(desk.ask(&new[0], "start app-0").json()["done"], "started");
+    assert_eq!(seen(&new), before, "the shard that `scale` took away stays stopped");
+    check_plain_files(&desk, &new[0], made["backup"].as_str().unwrap(), &root_key);
 }
 
 #[test]
@@ -294,6 +307,45 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
 }
 
 #[test]
+fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
+    let (desk, founder) = (Desk::new(), Board::founder());
+    let other = operator(&founder, "other");
+    until("a master reigns", || other.status().unwrap()["master"].is_object());
+    founder.json(&["drain", "other"]);
+    desk.run(&other, "app", "");
+    desk.run(&founder, "db", "");
+    desk.ask(&founder, "backup before").json();
+    let key = founder.json(&["history", "app"])[0]["operator"].clone();
+    founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
+    let warnings = desk.ask(&founder, "backup after").json()["warnings"].to_string();
+    assert!(warnings.contains("app will be restored only with --trust"), "{warnings}");
+
+    // Only the mesh knows of the revocation in the first case, and only the backup in the second.
+    let new = Board::founder();
+    for (board, dir) in [(&founder, "before"), (&new, "after")] {
+        let said =
+            desk.ask(board, &format!("restore --from {dir} --yes")).failure(11, "incomplete");
+        assert!(said.contains("app: a revoked operator") && !said.contains("db: "), "{said}");
+    }
+    assert_eq!(founder.json(&["history", "app"]).as_array().unwrap().len(), 1);
+    assert_eq!(new.ps().as_array().unwrap().len(), 1);
+    desk.ask(&new, "restore --from after app --trust").json();
+    assert_eq!(new.ps().as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
+    let (desk, board) = (Desk::new(), Board::founder());
+    desk.run(&board, "db", "shards = 3");
+    for words in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
+        desk.ask(&board, words).json();
+        let all = board.ps();
+        let stopped = all.as_array().unwrap().iter().filter(|it| it["state"] == "stopped");
+        assert_eq!(stopped.count(), if words == "stop db" { 3 } else { 1 }, "{words}: {all}");
+    }
+}
+
+#[test]
 fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
     let (desk, board) = (Desk::new(), Board::founder());
     let runs = desk.path("runs");
@@ -337,6 +389,8 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
     let is_on_guest = || founder.ps()[0]["active"] == "guest";
     let home = if is_on_guest() { &guest.home } else { &founder.home };
     assert_eq!(fs::read(home.join("services/db/state/data")).unwrap(), b"good\n");
+    let settings = founder.text(&["show", "db", "--settings"]).out;
+    assert!(settings.contains("update_by_move = true"), "{settings}");
 
     until("the standby is ready", || founder.ps()[0]["ready"] == true);
     if !is_on_guest() {

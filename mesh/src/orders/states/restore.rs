@@ -85,7 +85,7 @@ impl Orders {
         let mut before = self.instances_of(&name).await?;
         before.retain(|it| it.service() == &*name);
         if !before.is_empty() && !with.states.is_empty() {
-            self.fit_for_replacing(&mut revision, with)?;
+            fit_for_replacing(&mut revision.spec, with)?;
         }
         if let Some((parts, open)) = &with.parts {
             self.put_parts(&mut revision.spec, parts, open).await?;
@@ -98,6 +98,13 @@ impl Orders {
             replaced.extend(present.map(|it| (it.instance.clone(), id)));
         }
         let goal = Goal::of_scale(&name, revision.spec.later.placement.instances(), &[]);
+        // A trial on the present data may fail, and would bring the present version back. A stopped service has no trial.
+        let pauses = revision.spec.later.update_by_move
+            && !replaced.is_empty()
+            && before.iter().any(|it| !matches!(it.state, "stopped" | "stopping"));
+        if pauses {
+            self.stop(&name).await?;
+        }
         let run = Run::of_revision(revision, "restore".to_owned());
         let run = Run { set_aside: !replaced.is_empty(), ..run };
         // An instance that is removed meanwhile is new for the master, so the order names all states.
@@ -105,6 +112,12 @@ impl Orders {
         match started {
             // The program of the revision need not work with the state that is about to be replaced.
             Ok(_) | Err(Error::NotRunning { .. }) if !replaced.is_empty() => {}
+            Err(error) if pauses => {
+                if let Err(why) = self.order(Action::Start(name.clone())).await {
+                    self.report(Progress::Warning(&format!("{name} stays stopped: {why}")));
+                }
+                return Err(error);
+            }
             started => return started,
         }
         let _step = self.step(Progress::Began(&format!("{name} gets its state")));
@@ -113,34 +126,6 @@ impl Orders {
         }
         let first = self.follow(&goal).await?.into_iter().next();
         Ok(first.map_or(Started::Pending(name.to_string()), |it| Started::Running(it.into())))
-    }
-
-    /// In a service that exists, the revision first runs on the present data. Nothing in that step may keep the states out.
-    fn fit_for_replacing(&self, revision: &mut Revision, with: &Restored) -> Result<()> {
-        let Revision { spec, adds_trial, .. } = revision;
-        // A trial on the present data may fail, and would bring the present version back.
-        let is_of_pull = std::mem::take(adds_trial);
-        if std::mem::take(&mut spec.later.update_by_move) && !is_of_pull {
-            self.report(Progress::Note(&format!(
-                "{} is restored without `update = \"move\"`. The next `{} run` of its file sets that again.",
-                spec.name, self.program
-            )));
-        }
-        // The board fetches each archive before it takes a new version, but the states have these files.
-        let Some(mut all) = spec.containers() else { return Ok(()) };
-        let has_state = |ordinal| with.states.iter().any(|it| it.ordinal == ordinal);
-        let each_has_state = (0..spec.later.placement.instances()).all(has_state);
-        let parts = with.parts.as_ref().map_or(&[][..], |(parts, _)| parts);
-        let mut seeds = all.seeds.clone();
-        seeds.retain(|volume, seed| {
-            let is_in_states = if all.can_write(volume) { has_state(0) } else { each_has_state };
-            !is_in_states || parts.iter().any(|it| it.digest == seed.digest)
-        });
-        if seeds != all.seeds {
-            all.seeds = seeds;
-            spec.later.containers = Text::capped(&all.to_json()?);
-        }
-        Ok(())
     }
 
     /// Checks that the mesh can take these states, and gives the service an instance for each of them.
@@ -250,6 +235,25 @@ impl Orders {
         };
         self.wait(instance, IMAGES_WAIT, |it| it.epoch > epoch).await.map(drop)
     }
+}
+
+/// In a service that exists, the revision first runs on the present data. The board fetches each archive before that, so an
+/// archive that is gone would keep the states out, which have its files.
+fn fit_for_replacing(spec: &mut ServiceSpec, with: &Restored) -> Result<()> {
+    let Some(mut all) = spec.containers() else { return Ok(()) };
+    let has_state = |ordinal| with.states.iter().any(|it| it.ordinal == ordinal);
+    let each_has_state = (0..spec.later.placement.instances()).all(has_state);
+    let parts = with.parts.as_ref().map_or(&[][..], |(parts, _)| parts);
+    let mut seeds = all.seeds.clone();
+    seeds.retain(|volume, seed| {
+        let is_in_states = if all.can_write(volume) { has_state(0) } else { each_has_state };
+        !is_in_states || parts.iter().any(|it| it.digest == seed.digest)
+    });
+    if seeds != all.seeds {
+        all.seeds = seeds;
+        spec.later.containers = Text::capped(&all.to_json()?);
+    }
+    Ok(())
 }
 
 async fn send_state(
