@@ -119,9 +119,12 @@ pub(crate) async fn details(context: &Context, service: Option<&str>) -> BTreeMa
     context.client().get(&format!("/v1/details{query}")).await.unwrap_or_default()
 }
 
-/// The names of the containers of a service. None: no board tells them.
+/// The names of the containers of a service. It waits for a slow board, because the form of `logs` depends on them.
+/// None: no board tells them.
 pub(crate) async fn containers(context: &Context, service: &str) -> Option<Vec<String>> {
-    let (_, first) = details(context, Some(service)).await.pop_first()?;
+    let path = format!("/v1/details?service={}&first=true", segment(service));
+    let mut all: BTreeMap<String, Detail> = context.client().get(&path).await.ok()?;
+    let (_, first) = all.pop_first()?;
     Some(first.containers.into_iter().map(|it| it.name).collect())
 }
 

@@ -162,15 +162,21 @@ async fn instances(State(board): State<Board>) -> Result<Response, Problem> {
 #[derive(Deserialize)]
 struct OfService {
     service: Option<String>,
+    /// Wait for the first answer of a board, also if it is slow.
+    #[serde(default)]
+    first: bool,
 }
 
 async fn details(
     State(board): State<Board>,
-    Query(OfService { service }): Query<OfService>,
+    Query(OfService { service, first }): Query<OfService>,
 ) -> Result<Response, Problem> {
     if board.for_services {
         let message = "a service may not list the containers of others";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
+    }
+    if first {
+        return answer(&board.node.first_details(service.as_deref()).await?);
     }
     answer(&board.node.details(service.as_deref()).await?)
 }

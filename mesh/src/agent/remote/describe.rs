@@ -3,17 +3,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply};
 use hedgerow_core::service::containers::CONTAINERS_MAX;
 use hedgerow_core::trust::remote::Verb;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::agent::{AskError, Client, Detail};
 use crate::remote::{Asker, Channel, service_task};
 
 /// `ps` waits so long for a board that has died and is not suspected yet.
 const BOARD_WAIT: Duration = Duration::from_secs(1);
+/// The wait for an answer that the asker cannot do without. The control API gives a request 10 s.
+const PATIENT_WAIT: Duration = Duration::from_secs(8);
+const LOOK_AGAIN: Duration = Duration::from_millis(400);
 /// The largest answer of one board.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -24,14 +29,54 @@ impl Client {
     /// runs release 0.3.0.
     #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "only the API asks"))]
     pub(crate) async fn details(&self, service: Option<&str>) -> Result<Details, AskError> {
-        let Reply::Nodes(nodes) = self.answer(Command::Nodes).await? else {
-            return Err(AskError::bug());
-        };
+        let nodes = self.boards_to_describe().await?;
         let mut all = self.instances().await?;
         all.retain(|it| service.is_none_or(|name| it.service() == name));
         let boards = nodes.iter().filter(|board| board.state == "up");
         let asked = boards.map(|board| timeout(BOARD_WAIT, self.details_of(board, &all)));
         Ok(join_all(asked).await.into_iter().flatten().flatten().flatten().collect())
+    }
+
+    /// The details from the first board of a service that tells any. It waits for a slow board, but not for one that is down.
+    #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "only the API asks"))]
+    pub(crate) async fn first_details(&self, service: Option<&str>) -> Result<Details, AskError> {
+        let nodes = self.boards_to_describe().await?;
+        let mut all = self.instances().await?;
+        all.retain(|it| service.is_none_or(|name| it.service() == name));
+        let mut asked = FuturesUnordered::new();
+        for board in &nodes {
+            asked.push(timeout(PATIENT_WAIT, self.details_unless_down(board, &all)));
+        }
+        while let Some(answer) = asked.next().await {
+            if let Some(details) = answer.ok().flatten().filter(|it| !it.is_empty()) {
+                return Ok(details);
+            }
+        }
+        Ok(Details::new())
+    }
+
+    async fn boards_to_describe(&self) -> Result<Vec<NodeView>, AskError> {
+        let Reply::Nodes(mut nodes) = self.answer(Command::Nodes).await? else {
+            return Err(AskError::bug());
+        };
+        nodes.retain(|it| !matches!(it.state, "down" | "left"));
+        Ok(nodes)
+    }
+
+    async fn details_unless_down(&self, board: &NodeView, all: &[InstanceView]) -> Option<Details> {
+        let is_down = async {
+            loop {
+                sleep(LOOK_AGAIN).await;
+                let nodes = self.boards_to_describe().await.unwrap_or_default();
+                if nodes.iter().all(|it| it.node != board.node) {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            details = self.details_of(board, all) => details,
+            () = is_down => None,
+        }
     }
 
     /// One question is about all instances of a board, because a board serves few streams at a time.
