@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::Digest16;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::reason::{Reason, ServiceReason};
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
@@ -86,7 +87,7 @@ impl Goal {
     }
 
     fn is_met_by(&self, it: &InstanceView) -> bool {
-        let is_reachable = !(self.needs_endpoints && it.endpoints.is_empty());
+        let is_reachable = !it.endpoints.is_empty() || !(self.needs_endpoints || is_unchecked(it));
         it.is_up() && it.current && !is_failing(it) && self.is_ordered(it) && is_reachable
     }
 
@@ -105,6 +106,12 @@ impl Goal {
         };
         later.filter(|it| it.state == "running").filter(is_old).map(|it| &*it.instance).collect()
     }
+}
+
+/// Whether an instance waits for its first health check. A view has its reason only in words.
+fn is_unchecked(it: &InstanceView) -> bool {
+    let words = |before| Reason::Service(ServiceReason::Unchecked { before }).to_string();
+    it.why.contains(&words(None)) || it.why.contains(&words(Some(String::new())))
 }
 
 /// Whether an instance fails. The last run of a job says nothing about an order.
@@ -199,5 +206,21 @@ impl Orders {
             )
         };
         Error::NotRunning { message, instance: Some(Box::new(stuck.clone())) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_waits_for_the_health_check_of_a_service_that_had_no_endpoints() {
+        let mut it = InstanceView { state: "running", current: true, ..InstanceView::default() };
+        let goal = Goal::of_start("web", std::slice::from_ref(&it));
+        assert!(goal.is_met_by(&it));
+        for before in [None, Some("it was killed".to_owned())] {
+            it.why = Reason::Service(ServiceReason::Unchecked { before }).to_string();
+            assert!(!goal.is_met_by(&it), "{}", it.why);
+        }
     }
 }

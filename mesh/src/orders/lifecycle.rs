@@ -42,7 +42,7 @@ impl Orders {
         let mut all = self.instances_of(name).await?;
         all.retain(|it| it.state != "removing");
         if all.iter().any(InstanceView::is_everywhere) {
-            return Ok(all);
+            return self.follow(&Goal::of_start(name, &all)).await;
         }
         if all.is_empty() && everywhere::is_known(self, name).await {
             return Err(Error::Failed(format!(

@@ -64,10 +64,13 @@ pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
                 failure => failure,
             })?;
         let sentence = match &all[..] {
+            [one] if one.is_everywhere() => format!(
+                "{name} is ordered everywhere. It runs on the board that was asked; the others were not checked."
+            ),
             [one] => format!("{name} runs on {}.", one.active),
             all => format!("{name} runs with {} instances.", all.len()),
         };
-        done(context, "started", &name, &sentence.replace("on everywhere", "everywhere"))
+        done(context, "started", &name, &sentence)
     })
     .await
 }

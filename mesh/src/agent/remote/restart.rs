@@ -37,7 +37,7 @@ pub struct Restart {
 
 /// How the run before the restart is told from the next one.
 enum Before {
-    Instance { run_id: Option<u32>, has_endpoints: bool },
+    Instance { run_id: Option<u32>, needs_endpoints: bool },
     Container { name: String, restarts: u32, run_id: Option<u32> },
 }
 
@@ -109,7 +109,8 @@ async fn begin(here: &Here, container: Option<String>) -> Result<Before, Failure
         },
         _ => {
             here.restart().await.map_err(|error: AskError| Failure::new("busy", error))?;
-            Ok(Before::Instance { run_id, has_endpoints: !here.view.endpoints.is_empty() })
+            let needs_endpoints = here.is_checked || !here.view.endpoints.is_empty();
+            Ok(Before::Instance { run_id, needs_endpoints })
         }
     }
 }
@@ -123,7 +124,9 @@ impl Before {
             }
             Self::Instance { .. } if view.failing => Seen::Fails(view.why.clone()),
             // It has endpoints when it has passed its health check.
-            Self::Instance { has_endpoints: true, .. } if view.endpoints.is_empty() => Seen::Waits,
+            Self::Instance { needs_endpoints: true, .. } if view.endpoints.is_empty() => {
+                Seen::Waits
+            }
             Self::Instance { .. } if view.state == "running" && view.current => Seen::Runs,
             Self::Instance { .. } => Seen::Waits,
             Self::Container { name, restarts, run_id } => {

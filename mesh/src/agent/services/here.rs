@@ -7,6 +7,7 @@ use futures::future::join_all;
 use hedgerow_core::interface::io::{Command, InstanceView};
 use hedgerow_core::service::containers::{Container, Containers};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_network::publish::door::{self, ContainerState, ContainerView, Wish};
 use hedgerow_shim::view::CONTAINERS;
@@ -38,6 +39,8 @@ pub struct Detail {
 pub(in crate::agent) struct Here {
     pub(in crate::agent) view: InstanceView,
     pub(in crate::agent) containers: Vec<Container>,
+    /// Whether it tells its ports only after its first health check.
+    pub(in crate::agent) is_checked: bool,
     instance: Instance,
     workers: Workers,
     client: Client,
@@ -61,26 +64,26 @@ impl Client {
         let mut all = Vec::new();
         for view in self.instances().await?.into_iter().filter(is_wanted) {
             let everywhere = &self.services.updates.everywhere;
-            let (instance, workers, json) = if view.is_everywhere() {
+            let (instance, workers, ordered) = if view.is_everywhere() {
                 let Some(instance) = everywhere.instance(&view.instance) else { continue };
-                let json =
-                    everywhere.spec(&view.instance).map(|it| it.later.containers.to_string());
-                (instance, &everywhere.workers, json)
+                let ordered = everywhere.spec(&view.instance).map(|it| parts_of(&it));
+                (instance, &everywhere.workers, ordered)
             } else if view.starts.is_some() {
                 let instance =
                     Instance { service: Name::capped(view.service()), ordinal: view.ordinal };
                 let of = instance.clone();
-                let json = self
-                    .look(move |_, node| Some(node.ordered(&of)?.0.later.containers.to_string()));
-                (instance, &self.services.workers, json.await?)
+                let ordered = self.look(move |_, node| Some(parts_of(&node.ordered(&of)?.0)));
+                (instance, &self.services.workers, ordered.await?)
             } else {
                 continue;
             };
-            let containers = json.and_then(|json| Containers::parse(&json).ok());
+            let is_checked = ordered.as_ref().is_some_and(|(_, is_checked)| *is_checked);
+            let containers = ordered.and_then(|(json, _)| Containers::parse(&json).ok());
             let containers = containers.unwrap_or_default().containers;
             all.push(Here {
                 view,
                 containers,
+                is_checked,
                 instance,
                 workers: workers.clone(),
                 client: self.clone(),
@@ -88,6 +91,11 @@ impl Client {
         }
         Ok(all)
     }
+}
+
+/// The containers as JSON, and [`Here::is_checked`].
+fn parts_of(spec: &ServiceSpec) -> (String, bool) {
+    (spec.later.containers.to_string(), spec.later.health.is_given() && !spec.ports.is_empty())
 }
 
 impl Here {
