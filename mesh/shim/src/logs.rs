@@ -149,6 +149,9 @@ impl Log {
         if lines == 0 {
             return;
         }
+        if self.file.is_none() {
+            self.reopen();
+        }
         let bytes = text.len() as u64;
         if self.bytes + bytes > FILE_BYTES_MAX {
             self.rotate();
@@ -281,8 +284,13 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_written_costs_lines_only() {
-        let mut logs = Logs::open(Path::new("/nonexistent"), &[]);
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("late");
+        let mut logs = Logs::open(&folder, &[]);
         logs.take(Stream::Out, b"a\nb\n");
         assert_eq!(logs.lines_lost(), 2);
+        fs::create_dir(&folder).unwrap();
+        logs.take(Stream::Out, b"c\n");
+        assert!(fs::read_to_string(path_of(&folder, None)).unwrap().ends_with(" out c\n"));
     }
 }
