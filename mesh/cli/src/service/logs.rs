@@ -80,7 +80,8 @@ pub(crate) async fn logs(context: &Context, args: LogsArgs) -> Outcome {
     for target in target::or_project(args.targets.clone())? {
         for it in choose(context, &target, args.board.as_deref(), args.form(context, false)).await?
         {
-            if all.iter().all(|known| known.origin != it.origin) {
+            if all.iter().all(|known| !known.origin.covers(&it.origin)) {
+                all.retain(|known| !it.origin.covers(&known.origin));
                 all.push(it);
             }
         }

@@ -18,6 +18,7 @@ use hedgerow_shim::logs::{
     FILE_BYTES_MAX, FILES_MAX, LABEL_END, containers_in, older, path_of, unix_ms,
 };
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use self::cursor::{Cursor, Mark};
@@ -33,6 +34,11 @@ pub const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(150);
 /// A batch ends after so many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
+
+/// The streams that may wait for further lines. A board serves 24 streams of a peer, and other commands need some of them.
+const FOLLOWERS_MAX: usize = 16;
+
+static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
 
 /// The lines that a reader wants.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -51,7 +57,7 @@ pub struct Query {
     pub ago_ms: Option<u64>,
     /// Go on behind these marks, in place of `tail` and `ago_ms`.
     pub marks: Option<Marks>,
-    /// Wait for further lines.
+    /// Wait for further lines. A board with too many followers ends the stream all the same, and the reader asks again.
     pub follows: bool,
     /// Join the pieces of a long line.
     pub joins: bool,
@@ -173,6 +179,10 @@ impl Reader {
         for log in self.folders.iter().flat_map(|folder| self.logs(folder)) {
             let mark = batch.marks.0.get(&log.key).copied();
             let (mut cursor, has_gap) = Cursor::open(&log.path, mark, self.query.joins)?;
+            // Each log with a line gets a mark. So one without a mark was empty, and its first file may be gone.
+            let was_empty = mark.is_none() && self.query.marks.is_some();
+            let has_gap = has_gap || was_empty && older(&log.path, FILES_MAX - 1).exists();
+            batch.marks.0.extend(cursor.start().map(|start| (log.key.clone(), start)));
             let next = cursor.next()?;
             batch.has_gap |= has_gap && next.is_some();
             open.push((log, cursor, next));
@@ -277,7 +287,10 @@ fn newest(folders: &[PathBuf]) -> PathBuf {
 
 /// Sends batches.
 pub(super) async fn serve(task: &ServiceTask, home: &Path, to: &Channel) -> Result<u8, Failure> {
-    let mut reader = Reader::new(home, &task.service, details(task)?);
+    let mut query: Query = details(task)?;
+    let permit = query.follows.then(|| FOLLOWERS.try_acquire().ok()).flatten();
+    query.follows = permit.is_some();
+    let mut reader = Reader::new(home, &task.service, query);
     let mut sent: Option<Instant> = None;
     while let Some(batch) = reader.next().await.map_err(unreadable)? {
         let is_news = !batch.lines.is_empty() || batch.has_gap || !reader.query.follows;

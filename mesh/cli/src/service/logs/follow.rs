@@ -29,6 +29,12 @@ const FOLLOWED_SILENCE_MAX: Duration = SIGN_OF_LIFE.saturating_mul(4);
 const FORMER_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The time until a former board that was silent is asked again.
 const FORMER_AGAIN: Duration = Duration::from_secs(10);
+/// The time until a board that has too many followers is asked again.
+const CROWDED_AGAIN: Duration = Duration::from_secs(2);
+/// A remark tells of a board that is up and cannot be followed for so long. The table finds a dead board meanwhile.
+const CUT_OFF_MAX: Duration = Duration::from_secs(10);
+/// How long a board that is up is asked for the last lines of an instance that has ended.
+const LAST_LINES_MAX: Duration = Duration::from_secs(30);
 /// The last lines of a service reach the disk within this time after its end.
 const WRITTEN_AFTER: Duration = Duration::from_millis(300);
 /// A service may have begun on another board so long before the table tells it.
@@ -116,6 +122,22 @@ enum News {
     FormerIsBack,
 }
 
+/// A time in which a follower gets no answer.
+#[derive(Default)]
+struct Outage {
+    since: Option<Instant>,
+    is_told: bool,
+}
+
+impl Outage {
+    /// Call it after each failure. It is true once.
+    fn is_to_tell(&mut self, is_board_up: bool) -> bool {
+        self.since = is_board_up.then(|| self.since.unwrap_or_else(Instant::now));
+        let is_long = self.since.is_some_and(|since| since.elapsed() > CUT_OFF_MAX);
+        is_long && !std::mem::replace(&mut self.is_told, true)
+    }
+}
+
 /// What all followers share.
 #[derive(Clone, Copy)]
 struct Shared<'a> {
@@ -197,6 +219,7 @@ impl Follower {
     /// Returns when the instance is stopped or removed.
     async fn run(mut self, shared: Shared<'_>) -> Outcome<Self> {
         let context = shared.table.context;
+        let mut outage = Outage::default();
         loop {
             let Self { chosen, current, former, missing_since, .. } = &mut self;
             let mut news = None;
@@ -212,13 +235,27 @@ impl Follower {
             };
             match read {
                 Some(Ok(Some(lines))) => {
+                    outage = Outage::default();
                     shared.printer.print(lines.iter().map(|line| (self.number, &**line))).await?;
                     continue;
                 }
                 Some(Err(failure)) if is_lasting(&failure) => {
                     return Err(current.explain(context, failure));
                 }
-                Some(_) => sleep(LOOK_AGAIN).await,
+                Some(Err(failure)) => {
+                    if outage.is_to_tell(shared.table.is_up(current)) {
+                        let (name, board, why) =
+                            (&current.instance, current.name(), failure.message);
+                        context.note(&format!(
+                            "Cannot follow {name} on {board} ({why}). Trying again."
+                        ));
+                    }
+                    sleep(LOOK_AGAIN).await;
+                }
+                Some(Ok(None)) => {
+                    current.close();
+                    sleep(CROWDED_AGAIN).await;
+                }
                 None => {}
             }
             current.close();
@@ -226,14 +263,30 @@ impl Follower {
                 Some(News::Placed(view)) => self.go_to(shared, *view).await?,
                 Some(News::FormerIsBack) => self.read_former(shared).await?,
                 Some(News::Ended(how)) => {
-                    sleep(WRITTEN_AFTER).await;
-                    read_rest(shared, self.number, &mut self.current).await?;
+                    self.read_last(shared).await?;
                     context.note(&format!("{} is {how}.", self.current.instance));
                     return Ok(self);
                 }
                 None => {}
             }
         }
+    }
+
+    /// Prints the last lines of an instance that has ended, or says that they are missing.
+    async fn read_last(&mut self, shared: Shared<'_>) -> Outcome {
+        let (began, place) = (Instant::now(), &mut self.current);
+        sleep(WRITTEN_AFTER).await;
+        while !read_rest(shared, self.number, place).await? {
+            if !shared.table.is_up(place) || began.elapsed() > LAST_LINES_MAX {
+                let (name, board) = (&place.instance, place.name());
+                let note =
+                    format!("The last lines of {name} may be missing: {board} does not answer.");
+                shared.table.context.note(&note);
+                break;
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
     }
 
     /// The instance has a new epoch, perhaps on another board.

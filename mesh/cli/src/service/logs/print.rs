@@ -56,7 +56,7 @@ impl Printer {
     }
 
     pub(super) fn has(&self, origin: &Origin) -> bool {
-        self.origins.borrow().contains(origin)
+        self.origins.borrow().iter().any(|it| it.covers(origin))
     }
 
     /// Returns its number.
@@ -121,6 +121,12 @@ impl Printer {
 }
 
 impl Origin {
+    /// Whether all lines of the other one are among its own.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.instance == other.instance
+            && (self.container.is_none() || self.container == other.container)
+    }
+
     /// The container of a line, and its text without the label. None: a process or the supervisor has written it.
     fn split<'a>(&'a self, line: &Line<'a>) -> (Option<&'a str>, &'a str) {
         let is_known =

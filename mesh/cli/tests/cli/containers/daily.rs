@@ -55,6 +55,12 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
         here.text(&["logs", "shop"]).out.contains("Z err db | ready\n"),
         "as for scripts of 0.3.0"
     );
+    for [first, second] in [["shop", "shop/db"], ["shop/db", "shop"]] {
+        assert_eq!(
+            here.text(&["logs", "-n", "1", first, second]).out.matches("| ready").count(),
+            1
+        );
+    }
     assert!(here.ask(&["logs", "shop/dv"]).failure(4, "not-found").contains("db, web, noise"));
     until("db is healthy", || container(&shells.boards[2], "db")["healthy"] == true);
     assert!(here.ask(&["restart", "db"]).failure(4, "not-found").contains("`shop/db`"));

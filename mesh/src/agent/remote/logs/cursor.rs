@@ -43,6 +43,11 @@ impl Cursor {
         Err(io::Error::other("its files are rotated all the time"))
     }
 
+    /// The place before the first line, as long as none is read. None: the log is empty.
+    pub(super) fn start(&self) -> Option<Mark> {
+        self.files.last().map(|(_, mark)| *mark)
+    }
+
     /// The next whole line, and the place behind it.
     pub(super) fn next(&mut self) -> io::Result<Option<(String, Mark)>> {
         let Some((mut line, mut mark)) = self.piece()? else { return Ok(None) };

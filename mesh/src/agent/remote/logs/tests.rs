@@ -60,6 +60,20 @@ fn a_reader_with_marks_gets_each_line_once() {
 }
 
 #[test]
+fn a_gap_is_told_if_the_log_was_empty_at_the_start() {
+    for (files, has_gap) in [(2, false), (5, true)] {
+        let (folder, query) = (Folder::new(), &mut Query::default());
+        assert_eq!(folder.read(query), (Vec::new(), false));
+        for ms in 0..files {
+            folder.rotate();
+            folder.write(None, ms, "out line\n");
+        }
+        assert_eq!(folder.read(query).1, has_gap);
+        assert!(!folder.read(&mut Query::default()).1, "a new reader has missed nothing");
+    }
+}
+
+#[test]
 fn the_logs_of_containers_are_merged_by_time_and_each_has_its_tail() {
     let folder = Folder::new();
     let lines = [
