@@ -49,6 +49,12 @@ struct Course {
     failed: Option<(Instant, Instant)>,
     /// Whether the instance as a whole had ended at that last time.
     had_ended: bool,
+    /// Whether it had ended at the last look.
+    is_ended: bool,
+    /// Its number of starts at the first of these failures. Only its own board knows.
+    first_starts: Option<u64>,
+    /// Whether it has ended a second time. One end with a slow start after it also fails for long.
+    has_ended_again: bool,
 }
 
 impl Chronicle {
@@ -68,12 +74,22 @@ impl Course {
     fn note(&mut self, it: &Examined, now: Instant) {
         self.under_way_since = is_under_way(it).then(|| self.under_way_since.unwrap_or(now));
         let state = it.view.service_state();
+        let is_ended = it.view.failing && state == ServiceState::Starting;
+        if self.failed.is_none() {
+            (self.first_starts, self.has_ended_again) = (it.view.starts, false);
+        } else {
+            // A short run may lie between two looks.
+            let starts = self.first_starts.zip(it.view.starts);
+            self.has_ended_again |= is_ended && !self.is_ended && self.had_ended
+                || starts.is_some_and(|(first, last)| last.saturating_sub(first) > 1);
+        }
+        self.is_ended = is_ended;
         if matches!(state, ServiceState::Stopping | ServiceState::Stopped | ServiceState::Removing)
         {
             self.failed = None;
         } else if it.view.failing {
             self.failed = Some((self.failed.map_or(now, |(first, _)| first), now));
-            self.had_ended = state == ServiceState::Starting;
+            self.had_ended = is_ended;
         } else {
             self.failed = self.failed.filter(|(_, last)| self.had_ended && now - *last < CALM);
         }
@@ -83,7 +99,9 @@ impl Course {
         let goes_on = |(first, last)| last - first >= FAILING_MIN && now - last < CALM;
         Record {
             under_way: self.under_way_since.map_or(Duration::ZERO, |since| now - since),
-            keeps_failing: self.had_ended && self.failed.is_some_and(goes_on),
+            keeps_failing: self.had_ended
+                && self.has_ended_again
+                && self.failed.is_some_and(goes_on),
         }
     }
 }
@@ -163,6 +181,8 @@ mod tests {
         assert!(!at(0, "starting", true) && !at(1, "running", false), "one failure is over");
         assert!(at(5, "starting", true) && at(6, "running", false) && at(34, "running", false));
         assert!(!at(35, "running", false));
-        assert!(!at(36, "starting", true) && at(40, "starting", true) && !at(41, "stopped", false));
+        assert!(!at(36, "starting", true) && !at(40, "starting", true), "one slow start");
+        assert!(!at(41, "running", false));
+        assert!(at(42, "starting", true) && !at(43, "stopped", false));
     }
 }
