@@ -51,7 +51,7 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
     assert_eq!(founder.json(&["restart", "talks"])["done"], "restarted");
     let after = founder.json(&["ps"])[0].take();
     assert_eq!((&after["epoch"], &after["failing"]), (&before["epoch"], &false.into()));
-    assert!(after["uptime_ms"].is_u64(), "{after}");
+    until("its board tells the uptime", || founder.json(&["ps"])[0]["uptime_ms"].is_u64());
     assert!(guest.ask(&["restart", "talks"]).failure(7, "no-operator").contains("operator.key"));
     founder.json(&["stop", "talks"]);
     founder.ask(&["restart", "talks"]).failure(1, "stopped");

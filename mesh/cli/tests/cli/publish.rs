@@ -139,18 +139,21 @@ port = [{ name = "udp", publish = 28402 }]
 
 /// Sends datagrams to an address until one comes back from there.
 const SEND: &str = r#"
-import socket, sys
+import socket, sys, time
 phone = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 phone.connect((sys.argv[1], 28402))
 phone.settimeout(0.2)
-for attempt in range(50):
+deadline = time.monotonic() + 60
+while True:
     try:
         phone.send(b"x" * 4000)
         phone.recv(9000)
         sys.exit(0)
-    except OSError:
-        pass
-sys.exit(1)
+    except OSError as error:
+        if time.monotonic() > deadline:
+            sys.exit(f"no answer; the last error: {error!r}")
+        # An ICMP error comes at once.
+        time.sleep(0.1)
 "#;
 
 #[test]
