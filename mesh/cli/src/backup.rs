@@ -218,7 +218,16 @@ fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
     if !Repository::exists(dir) {
         return Err(Error::NoRepository(dir.to_owned()).into());
     }
-    Ok(Repository::open(dir, &old_passphrase(file, dir)?)?)
+    let passphrase = old_passphrase(file, dir)?;
+    Repository::open(dir, &passphrase).map_err(|error| unopened(error, &passphrase))
+}
+
+/// Why a repository does not open with this passphrase.
+fn unopened(error: Error, given: &str) -> Failure {
+    let is_wrong = matches!(error, Error::WrongPassphrase(_));
+    let mut failure = Failure::from(error);
+    failure.message.extend(is_wrong.then(|| passphrase::remark(given)));
+    failure
 }
 
 fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
@@ -230,8 +239,10 @@ fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
 }
 
 fn read(file: &Path) -> Outcome<Passphrase> {
-    passphrase::read(file)
-        .map_err(|error| unasked(format!("cannot read {}: {error}", file.display())))
+    match passphrase::read(file) {
+        Ok(line) if line.is_empty() => Err(unasked(passphrase::missing_in(file))),
+        read => read.map_err(|error| unasked(format!("cannot read {}: {error}", file.display()))),
+    }
 }
 
 fn unasked(why: String) -> Failure {

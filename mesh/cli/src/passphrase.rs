@@ -7,18 +7,34 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 const FILE_BYTES_MAX: usize = 4096;
+/// Editors on Windows put this before the first line, and do not show it.
+pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 /// A passphrase that is wiped when it is dropped.
 pub(crate) type Passphrase = Zeroizing<String>;
 
-/// The first line of a file.
+/// The first line of a file. It may be empty.
 pub(crate) fn read(path: &Path) -> io::Result<Passphrase> {
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX + 1));
     if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)? > FILE_BYTES_MAX
     {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text);
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+}
+
+/// The sentence for a file from which [`read`] gets nothing.
+pub(crate) fn missing_in(path: &Path) -> String {
+    format!("the first line of {} is empty; write the passphrase there", path.display())
+}
+
+/// What to add to the sentence about a wrong passphrase.
+pub(crate) fn remark(wrong: &str) -> &'static str {
+    match wrong.trim() == wrong {
+        true => "",
+        false => ". The given passphrase begins or ends with a space, which counts as a part of it",
+    }
 }
 
 /// Asks on the terminal. The error is a sentence for the user.

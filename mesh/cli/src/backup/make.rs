@@ -118,7 +118,8 @@ pub(crate) async fn make(
     let (names, doubt) = chosen(orders, options).await?;
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
     let open = if options.must_exist { Repository::open } else { Repository::create };
-    let repository = open(&options.dir, passphrase)?;
+    let repository =
+        open(&options.dir, passphrase).map_err(|error| super::unopened(error, passphrase))?;
     let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
     progress(Progress::Ended);
     if let Err(Error::Full(_)) = written {

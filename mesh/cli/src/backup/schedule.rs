@@ -104,7 +104,8 @@ pub(super) async fn order(
     let is_here = !context.is_client() && given.board.is_none();
     let passphrase = if is_here && Repository::exists(dir) {
         let passphrase = old_passphrase(file, dir)?;
-        Repository::open(dir, &passphrase).map(|_| passphrase)?
+        Repository::open(dir, &passphrase).map_err(|error| super::unopened(error, &passphrase))?;
+        passphrase
     } else {
         if is_here {
             Repository::check_new(dir)?;

@@ -19,6 +19,7 @@ use crate::text::{Table, wrap};
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Command {
     /// List the backups in a folder.
+    #[command(visible_alias = "ls")]
     List {
         /// The folder with the backups.
         dir: PathBuf,

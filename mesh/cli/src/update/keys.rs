@@ -26,6 +26,7 @@ use crate::passphrase::{self, Passphrase};
 pub(super) struct Keyring {
     pub(super) folder: PathBuf,
     passphrase: RefCell<Option<Passphrase>>,
+    passphrase_file: Option<PathBuf>,
 }
 
 /// A key of the [`Keyring`].
@@ -48,7 +49,18 @@ struct Stored {
 impl Keyring {
     pub(super) fn new(folder: PathBuf, passphrase_file: Option<&Path>) -> Outcome<Self> {
         let first_line = |path| passphrase::read(path).map_err(fault("read", path));
-        Ok(Self { folder, passphrase: passphrase_file.map(first_line).transpose()?.into() })
+        let passphrase = passphrase_file.map(first_line).transpose()?.into();
+        Ok(Self { folder, passphrase, passphrase_file: passphrase_file.map(Path::to_owned) })
+    }
+
+    /// An empty file is a mistake only if a key needs a passphrase.
+    fn refuse_empty_file(&self, given: Option<&Passphrase>) -> Result<(), AuthorError> {
+        match (&self.passphrase_file, given) {
+            (Some(file), Some(given)) if given.is_empty() => {
+                Err(signer(passphrase::missing_in(file)))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn keys(&self) -> Outcome<Vec<KeyFile<'_>>> {
@@ -70,6 +82,7 @@ impl Keyring {
             let passphrase = passphrase::ask_new("Passphrase for the new keys").map_err(signer)?;
             self.passphrase.replace(Some(passphrase));
         }
+        self.refuse_empty_file(self.passphrase.borrow().as_ref())?;
         let stored = Stored::new(self.passphrase.borrow().as_ref().map(|it| it.as_str()))?;
         if !self.folder.exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
@@ -115,13 +128,17 @@ impl KeyFile<'_> {
                 .open("")
                 .ok_or_else(|| signer(format!("{path} is damaged; restore it")));
         }
-        let mut key = last.as_ref().and_then(|passphrase| self.stored.open(passphrase));
+        let mut key = last.as_ref().and_then(|passphrase| self.stored.decrypt(passphrase));
+        if key.is_none() && !io::stdin().is_terminal() {
+            self.keyring.refuse_empty_file(last.as_ref())?;
+        }
         if key.is_none() && (last.is_none() || io::stdin().is_terminal()) {
             let asked = passphrase::ask(&format!("Passphrase for {:?}", self.path));
-            key = self.stored.open(last.insert(asked.map_err(signer)?));
+            key = self.stored.decrypt(last.insert(asked.map_err(signer)?));
         }
         key.ok_or_else(|| {
-            signer(format!("the passphrase for {path} is wrong, or the file is damaged"))
+            let remark = last.as_ref().map_or("", |it| passphrase::remark(it));
+            signer(format!("the passphrase for {path} is wrong, or the file is damaged{remark}"))
         })
     }
 }
@@ -155,6 +172,12 @@ impl Stored {
             secret: HEXLOWER.encode(&secret),
             argon2id_salt,
         })
+    }
+
+    /// Release 0.3.0 takes the byte order mark of a file as a part of the passphrase.
+    fn decrypt(&self, given: &str) -> Option<Key> {
+        let marked = || Zeroizing::new([passphrase::BYTE_ORDER_MARK, given].concat());
+        self.open(given).or_else(|| self.open(&marked()))
     }
 
     fn open(&self, passphrase: &str) -> Option<Key> {

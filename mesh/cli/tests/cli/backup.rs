@@ -250,6 +250,13 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
     desk.ask(&board, "restore --from usb --yes --passphrase-file db.txt")
         .failure(1, "wrong-passphrase");
     desk.ask(&board, "restore --from usb db").failure(2, "not-confirmed");
+    let list = |passphrase: &str| {
+        fs::write(desk.path("other"), passphrase).unwrap();
+        desk.ask(&board, "backup ls usb --passphrase-file other")
+    };
+    list("\u{feff}tulip and aster\r\n").json();
+    assert!(list("").failure(1, "passphrase").contains("first line of other is empty"));
+    assert!(list("tulip and aster ").failure(1, "wrong-passphrase").contains("a space"));
 
     let packs = files(&desk.path("usb/data"));
     let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();

@@ -112,14 +112,23 @@ fn two_of_three_root_keys_replace_the_third_and_never_share_a_folder() {
 #[test]
 fn an_encrypted_key_needs_its_passphrase_and_its_successor_is_encrypted_too() {
     let desk = Desk::new();
-    fs::write(desk.path("right"), "grüne Hecke\n").unwrap();
+    // Of two byte order marks, one stays in the passphrase: such keys come from release 0.3.0.
+    fs::write(desk.path("right"), "\u{feff}\u{feff}grüne Hecke\n").unwrap();
     desk.waiting("init");
     desk.waiting("rotate all --passphrase-file right");
+    fs::write(desk.path("right"), "\u{feff}grüne Hecke\n").unwrap();
     for words in ["add app --to app", "rotate all"] {
         assert!(desk.ask(words).failure(1, "signing-key").contains("--passphrase-file"));
     }
     let wrong = desk.ask("add app --to app --passphrase-file app");
     assert!(wrong.failure(1, "signing-key").contains("is wrong"));
+    for (text, told) in
+        [("\ngrüne Hecke", "first line of bad is empty"), ("grüne Hecke ", "a space")]
+    {
+        fs::write(desk.path("bad"), text).unwrap();
+        let wrong = desk.ask("add app --to app --passphrase-file bad");
+        assert!(wrong.failure(1, "signing-key").contains(told), "{wrong:?}");
+    }
     assert!(desk.waiting("sign").is_empty(), "the timestamp needs only its own key");
     assert!(desk.waiting("add app --to app --passphrase-file right").is_empty());
     assert_eq!(desk.trusted(), (1, 1));
