@@ -66,7 +66,9 @@ pub use self::file::image::Keep;
 pub use self::jobs::schedule;
 pub use self::lifecycle::Stopped;
 pub use self::placing::Placing;
-pub use self::preview::{Preview, PreviewContainer, PreviewMount, PreviewPath, PreviewPort};
+pub use self::preview::{
+    Preview, PreviewContainer, PreviewJob, PreviewMount, PreviewPath, PreviewPort,
+};
 pub use self::revisions::{FileKind, Hider, Revision, Written, WrittenFile};
 pub use self::rollback::Pulled;
 pub use self::run::{ImageService, Run, Source, Started};

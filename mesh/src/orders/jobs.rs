@@ -18,7 +18,7 @@ use super::{Error, LOOK_AGAIN, Millis, Orders, Progress, Result};
 use crate::runtime::calendar::{Calendar, CalendarError, UTC};
 
 /// The schedule of a job that runs once.
-const ONCE: &str = "once";
+pub(super) const ONCE: &str = "once";
 
 /// The keys of a file, or the options of `run`, that make a job.
 #[derive(Debug, Default)]

@@ -10,15 +10,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_compose::{Decision, Kept};
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
+use hedgerow_core::service::job::{Job, NEVER};
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 
+use super::jobs::ONCE;
 use super::run::Prepared;
 use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths};
+use crate::runtime::calendar::Calendar;
 
 /// Stands for the digest of an image that a preview does not read.
 pub(super) const UNREAD: &str = "unread";
+/// How many due times a preview has.
+const DUE_TIMES: usize = 3;
 
 /// What [`Orders::run`] would do. It has no environment and no arguments, because they may hold passwords.
 #[derive(Debug, Default, Serialize)]
@@ -36,6 +42,8 @@ pub struct Preview {
     pub builds: BTreeSet<String>,
     /// The number of instances. None: one on every board that fits.
     pub instances: Option<u16>,
+    /// When it runs, if it is a job.
+    pub job: Option<PreviewJob>,
     /// The program of a process.
     pub program: Option<String>,
     /// The state folder of a process.
@@ -60,6 +68,18 @@ pub struct Preview {
     /// The revision that `run` would make, without its number. It has the secrets, so it is not serialized.
     #[serde(skip)]
     pub revision: Option<Revision>,
+}
+
+/// The schedule in a [`Preview`].
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct PreviewJob {
+    /// A cron expression, or `once`.
+    pub schedule: String,
+    /// None: the job runs once.
+    pub time_zone: Option<String>,
+    /// The next three due times in that zone, such as `2027-01-05T03:00:00+01:00`.
+    pub next: Vec<String>,
 }
 
 /// A container in a [`Preview`].
@@ -224,6 +244,7 @@ impl Preview {
 
     fn describe(&mut self, spec: &ServiceSpec) {
         self.service = spec.name.to_string();
+        self.job = spec.later.job.as_ref().map(PreviewJob::of);
         let containers = spec.containers().unwrap_or_default().containers;
         if containers.is_empty() {
             self.program = spec.command.iter().next().map(ToString::to_string);
@@ -260,6 +281,24 @@ impl Preview {
             for network in member.networks.into_keys() {
                 self.networks.entry(network).or_default().extend(names.clone());
             }
+        }
+    }
+}
+
+impl PreviewJob {
+    fn of(job: &Job) -> Self {
+        let Some(schedule) = &job.schedule else {
+            return Self { schedule: ONCE.to_owned(), time_zone: None, next: Vec::new() };
+        };
+        let next = Calendar::of(schedule).map(|calendar| {
+            let after = |time: &u64| Some(calendar.next_after(*time)).filter(|due| *due != NEVER);
+            let all = std::iter::successors(after(&unix_now()), after).take(DUE_TIMES);
+            all.map(|due| Calendar::text(Some(&calendar), due)).collect()
+        });
+        Self {
+            schedule: schedule.cron.to_string(),
+            time_zone: Some(schedule.time_zone.to_string()),
+            next: next.unwrap_or_default(),
         }
     }
 }

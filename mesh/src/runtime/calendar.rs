@@ -1,7 +1,6 @@
 //! The due times of a schedule, with the time zones of this computer.
 
 use croner::Cron;
-use croner::errors::CronError;
 use croner::parser::{CronParser, FixedTimeRule};
 use hedgerow_core::service::job::{DueTimes, NEVER, Question, Schedule};
 use jiff::tz::TimeZone;
@@ -20,9 +19,14 @@ pub(crate) struct Calendar {
 /// Why this computer cannot read a schedule.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CalendarError {
-    #[error("`{0}` is no schedule ({1}): write for instance \"0 3 * * *\", \"@daily\" or \"once\"")]
-    Cron(String, CronError),
-    #[error("the time zone `{0}` is unknown here: check the name, or install the package tzdata")]
+    #[error(
+        "`{0}` is no schedule: write five fields for minute (0-59), hour (0-23), day (1-31), month (1-12) and weekday (0-7), \
+         such as \"0 3 * * *\" for 03:00 each day. Or write \"@daily\" or \"once\""
+    )]
+    Cron(String),
+    #[error(
+        "the time zone `{0}` is unknown here: write a name such as \"Europe/Berlin\", or install the package tzdata"
+    )]
     Zone(String),
 }
 
@@ -36,7 +40,7 @@ impl Calendar {
             name => TimeZone::get(name).ok().filter(|zone| !zone.is_unknown()),
         };
         Ok(Self {
-            cron: parser.parse(cron).map_err(|why| CalendarError::Cron(cron.to_string(), why))?,
+            cron: parser.parse(cron).map_err(|_| CalendarError::Cron(cron.to_string()))?,
             zone: zone.ok_or_else(|| CalendarError::Zone(time_zone.to_string()))?,
         })
     }
@@ -54,7 +58,7 @@ impl Calendar {
     }
 
     /// A time as `2026-12-27T03:00:00+01:00`.
-    pub(super) fn text(calendar: Option<&Self>, unix: u64) -> String {
+    pub(crate) fn text(calendar: Option<&Self>, unix: u64) -> String {
         let time = timestamp(unix).unwrap_or(Timestamp::MAX);
         let zone = calendar.map_or(TimeZone::UTC, |it| it.zone.clone());
         time.to_zoned_datetime(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()

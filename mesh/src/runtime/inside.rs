@@ -236,6 +236,10 @@ impl Site {
     fn not_running(&self) -> Refusal {
         RefusalKind::NotRunning.because(match &self.spec {
             Some(it) if it.is_hosted() => format!("{} runs inside of an application", self.name),
+            Some(it) if it.later.job.is_some() => format!(
+                "{0} is a job, and is between two runs; `hedgerow export {0} FILE.tar` gets its files",
+                self.name
+            ),
             _ => format!("{} does not run on this board at the moment", self.name),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use hedgerow::orders::{Preview, PreviewContainer, PreviewPort, Run};
+use hedgerow::orders::{Preview, PreviewContainer, PreviewJob, PreviewPort, Run};
 
 use crate::context::Context;
 use crate::exit::Outcome;
@@ -24,6 +24,7 @@ fn for_people(it: &Preview) -> String {
         lines.extend((!rows.is_empty()).then(|| format!("{title}:")));
         lines.extend(rows.iter().map(|row| wrap(&format!("  {row}"), 6)));
     };
+    section("Job", it.job.iter().flat_map(job).collect());
     section("Program", it.program.iter().cloned().collect());
     section("State folder", it.state.iter().cloned().collect());
     section("Containers", it.containers.iter().flat_map(container).collect());
@@ -62,6 +63,14 @@ fn head(it: &Preview) -> String {
     };
     let starts = if it.stopped { " It is stopped, and would start." } else { "" };
     format!("{} {is}.{starts}{runs}", it.service)
+}
+
+fn job(it: &PreviewJob) -> Vec<String> {
+    let has_seconds = it.schedule.split_whitespace().count() > 5;
+    let remark = if has_seconds { " (more than five fields: seconds come first)" } else { "" };
+    let zone = it.time_zone.iter().map(|zone| format!("time zone: {zone}"));
+    let next = it.next.iter().map(|time| format!("due: {}", time.replacen('T', " ", 1)));
+    [format!("schedule: {}{remark}", it.schedule)].into_iter().chain(zone).chain(next).collect()
 }
 
 fn container(it: &PreviewContainer) -> Vec<String> {

@@ -127,6 +127,14 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     until("it rests again", || seen(&board, "once")["state"] == "idle");
     assert_eq!(board.json(&["run", &path])["failing"], false);
     assert_eq!(outside.runs(), ["1", "2"]);
+    for words in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
+        let told = board.ask(words).failure(1, "not-running");
+        assert!(told.contains("between two runs") && told.contains("export once"), "{told}");
+    }
+    let hourly = outside.file(&board, &TICK.replace("* * * * * *", "0 3 * * * *"));
+    let job = &board.json(&["run", "--dry-run", &hourly])["job"];
+    assert!(job["next"][2].as_str().unwrap().ends_with(":03:00+00:00"), "{job}");
+    assert!(board.text(&["run", "--dry-run", &hourly]).out.contains("time zone: UTC"));
 
     outside.set("hang", true);
     let mut start = board.command(&["start", "once"]).stderr(Stdio::null()).spawn().unwrap();
