@@ -27,10 +27,10 @@ const GRACE: Duration = Duration::from_secs(3);
 /// The arguments of `exec`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExecArgs {
-    /// Pass the standard input on.
+    /// Pass the standard input on. A program in a service always gets it.
     #[arg(long, short = 'i', visible_alias = "interactive")]
     stdin: bool,
-    /// Give the program a terminal.
+    /// Give the program a terminal. In a service, that is the default if input and output are terminals.
     #[arg(long, short)]
     tty: bool,
     /// Give it no terminal, also with --tty.
@@ -64,8 +64,9 @@ pub(crate) struct ExecArgs {
 /// # Errors
 /// The program did not start, or its end is unknown.
 pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
-    let mut details = args.details()?;
-    let (board, service) = match place(context, &args).await? {
+    let place = place(context, &args).await?;
+    let mut details = args.details(matches!(place, Place::Service(_)))?;
+    let (board, service) = match place {
         Place::Board(board) => (board, None),
         Place::Service(target) => {
             let found = target.resolve(context, args.board.as_deref()).await?;
@@ -132,11 +133,14 @@ async fn place(context: &Context, args: &ExecArgs) -> Outcome<Place> {
 }
 
 impl ExecArgs {
-    fn details(&self) -> Outcome<ExecDetails> {
-        let has_terminal = self.tty && !self.no_tty && !self.detach;
+    /// A service has the defaults of `docker compose exec`, and a board those of `docker exec`.
+    fn details(&self, in_service: bool) -> Outcome<ExecDetails> {
+        let is_at_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
+        let has_terminal =
+            (self.tty || in_service && is_at_terminal) && !self.no_tty && !self.detach;
         let mut details = ExecDetails::default();
-        details.has_input = self.stdin && !self.detach;
-        if has_terminal && details.has_input && !io::stdin().is_terminal() {
+        details.has_input = (self.stdin || in_service) && !self.detach;
+        if has_terminal && self.stdin && !io::stdin().is_terminal() {
             let message = "the input is no terminal; leave out -t, or add -T";
             return Err(Failure::new(Exit::Usage, "no-terminal", message));
         }
@@ -191,7 +195,8 @@ async fn attend_with_signals(
 ) -> Outcome<u8> {
     let mut signals = Signals::catch()?;
     let has_terminal = details.terminal.is_some();
-    let _raw = (has_terminal && details.has_input).then(Raw::begin).transpose()?;
+    let has_keys = has_terminal && details.has_input && io::stdin().is_terminal();
+    let _raw = has_keys.then(Raw::begin).transpose()?;
     let interrupted = async {
         let number = signals.next().await;
         let passed_on = async {

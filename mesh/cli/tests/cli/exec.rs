@@ -124,6 +124,8 @@ fn a_program_and_a_copy_are_a_part_of_their_service() {
     assert_eq!(board.text(&["exec", "founder/db", "true"]).code, Some(4));
     board.text(&["-o", "json", "exec", "-it", "founder/", "sh"]).failure(2, "no-terminal");
     assert_eq!(finish(board.command(&["exec", "-itT", "founder/", "cat"]), "a\n").out, "a\n");
+    let cat = |target| finish(board.command(&["exec", target, "cat"]), "a\n").out;
+    assert_eq!(["founder/", "founder"].map(cat), ["a\n", ""]);
 
     let line = "trap 'exit 7' TERM; echo; sleep 100 & wait";
     let mut command = board.command(&["exec", "founder/", "sh", "-c", line]);
@@ -159,6 +161,13 @@ fn a_terminal_is_as_before_however_the_command_ends() {
     terminal.types("echo sleeps$?; sleep 100", "sleeps0");
     terminal.presses("C-c", "^C");
     terminal.types("exit 5", "exit 5\nhere>");
+    terminal.is_as_before();
+
+    run_process(&board, "");
+    terminal.types("h exec -e 'PS1=inside> ' founder/ sh", "\ninside>");
+    terminal.types("exit 6", "exit 6\nhere>");
+    terminal.types("h exec -T founder/ tty", "not a tty");
+    terminal.shows("exit 1\nhere>");
     terminal.is_as_before();
 
     terminal.types("h exec -it founder no-such-program", "exit 127");
