@@ -284,7 +284,7 @@ pub(crate) enum Command {
     Logs(crate::service::logs::LogsArgs),
     /// Run a program in a service or on a board, through the mesh. Needs the operator's key.
     ///
-    /// The output and the exit code are those of the program. It ends with this command. `exec -it SERVICE sh` gives a shell.
+    /// The output and the exit code are those of the program. It ends with this command. `exec SERVICE sh` gives a shell.
     Exec(crate::exec::ExecArgs),
     /// Copy files out of a service, or into it. Needs the operator's key.
     ///
@@ -640,6 +640,9 @@ pub(crate) struct ImageArgs {
     /// An environment variable of the container.
     #[arg(short, long, value_name = "NAME=VALUE", requires = "image", conflicts_with = "FileArgs")]
     pub(crate) env: Vec<String>,
+    /// Has no effect: a service always runs in the background.
+    #[arg(short, long, hide = true)]
+    pub(crate) detach: bool,
     #[command(flatten)]
     pub(crate) job: crate::service::job::JobArgs,
     /// The command of the container, in place of that of the image.

@@ -92,7 +92,7 @@ impl Exit {
     /// The exit code for a problem that the daemon reports.
     pub(crate) fn of_refusal(code: &str) -> Self {
         match code {
-            "not-found" | "no-such-state" | "ambiguous" => Self::NotFound,
+            "not-found" | "no-such-state" | "no-revision" | "ambiguous" => Self::NotFound,
             "halted" => Self::Halted,
             _ => Self::Failed,
         }

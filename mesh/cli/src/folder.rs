@@ -69,7 +69,8 @@ pub(crate) fn not_ready(path: &Path) -> Option<(&'static str, String)> {
         Ok(None) => {
             let text = format!(
                 "there is no board in {place} yet. Found a mesh with `hedgerow init NAME`, or join one \
-                 with `hedgerow join TICKET`; {starts}. If the board is in another folder, name it with --home"
+                 with `hedgerow join TICKET`; {starts}. To only give orders from this computer, use \
+                 `hedgerow join --client TICKET`. If the board is in another folder, name it with --home"
             );
             Some(("no-mesh", text))
         }

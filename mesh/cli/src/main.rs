@@ -49,6 +49,7 @@ mod systemd;
 mod target;
 mod text;
 mod ticket;
+mod tips;
 mod unattended;
 mod up;
 mod update;
@@ -74,8 +75,8 @@ fn main() -> ExitCode {
         return code;
     }
     completion::answer_shell();
-    let parsed = Args::from_arg_matches(&help::command().get_matches());
-    let mut args = parsed.unwrap_or_else(|error| error.exit());
+    let parsed = help::command().try_get_matches().and_then(|it| Args::from_arg_matches(&it));
+    let mut args = parsed.unwrap_or_else(|error| tips::exit(&error));
     if let Command::Doctor { json: true } | Command::Run { json: true, .. } = args.command {
         args.output = Output::Json;
     }

@@ -16,6 +16,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
 use crate::service::{show_started, show_stuck};
 use crate::states::local;
+use crate::target;
 use crate::text::{self, Table};
 
 /// The characters of a key or a digest that tell it from others.
@@ -23,9 +24,9 @@ const SHORT: usize = 12;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ShowArgs {
-    /// The service.
+    /// The service [default: the project of the current folder].
     #[arg(value_name = "SERVICE")]
-    name: ShortName,
+    name: Option<ShortName>,
     /// The number of the revision, as `history` lists it [default: the present one].
     revision: Option<u32>,
     /// Also print the secrets.
@@ -41,16 +42,16 @@ pub(crate) struct ShowArgs {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct HistoryArgs {
-    /// The service.
+    /// The service [default: the project of the current folder].
     #[arg(value_name = "SERVICE")]
-    name: ShortName,
+    name: Option<ShortName>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct RollbackArgs {
-    /// The service.
+    /// The service [default: the project of the current folder].
     #[arg(value_name = "SERVICE")]
-    name: ShortName,
+    name: Option<ShortName>,
     /// The number of the revision, as `history` lists it [default: the one that ran before].
     revision: Option<u32>,
     /// Go on although that revision drops a volume with data. The data is kept until `prune`.
@@ -102,8 +103,9 @@ struct ShownFile {
 /// # Errors
 /// There is no such service or revision, no board of the service answers, or this folder has no operator's key.
 pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
-    let all = context.orders().revisions(&args.name.to_name()).await?;
-    let revision = choose(context, &all, args.revision)?;
+    let (name, number) = meant(context, args.name, args.revision).await?;
+    let all = context.orders().revisions(&name).await?;
+    let revision = choose(context, &all, number)?;
     if let Some(folder) = &args.to {
         return folder::write(context, revision, folder).await;
     }
@@ -128,12 +130,20 @@ pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
 /// # Errors
 /// As for [`show`].
 pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs) -> Outcome {
-    let all = context.orders().revisions(&name.to_name()).await?;
+    let name = name.map_or_else(project, |name| Ok(name.to_string()))?;
+    let all = context.orders().revisions(&name).await?;
     context.show(&all.iter().map(Listed::of).collect::<Vec<_>>(), |listed| {
         let mut table = Table::new(&["REVISION", "ORDERED", "OPERATOR", "WHAT"]);
         for (it, revision) in listed.iter().zip(&all) {
-            let before = revision.previous.and_then(|number| Revision::numbered(&all, number));
-            let changed = before.map(|before| diff::summary(before, revision));
+            // A restored revision repeats the one above it, and keeps the predecessor of that one.
+            let above = Revision::numbered(&all, revision.number.saturating_sub(1));
+            let before = above
+                .filter(|above| above.settings() == revision.settings())
+                .or_else(|| Revision::numbered(&all, revision.previous?));
+            let changed = before.map(|before| match diff::summary(before, revision) {
+                summary if revision.number.checked_sub(1) == Some(before.number) => summary,
+                summary => format!("compared with {}: {summary}", before.number),
+            });
             let revoked = it.revoked.then(|| "its operator is revoked".to_owned());
             let what = [Some(it.cause.clone()), changed, revoked].into_iter().flatten();
             table.row(vec![
@@ -156,8 +166,8 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
 /// # Errors
 /// As for [`show`], and as for `run`.
 pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
-    let name = args.name.to_name();
-    let done = context.orders().rollback(&name, args.revision, args.set_aside).await;
+    let (name, number) = meant(context, args.name, args.revision).await?;
+    let done = context.orders().rollback(&name, number, args.set_aside).await;
     let (number, started) = show_stuck(context, done)?;
     context.note(&format!("{name} is as in revision {number} again. Its data has not changed."));
     show_started(context, started).await
@@ -170,9 +180,7 @@ pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
 pub(crate) async fn pull(context: &Context, PullArgs { names }: PullArgs) -> Outcome {
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
     if names.is_empty() {
-        let none = "there is no compose.yaml in this folder or above it: name a service";
-        let project = crate::target::project()?;
-        names.push(project.ok_or_else(|| Failure::new(Exit::Usage, "usage", none))?.name);
+        names.push(project()?);
     }
     let (mut all, mut failure) = (BTreeMap::new(), None::<Failure>);
     for name in names {
@@ -197,6 +205,26 @@ pub(crate) async fn pull(context: &Context, PullArgs { names }: PullArgs) -> Out
         })?;
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// The service of the compose file in the current folder.
+fn project() -> Outcome<String> {
+    Ok(target::or_project(Vec::new())?.remove(0).instance)
+}
+
+/// The service and the revision. A number alone is a revision of the project, unless a service has that name.
+async fn meant(
+    context: &Context,
+    name: Option<ShortName>,
+    revision: Option<u32>,
+) -> Outcome<(String, Option<u32>)> {
+    let Some(name) = name.map(|it| it.to_string()) else { return Ok((project()?, revision)) };
+    if let (Ok(number), None) = (name.parse(), revision)
+        && !context.orders().services().await?.contains(&name)
+    {
+        return Ok((project()?, Some(number)));
+    }
+    Ok((name, revision))
 }
 
 /// The revision with this number. Without one: the present revision, else the last one.

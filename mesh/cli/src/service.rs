@@ -39,7 +39,8 @@ pub(crate) async fn run(
     dry_run: bool,
     image: ImageArgs,
 ) -> Outcome {
-    let ImageArgs { image, name, volumes, imports, ports, env, command, job } = image;
+    let ImageArgs { image, name, volumes, imports, ports, env, command, job, detach: _detach } =
+        image;
     let build = files.build;
     let mut run = Run::new(if let Some(image) = image {
         let mut service = ImageService::default();

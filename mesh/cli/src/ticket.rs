@@ -6,7 +6,7 @@ mod revoke;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use hedgerow::net::{Home, KeyFile};
+use hedgerow::net::{Home, HomeError, KeyFile};
 use hedgerow_core::base::id::Keypair;
 
 use crate::args::TicketCommand;
@@ -80,11 +80,18 @@ async fn list(context: &Context) -> Outcome {
 /// Reads the root key.
 fn root_key(context: &Context) -> Outcome<Keypair> {
     // `Home::open` would create the folder.
-    if !context.home.exists() {
-        let path = context.home.join("root.key");
-        return Err(hedgerow::net::HomeError::NoKey(path).into());
-    }
-    Ok(Home::open(&context.home)?.key(KeyFile::Root)?)
+    let key = match context.home.exists() {
+        true => Home::open(&context.home)?.key(KeyFile::Root),
+        false => Err(HomeError::NoKey(context.home.join("root.key"))),
+    };
+    key.map_err(|error| {
+        let lost = ". If that board is lost, a backup that was made with `backup --keys` has the key: \
+                    `hedgerow restore --from DIR --to FOLDER` writes it out. See docs/guides/recovery.md";
+        let advice = matches!(error, HomeError::NoKey(_)).then_some(lost);
+        let mut failure = Failure::from(error);
+        failure.message.extend(advice);
+        failure
+    })
 }
 
 /// Checks that the root key belongs to the mesh of the running board.

@@ -5,7 +5,7 @@
 
 mod archives;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt as _;
@@ -22,6 +22,8 @@ use crate::board::home::{IMAGES, ORIGINS};
 
 /// The most text that an order carries, with the names of its files, bytes.
 const TEXTS_BYTES_MAX: usize = 12 * 1024;
+/// The folder in [`ORIGINS`] with a note for each copy of the files of a service. No service has this name.
+const COPIES: &str = ".copies";
 
 /// Packs the `imports`, and the folders and archives of `--import VOLUME=PATH`.
 ///
@@ -83,9 +85,12 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
     let wrong = |why: &str| Error::Usage(format!("--import {text}: {why}"));
     let (volume, path) =
         text.split_once('=').ok_or_else(|| wrong("write VOLUME=FOLDER or VOLUME=FILE.tar"))?;
-    let mut mounts = containers.containers.iter().flat_map(|container| &container.mounts);
-    if !mounts.any(|mount| mount.source.volume() == Some(volume)) {
-        return Err(wrong("no container mounts this volume"));
+    let mounts = containers.containers.iter().flat_map(|container| &container.mounts);
+    let volumes: BTreeSet<&str> = mounts.filter_map(|mount| mount.source.volume()).collect();
+    if !volumes.contains(volume) {
+        let has =
+            if volumes.is_empty() { "none".to_owned() } else { Vec::from_iter(volumes).join(", ") };
+        return Err(wrong(&format!("no container mounts this volume; the service has {has}")));
     }
     Ok(Import { volume: volume.to_owned(), path: path.into() })
 }
@@ -125,6 +130,28 @@ pub(super) fn origin(orders: &Orders, name: &str) -> Option<PathBuf> {
     Some(OsString::from_vec(bytes).into())
 }
 
+impl Orders {
+    /// Notes that `folder` has a copy of the files of a service, so that its compose file may replace that service.
+    ///
+    /// # Errors
+    /// The folder does not exist, or the data folder cannot be written.
+    pub fn note_copy(&self, service: &str, folder: &Path) -> Result<()> {
+        if origin(self, service).is_none() {
+            return Ok(());
+        }
+        let real = fs::canonicalize(folder).map_err(|error| Error::file("read", folder, error))?;
+        let note = copy_note(self, service, &real);
+        fs::create_dir_all(self.home.join(ORIGINS).join(COPIES))
+            .and_then(|()| fs::write(&note, ""))
+            .map_err(|error| Error::file("write", &note, error))
+    }
+}
+
+fn copy_note(orders: &Orders, service: &str, folder: &Path) -> PathBuf {
+    let hash = blake3::hash(folder.as_os_str().as_encoded_bytes());
+    orders.home.join(ORIGINS).join(COPIES).join(format!("{service}-{hash}"))
+}
+
 /// Notes the file from which a service comes. A file without `name` is named like its folder, so two files can mean one service
 /// by accident.
 ///
@@ -140,6 +167,7 @@ pub(super) async fn claim_name(orders: &Orders, compose: &Compose, file: &Path) 
         && let Some(other) = origin(orders, name)
         && other != file
         && other.exists()
+        && !file.ancestors().any(|folder| copy_note(orders, name, folder).exists())
     {
         orders.refuse(Error::NameTaken { name: name.clone(), other })?;
     }

@@ -1,5 +1,7 @@
 //! `hedgerow join --client`: makes this computer a client of a mesh.
 
+use std::path::Path;
+
 use hedgerow::client::{self, Profile};
 use hedgerow_core::base::id::{MeshId, PublicKey};
 use hedgerow_core::trust::ticket::{Role, Ticket};
@@ -89,6 +91,11 @@ fn for_people(context: &Context, joined: &Joined, is_usual: bool) -> String {
             text::date(joined.expires)
         );
         lines.push(text::wrap(&ends, 0));
+    }
+    if !Path::new(home).join("root.key").exists() {
+        lines.push(
+            "To make tickets here, copy root.key from the first board into that folder.".to_owned(),
+        );
     }
     lines.extend(joined.warnings.iter().map(|warning| text::wrap(warning, 2)));
     let status = match is_usual || context.meshes.typed().is_some() {

@@ -110,7 +110,14 @@ pub(super) fn summary(old: &Revision, new: &Revision) -> String {
     let [before, after] = [old, new]
         .map(|it| it.settings().into_iter().map(|(line, _)| line).collect::<BTreeSet<_>>());
     let name = |line: &String| {
-        let name = line.split(" = ").next().unwrap_or_default().trim_start_matches("containers.");
+        let name = line.split(" = ").next().unwrap_or_default();
+        if let Some(volume) = filled_volume(name) {
+            return match [new, old].iter().find_map(|it| it.written.imports.get(volume)) {
+                Some(path) => format!("content of {}", path.display()),
+                None => format!("import into {volume}"),
+            };
+        }
+        let name = name.trim_start_matches("containers.");
         let parts = name.trim_end_matches(".digest").trim_end_matches(".name").split('.');
         parts.take_while(|part| part.parse::<u32>().is_err()).collect::<Vec<_>>().join(".")
     };
@@ -120,6 +127,15 @@ pub(super) fn summary(old: &Revision, new: &Revision) -> String {
     let mut named: Vec<String> = names.iter().take(NAMED_MAX).cloned().collect();
     named.extend((names.len() > NAMED_MAX).then(|| format!("{} more", names.len() - NAMED_MAX)));
     if named.is_empty() { "the same settings".to_owned() } else { named.join(", ") }
+}
+
+/// The volume whose first content a setting describes: `seeds.VOLUME.bytes` or `files.VOLUME/PATH`.
+fn filled_volume(setting: &str) -> Option<&str> {
+    match setting.split_once('.')? {
+        ("seeds", rest) => Some(rest.rsplit_once('.')?.0),
+        ("files", rest) => rest.split('/').next(),
+        _ => None,
+    }
 }
 
 fn texts(revision: &Revision) -> BTreeMap<String, Lines> {

@@ -47,6 +47,7 @@ pub(super) async fn write(context: &Context, revision: &Revision, above: &Path) 
     made.map_err(|error| unwritten(&folder, &error))?;
     let mut warnings = Vec::new();
     let filled = fill(context, revision, &folder, &mut warnings).await;
+    let filled = filled.and_then(|()| Ok(context.orders().note_copy(service, &folder)?));
     filled.inspect_err(|_| drop(fs::remove_dir_all(&folder)))?;
     let wrote = Wrote { command: command(context, revision, &folder), folder, warnings };
     context.show(&wrote, |it| {

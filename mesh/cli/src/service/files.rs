@@ -22,7 +22,8 @@ pub(crate) struct FileArgs {
 }
 
 /// The options of `run` that say nothing about the service, or that count only once.
-const NOT_LASTING: [&str; 6] = ["file", "build", "set-aside", "dry-run", "json", "import"];
+const NOT_LASTING: [&str; 7] =
+    ["detach", "file", "build", "set-aside", "dry-run", "json", "import"];
 
 /// The options with which this process was given `run`, as far as another `run` needs them to order the same.
 pub(super) fn lasting_options() -> Vec<String> {

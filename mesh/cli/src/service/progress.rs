@@ -21,7 +21,11 @@ pub(crate) fn printer(context: Context) -> impl Fn(Progress<'_>) + Send + Sync +
     move |progress| {
         let mut bar = bar.lock().unwrap_or_else(PoisonError::into_inner);
         match progress {
-            Progress::Warning(warning) => print_stderr(&format!("warning: {warning}")),
+            Progress::Warning(warning) => {
+                // Programs read one line for each warning.
+                let line = format!("warning: {warning}");
+                print_stderr(&if context.json { line } else { text::wrap(&line, 2) });
+            }
             Progress::Note(note) => bar.suspend(|| context.note(note)),
             Progress::Began(what) => *bar = start(&context, what, SPINNER),
             Progress::Instance(it) => {

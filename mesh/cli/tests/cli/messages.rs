@@ -39,6 +39,16 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     assert_eq!(words, format!("--home\n{}\nup\n", board.home.display()));
     let told = board.text(&["status"]).err;
     assert!(told.contains(printed), "{told}");
+    for (words, tip) in [
+        (&["up", "-d"][..], "`hedgerow run`"),
+        (&["compose", "up"], "`hedgerow run`"),
+        (&["config"], "`hedgerow show`"),
+        (&["restore", "/mnt/usb", "shop"], "--from DIR"),
+        (&["restore", "usb", "shop"], "--from DIR"),
+    ] {
+        let ended = board.text(words);
+        assert!(ended.code == Some(2) && ended.err.contains(tip), "{ended:?}");
+    }
     board.up("founder");
 
     let windows = why(&board, "windows", "#!/bin/sh\r\nsleep 1000\r\n");

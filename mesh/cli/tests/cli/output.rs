@@ -28,7 +28,9 @@ fn names_are_whole_and_files_get_plain_answers() {
 
     let ended = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert!(ended.err.contains("`env` and the command go unencrypted"), "{ended:?}");
+    let told = ended.err.replace("\n  ", " ");
+    assert!(told.contains("`env` and the command go unencrypted"), "{ended:?}");
+    assert!(ended.err.lines().all(|line| line.chars().count() <= 80), "{ended:?}");
 
     for (file, text, told) in [
         ("a.yaml", r#"services: {a: {image: ./none.tar, "\e[2J\x9b": 1}}"#, "`[2J` is unknown"),

@@ -90,7 +90,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     third.json(&["rollback", "greeter"]);
     says(&left, "hello tulip poppy");
     assert_eq!(history(&second, "greeter"), ["1 run false", "2 run false", "3 rollback to 1 true"]);
-    third.ask(&["rollback", "greeter", "7"]).failure(1, "no-revision");
+    third.ask(&["rollback", "greeter", "7"]).failure(4, "no-revision");
 
     third.json(&["rm", "greeter", "--force"]);
     until("the secrets go with the service", || revisions_on(&second) + revisions_on(&third) == 0);
@@ -202,8 +202,18 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
 
-    command(&home, &folder, &["rollback", "shop"]).json();
+    let copied = command(&home, &copy.join("shop"), &["run", "-d", "--dry-run"]).json();
+    assert_eq!(copied["refused"], serde_json::json!([]));
+
+    assert_eq!(command(&home, &folder, &["show", "2"]).json()["cause"], "pull");
+    assert_eq!(command(&home, &folder, &["history"]).json()[0]["service"], "shop");
+    command(&home, &folder, &["rollback"]).json();
     until("the image from before the failed one serves", || home.page(0, "version") == "one");
+
+    fs::write(copy.join("shop/site/big"), "small").unwrap();
+    command(&home, &copy.join("shop"), &["run"]).json();
+    let listed = home.boards[0].text(&["history", "shop"]).prose();
+    assert!(listed.contains("content of site") && !listed.contains("seeds"), "{listed}");
 }
 
 #[test]

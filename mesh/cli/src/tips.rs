@@ -1,0 +1,53 @@
+//! Tips for wrong command lines whose meaning is clear, such as those of `docker compose`.
+
+use clap::CommandFactory as _;
+use clap::error::{ContextKind, Error, ErrorKind};
+
+use crate::args::Args;
+use crate::context::print_stderr;
+use crate::exit::Exit;
+use crate::text::wrap;
+
+/// Prints the error of the command line, and ends this process.
+pub(crate) fn exit(error: &Error) -> ! {
+    let Some(tip) = tip(error) else { error.exit() };
+    // The tips of clap only look for a similar spelling.
+    let text = error.to_string();
+    let mistake = text.split("\n\n").next().unwrap_or_default();
+    print_stderr(&format!("{mistake}\n\n{}", wrap(&format!("  tip: {tip}"), 2)));
+    std::process::exit(Exit::Usage as i32)
+}
+
+fn tip(error: &Error) -> Option<&'static str> {
+    let word = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let command = match error.kind() {
+        _ if !error.use_stderr() => return None,
+        ErrorKind::InvalidSubcommand => word(ContextKind::InvalidSubcommand),
+        _ => Args::command()
+            .ignore_errors(true)
+            .try_get_matches()
+            .ok()?
+            .subcommand_name()?
+            .to_owned(),
+    };
+    let argument = word(ContextKind::InvalidArg);
+    Some(match (&*command, error.kind()) {
+        ("compose", _) => {
+            "leave out `compose`. `hedgerow run` is `docker compose up -d`, and `ps`, `logs`, `exec` and `down` have their names"
+        }
+        ("config", _) => {
+            "`hedgerow show` prints the files of a service, and `hedgerow run --dry-run` checks those of this folder"
+        }
+        ("up", ErrorKind::UnknownArgument)
+            if matches!(&*argument, "-d" | "--detach" | "--build") =>
+        {
+            "`hedgerow run` starts the compose file of this folder. `hedgerow up` runs the board itself"
+        }
+        ("restore", ErrorKind::ValueValidation | ErrorKind::MissingRequiredArgument)
+            if !argument.contains("--from") =>
+        {
+            "for a backup, write `hedgerow restore --from DIR [SERVICE]`. For an older state, write `hedgerow restore SERVICE --at TIME`"
+        }
+        _ => return None,
+    })
+}
