@@ -128,7 +128,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     assert_eq!(board.json(&["run", &path])["failing"], false);
     assert_eq!(outside.runs(), ["1", "2"]);
     for words in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
-        let told = board.ask(words).failure(1, "not-running");
+        let told = board.text(&[&["-o", "json"], &words[..]].concat()).failure(1, "not-running");
         assert!(told.contains("between two runs") && told.contains("export once"), "{told}");
     }
     let hourly = outside.file(&board, &TICK.replace("* * * * * *", "0 3 * * * *"));
