@@ -166,10 +166,12 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     let (mut founder, mut guest) = (Board::new(), Board::new());
     founder.json(&["init", "home"]);
     lan.ip(0, "addr add 192.0.2.101/24 dev cable");
-    lan.up(&mut founder, 0, "founder", "sd");
+    // A process answers a datagram from the second address with the first one.
+    let second = |address| ["--preset", "sd", "--announce", address];
+    lan.up_with(&mut founder, 0, "founder", &second("/ip4/192.0.2.101/tcp/4711"));
     guest.joins(&founder.ticket());
     lan.ip(1, "addr add 192.0.2.102/24 dev cable");
-    lan.up(&mut guest, 1, "guest", "sd");
+    lan.up_with(&mut guest, 1, "guest", &second("/ip4/192.0.2.102/tcp/4711"));
     let file = founder.home.join("echo.toml");
     fs::write(&file, ECHO).unwrap();
     founder.json(&["run", &file.display().to_string()]);

@@ -85,7 +85,7 @@ impl Local {
             (Loopback::Never, _) => {
                 return udp::Server::at(&closed(&own, &arrival.target)?[0], &[]).await;
             }
-            (Loopback::Last, Some(own)) => (*own, near),
+            (Loopback::Last, Some(own)) => (primary(*own, port)?, near),
             _ => (near.ip(), near),
         };
         Ok(udp::Server::new(UdpSocket::bind((from, 0)).await?, to, vec![from]))
@@ -158,6 +158,13 @@ fn loopback_of(arrival: &Arrival) -> Loopback {
         Loopback::Last if arrival.target.dial.loopback => Loopback::First,
         other => other,
     }
+}
+
+/// The address from which the kernel sends to an address of this board. For the second address of a network, that is the first one.
+fn primary(own: IpAddr, port: u16) -> io::Result<IpAddr> {
+    let probe = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    probe.connect((own, port))?;
+    Ok(probe.local_addr()?.ip())
 }
 
 fn port_of(target: &Target) -> io::Result<u16> {
