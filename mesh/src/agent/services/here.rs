@@ -72,7 +72,7 @@ impl Client {
                 let instance =
                     Instance { service: Name::capped(view.service()), ordinal: view.ordinal };
                 let of = instance.clone();
-                let ordered = self.look(move |_, node| Some(parts_of(&node.ordered(&of)?.0)));
+                let ordered = self.look(move |_, node| Some(parts_of(node.ordered(&of)?.0)));
                 (instance, &self.services.workers, ordered.await?)
             } else {
                 continue;
