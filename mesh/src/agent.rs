@@ -20,6 +20,8 @@ pub(crate) mod remote;
 mod restart;
 #[cfg_attr(not(feature = "net"), path = "agent/no_services.rs")]
 pub(crate) mod services;
+#[cfg(feature = "net")]
+mod telemetry;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -91,6 +91,8 @@ mod remote;
 #[cfg(feature = "net")]
 mod runtime;
 #[cfg(feature = "net")]
+mod telemetry;
+#[cfg(feature = "net")]
 mod updates;
 #[cfg(feature = "workloads")]
 pub mod workload;

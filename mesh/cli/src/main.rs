@@ -54,6 +54,7 @@ mod unattended;
 mod up;
 mod update;
 mod upkeep;
+mod web;
 mod which;
 
 use std::process::ExitCode;

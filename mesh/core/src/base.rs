@@ -5,5 +5,7 @@ pub mod codec;
 pub mod id;
 pub mod machine;
 pub mod promises;
+#[cfg(feature = "schema")]
+mod schema;
 pub mod signed;
 mod verified;

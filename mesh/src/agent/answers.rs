@@ -25,6 +25,7 @@ use crate::copies::efforts::DeltaView;
 
 /// `GET /v1/status`, `hedgerow status`: the mesh as seen from one board, and what runs in it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Status {
     /// The mesh.
     #[serde(flatten)]

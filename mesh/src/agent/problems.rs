@@ -23,6 +23,7 @@ pub(super) use self::services::{Record, is_under_way};
 
 /// Something that is wrong, or worth knowing. `code` and `subject` together identify it for as long as it lasts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct MeshProblem {
     /// The kind, for programs, kebab-case. Later versions add codes.

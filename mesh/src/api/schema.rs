@@ -12,12 +12,17 @@ pub use hedgerow_network::publish::door::{ContainerState, ContainerView};
 use serde::{Deserialize, Serialize};
 
 pub use crate::agent::{Detail, EventLine, MeshProblem, Status};
+pub use crate::telemetry::{
+    BoardTelemetry, InstanceTelemetry, Readings, Telemetry, TelemetryHistory,
+};
+pub use hedgerow_network::publish::{LATENCY_BOUNDS_US, PortTraffic};
 
 /// The secret by which a job with `reads_all` proves itself to its board: `Authorization: Job NAME SECRET`.
 pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;
 
 /// `GET /v1/version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Version {
     /// The version of Hedgerow.
     pub version: String,
@@ -69,6 +74,7 @@ pub struct Pulled {
 
 /// The body of an answer that is an error (`application/problem+json`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Problem {
     /// A code for programs, kebab-case.
     pub code: String,

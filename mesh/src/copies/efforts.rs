@@ -14,6 +14,7 @@ const FIXED: &str = "HEDGEROW_EFFORT";
 
 /// How the answering board packs the deltas of one service for one other board.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct DeltaView {
     /// The instance of the service.

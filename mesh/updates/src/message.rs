@@ -12,6 +12,7 @@ const HEAD_BYTES_MAX: usize = 1024;
 
 /// How new the metadata of a board is.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Versions {
     /// The version of the root. 0: the board has none.
     pub root: u64,

@@ -12,6 +12,7 @@ const DAY_MINUTES: u16 = 24 * 60;
 
 /// One version of one package. A board ignores a release with a field that it does not know, since that field may be a condition.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Release {
     /// The boards that follow it: `all`, a word (the value of the label `channel`), or a label `key=value`.
@@ -33,6 +34,7 @@ pub struct Release {
     /// For a file: it is a program.
     pub executable: bool,
     /// The [name](crate::Index::id) of its bytes.
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub content: Id,
     /// The number of its bytes.
     pub bytes: u64,
@@ -51,6 +53,7 @@ pub struct Release {
 
 /// How a release is installed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// One file.
@@ -68,6 +71,7 @@ pub enum Kind {
 
 /// Commands for `sh -c`. An empty one does nothing. After a crash, a hook may run again.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Hooks {
     /// Checks the new version before the switch.
@@ -80,6 +84,7 @@ pub struct Hooks {
 
 /// The plan of a rollout.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Rollout {
     /// The first waves. All other boards are the last wave.
@@ -97,6 +102,7 @@ pub struct Rollout {
 
 /// Some boards.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Wave {
     /// The boards with this label `key=value`. Empty: all boards.
@@ -107,6 +113,7 @@ pub struct Wave {
 
 /// Minutes of the day in UTC. The window may include midnight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Window {
     /// The first minute.
     pub from: u16,

@@ -10,6 +10,7 @@ use crate::{Phase, Release, Updater};
 
 /// The answer to `update status`.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Status {
     /// The metadata of this board.
     pub metadata: Versions,
@@ -29,6 +30,7 @@ pub struct Status {
 
 /// One rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReleaseStatus {
     /// The release.
     pub release: Release,
@@ -44,6 +46,7 @@ pub struct ReleaseStatus {
 
 /// One board in a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct BoardStatus {
     /// The name of the board.
     pub name: String,

@@ -23,6 +23,11 @@ pub const UNKNOWN: StateName = "unknown";
 
 /// The mesh as seen from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(bound = "W: schemars::JsonSchema + Default + Serialize")
+)]
 pub struct StatusView<W = String> {
     /// The node that answers.
     pub node: NodeId,
@@ -72,6 +77,7 @@ pub struct StatusView<W = String> {
 
 /// The master and the voters, as seen from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MasterView<W = String> {
     /// The master that announced itself last.
     pub node: NodeId,
@@ -93,6 +99,7 @@ pub struct MasterView<W = String> {
 
 /// How much of the mesh a node sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ViewState {
     /// The first record of the node is not on disk yet.
@@ -113,6 +120,7 @@ pub enum ViewState {
 
 /// One member as seen from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NodeView<W = String> {
     /// The member.
     pub node: NodeId,
@@ -144,6 +152,7 @@ pub struct NodeView<W = String> {
 
 /// One instance as seen from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
@@ -218,6 +227,7 @@ pub struct InstanceView<W = String> {
 
 /// The runs of a job. Times are unix seconds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct JobView {
     /// Its cron expression. Empty: it runs once, or this node does not know its order.
@@ -240,6 +250,7 @@ pub struct JobView {
 
 /// A move that would spread the services better.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct MoveView {
     /// The instance.
@@ -329,6 +340,7 @@ impl<W> InstanceView<W> {
 
 /// Where a service can be reached, as far as one node knows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ResolvedView {
     /// The service.
     pub service: String,
@@ -353,6 +365,7 @@ pub struct ResolvedView {
 
 /// A port that this node answers on for an instance of a service, wherever the instance runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PublishedView {
     /// The instance: `web`, `web.1`, and so on.
     pub service: String,
@@ -375,6 +388,7 @@ pub struct PublishedView {
 
 /// Where a published port answers. The default is all addresses, for TCP and UDP.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Scope {
     /// The only protocol.
@@ -390,6 +404,7 @@ pub struct Scope {
 
 /// How a client is connected to a target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Dial {
     /// Whether its board takes all clients through a tunnel, with their addresses.
@@ -417,6 +432,7 @@ impl Dial {
 
 /// The present place of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Target {
     /// The board.
     pub node: NodeId,
@@ -439,6 +455,7 @@ pub struct Target {
 
 /// The states of a service that boards have in their stores.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatesView {
     /// The service.
     pub service: String,
@@ -450,6 +467,7 @@ pub struct StatesView {
 
 /// A state in the store of one board.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StateView {
     /// Its name: `EPOCH.NUMBER`.
     pub state: String,
@@ -467,6 +485,7 @@ pub struct StateView {
 
 /// Everything known about one object.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WhyView<W = String> {
     /// The object that was found.
     pub object: String,

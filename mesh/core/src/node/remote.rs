@@ -56,7 +56,7 @@ impl Node {
             Verb::GetUpload => table
                 .and_then(|table| table.find(&task.service))
                 .is_some_and(|row| row.active == from && row.base.is_given()),
-            Verb::Describe => true,
+            Verb::Describe | Verb::GetTelemetry => true,
             Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
             _ => false,
         };

@@ -19,6 +19,7 @@ const HARMLESS: [&str; 2] = ["/etc/", "/usr/"];
 
 /// The result of a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Drill {
     /// The standby.
     pub node: NodeId,

@@ -425,6 +425,7 @@ impl Condition {
 
 /// An update by a planned move that has not succeeded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Update {
     /// The new version has not passed its health check yet.

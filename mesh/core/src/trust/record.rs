@@ -130,6 +130,7 @@ pub enum Reachability {
 /// How much a board may run: the frugality index of the Findex paper, section 3.2. The thresholds by
 /// `MemTotal` are our own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Class {
     /// Index 1: under 1.5 GiB, or one core.
     #[default]

@@ -83,6 +83,8 @@ pub enum Verb {
     PutPart,
     /// Send the state that it has taken, to the board on which the service shall begin with it.
     GetUpload,
+    /// Send what the board has measured.
+    GetTelemetry,
 }
 
 impl ServiceTask {
@@ -161,7 +163,7 @@ impl Access {
                 // These belong to orders, which the setting does not limit.
                 Verb::Describe | Verb::Restart | Verb::PutState => true,
                 Verb::GetRevisions | Verb::PutRevision => true,
-                Verb::PutPart | Verb::GetUpload => true,
+                Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
             },
             Task::Control => self != Self::Off,
         }

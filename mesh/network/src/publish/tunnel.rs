@@ -93,6 +93,11 @@ struct Request {
 }
 
 impl Tunnels {
+    /// The counters of all published ports.
+    pub fn traffic(&self) -> Vec<super::PortTraffic> {
+        Vec::new()
+    }
+
     /// The tunnels of a board. They follow the swarm, the published ports and the endpoints of services.
     pub fn new(
         swarm: watch::Receiver<Swarm>,

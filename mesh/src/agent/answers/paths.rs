@@ -20,6 +20,7 @@ const ASK_MAX: Duration = Duration::from_secs(1);
 
 /// The paths of one board, a part of [`Status`](super::Status).
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Network {
@@ -35,6 +36,7 @@ pub struct Network {
 
 /// How this board reaches one member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct PathView {
     /// The name of the member.
@@ -47,6 +49,7 @@ pub struct PathView {
 
 /// `GET /v1/ping/{node}`, `hedgerow ping`: round trips to one member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Pings {
     /// The member.

@@ -29,6 +29,7 @@ const REPEATED_MS: u64 = 3_600_000;
 
 /// One line of `GET /v1/events` and of `hedgerow events`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EventLine {
     /// Unix milliseconds by the board's clock.
     pub at_ms: u64,

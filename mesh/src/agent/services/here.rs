@@ -24,6 +24,7 @@ const LIST_WAIT: Duration = Duration::from_millis(500);
 
 /// What only the board of an instance knows about it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Detail {

@@ -1,0 +1,117 @@
+//! Failures as HTTP answers, and the extractors that refuse bad input in the same form.
+
+use aide::generate::GenContext;
+use aide::openapi::{Operation, Response as Described};
+use aide::{OperationInput, OperationOutput};
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::exit::{Exit, Failure};
+
+/// An error.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub(super) struct Problem {
+    #[serde(skip)]
+    status: StatusCode,
+    /// A code for programs, kebab-case.
+    code: String,
+    /// A sentence for people.
+    message: String,
+}
+
+/// What a handler answers.
+pub(super) type Answer<T> = Result<axum::Json<T>, Problem>;
+
+/// A body of JSON.
+pub(super) struct Body<T>(pub(super) T);
+/// The parameters behind `?`.
+pub(super) struct Query<T>(pub(super) T);
+/// The parameters in the path, as a struct.
+pub(super) struct Path<T>(pub(super) T);
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Self {
+        Self { status, code: code.to_owned(), message: message.into() }
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        let status = match failure.exit {
+            Exit::Usage => StatusCode::BAD_REQUEST,
+            Exit::NotFound => StatusCode::NOT_FOUND,
+            Exit::Config => StatusCode::UNPROCESSABLE_ENTITY,
+            Exit::NoDaemon => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::CONFLICT,
+        };
+        Self::new(status, &failure.code, failure.message)
+    }
+}
+
+impl From<hedgerow::orders::Error> for Problem {
+    fn from(error: hedgerow::orders::Error) -> Self {
+        Failure::from(error).into()
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        (self.status, axum::Json(self)).into_response()
+    }
+}
+
+impl OperationOutput for Problem {
+    type Inner = Self;
+
+    fn inferred_responses(
+        context: &mut GenContext,
+        operation: &mut Operation,
+    ) -> Vec<(Option<u16>, Described)> {
+        let described = axum::Json::<Self>::operation_response(context, operation);
+        described.map(|it| (None, it)).into_iter().collect()
+    }
+}
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        let json = axum::Json::from_request(request, state).await;
+        json.map(|it| Self(it.0))
+            .map_err(|it| Problem::new(it.status(), "bad-body", it.body_text()))
+    }
+}
+
+impl<T: JsonSchema> OperationInput for Body<T> {
+    fn operation_input(context: &mut GenContext, operation: &mut Operation) {
+        axum::Json::<T>::operation_input(context, operation);
+    }
+}
+
+macro_rules! parameters {
+    ($name:ident, $code:literal) => {
+        impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for $name<T> {
+            type Rejection = Problem;
+
+            async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+                let read = axum::extract::$name::from_request_parts(parts, state).await;
+                read.map(|it| Self(it.0))
+                    .map_err(|it| Problem::new(it.status(), $code, it.body_text()))
+            }
+        }
+
+        impl<T: JsonSchema> OperationInput for $name<T> {
+            fn operation_input(context: &mut GenContext, operation: &mut Operation) {
+                axum::extract::$name::<T>::operation_input(context, operation);
+            }
+        }
+    };
+}
+
+parameters!(Query, "bad-query");
+parameters!(Path, "bad-path");

@@ -1,0 +1,81 @@
+//! Telemetry as the API gives it. docs/reference/telemetry.md lists the metrics and their units.
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::publish::PortTraffic;
+use serde::{Deserialize, Serialize};
+
+/// The present values of one board, service, instance or container.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Readings {
+    /// The value of each metric that was measured.
+    pub values: BTreeMap<String, f64>,
+    /// The reason for each metric that cannot be measured.
+    pub missing: BTreeMap<String, String>,
+}
+
+/// `GET /v1/telemetry`: the newest values of the whole mesh.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Telemetry {
+    /// Every member that has not left.
+    pub boards: Vec<BoardTelemetry>,
+    /// Each service: the sum of its instances, and its requests at all boards.
+    pub services: BTreeMap<String, Readings>,
+}
+
+/// The newest values of one board.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct BoardTelemetry {
+    /// The id of the board.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The age of the values, milliseconds. None: the board has never answered.
+    pub age_ms: Option<u64>,
+    /// Why the values are old or absent. None: they are fresh.
+    pub stale: Option<String>,
+    /// The board as a whole.
+    #[serde(flatten)]
+    pub readings: Readings,
+    /// The instances that run on it.
+    pub instances: BTreeMap<String, InstanceTelemetry>,
+    /// The clients that have arrived at it.
+    pub traffic: Vec<PortTraffic>,
+}
+
+/// The newest values of one instance.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct InstanceTelemetry {
+    /// Its service.
+    pub service: String,
+    /// The instance as a whole.
+    #[serde(flatten)]
+    pub readings: Readings,
+    /// Its containers.
+    pub containers: BTreeMap<String, Readings>,
+}
+
+/// `GET /v1/telemetry/history`: the past of one board, service or container.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct TelemetryHistory {
+    /// The time of the first point, unix seconds.
+    pub start: u64,
+    /// The time between two points, seconds.
+    pub step: u64,
+    /// The points of each metric. None: nothing was measured then.
+    pub series: BTreeMap<String, Vec<Option<f64>>>,
+    /// The boards that have not answered. Their part of the history is missing.
+    pub silent: Vec<String>,
+}
