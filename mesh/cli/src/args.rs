@@ -95,6 +95,8 @@ pub(crate) enum Command {
     ///
     /// It fits one screen. With --verbose it lists every board and service.
     Status(crate::see::StatusArgs),
+    /// Serve the dashboard on this computer, and print a link that logs in once.
+    Dashboard(crate::web::dashboard::DashboardArgs),
     /// List every member with its id, version and addresses.
     Nodes,
     /// Look at this board: what it can do for Hedgerow, what is missing, and the command that fixes it.
@@ -293,6 +295,9 @@ pub(crate) enum Command {
     /// Make, list and revoke tickets.
     #[command(subcommand)]
     Ticket(TicketCommand),
+    /// Make, list and remove the tokens for the API of this computer.
+    #[command(subcommand)]
+    Token(crate::web::tokens::TokenCommand),
     /// Sign new software and bring it to the boards.
     #[command(subcommand)]
     Update(crate::update::Command),
@@ -386,6 +391,10 @@ pub(crate) struct UpArgs {
     /// The cores of this board [default: measured].
     #[arg(long, env = "HEDGEROW_CORES", value_name = "COUNT")]
     pub(crate) cores: Option<std::num::NonZeroU16>,
+    /// Serve the API and the dashboard on this address, such as 0.0.0.0:4712. Callers need a token. Beyond loopback, it
+    /// uses TLS [default: off].
+    #[arg(long, env = "HEDGEROW_API", value_name = "ADDRESS:PORT")]
+    pub(crate) api: Option<std::net::SocketAddr>,
     /// Join with the ticket in this file; may be repeated. Without a mesh, the board waits for such a file, for
     /// `init` or for `join`. It removes the file once it is in the mesh.
     #[arg(long = "ticket-file", value_name = "FILE")]
@@ -425,6 +434,7 @@ impl UpArgs {
             ("--class", typed(self.class.is_some(), "HEDGEROW_CLASS")),
             ("--memory", typed(self.memory.is_some(), "HEDGEROW_MEMORY")),
             ("--cores", typed(self.cores.is_some(), "HEDGEROW_CORES")),
+            ("--api", typed(self.api.is_some(), "HEDGEROW_API")),
             ("--ticket-file", !self.ticket_files.is_empty()),
             ("--record", self.record.is_some()),
         ];

@@ -6,7 +6,7 @@ use crate::args::Args;
 use crate::text;
 
 /// Every command that is not hidden stands in one group.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Every day",
         &[
@@ -31,6 +31,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Data", &["backup", "restore", "states", "checkpoint", "export", "prune"]),
     ("Setting up", &["init", "ticket", "join", "mesh", "up", "doctor", "demo", "completion"]),
     ("Boards", &["nodes", "ping", "drain", "undrain", "leave", "forget", "recover"]),
+    ("Dashboard and API", &["dashboard", "token"]),
     ("Releases", &["update", "delta"]),
     (OTHERS, &["version"]),
 ];

@@ -113,6 +113,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::DemoPage { port } => client(demo::serve_page(port)),
         Command::Trial(args) => client(demo::trial(context, args)),
         Command::Status(args) => client(see::status(context, args)),
+        Command::Dashboard(args) => client(web::dashboard::dashboard(context, args)),
         Command::Nodes => client(see::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
         Command::Why { object } => client(see::why(context, &object)),
@@ -163,6 +164,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Exec(args) => client(exec::exec(context, args)),
         Command::Cp(args) => client(cp::cp(context, args)),
         Command::Ticket(command) => client(ticket::run(context, command)),
+        Command::Token(command) => web::tokens::run(context, command),
         Command::Update(command) => update::run(context, command),
         Command::Kv { data, port, listen, commit } => {
             client(kv::serve(&data, (listen, port), commit))

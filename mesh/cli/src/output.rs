@@ -51,6 +51,9 @@ pub(crate) struct Running {
     pub(crate) incarnation: u64,
     /// The control socket.
     pub(crate) socket: String,
+    /// Its API on TCP, if that is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) api: Option<crate::web::Served>,
 }
 
 /// `hedgerow leave`, `hedgerow ticket revoke`, `hedgerow stop`, `hedgerow rm`.

@@ -15,7 +15,7 @@ use hedgerow::control::schema::{NodeView, Status, Version, WhyView};
 use hedgerow_core::words::shell::quote;
 use tokio::time::timeout;
 
-pub(crate) use self::events::{EventsArgs, events};
+pub(crate) use self::events::{EventsArgs, events, is_routine};
 pub(crate) use self::ping::ping;
 pub(crate) use self::status::{StatusArgs, status};
 use crate::client::segment;

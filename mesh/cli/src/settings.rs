@@ -4,8 +4,9 @@
 //! because a key with a typo would have no effect otherwise.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU64};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use hedgerow::net::remote::Access;
@@ -63,6 +64,15 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # "read" (status and logs) or "off".
 #remote = "all"
 
+# Serve the API and the dashboard on this address. Default: off. Callers need a
+# token from `hedgerow token new`. Beyond loopback, the server uses TLS.
+#api = "0.0.0.0:4712"
+# Further host names by which it is reached, such as that of a reverse proxy.
+#api_hosts = []
+# Your own certificate and its key, as PEM. Default: a self-signed one.
+#api_cert = "/etc/hedgerow/cert.pem"
+#api_key = "/etc/hedgerow/key.pem"
+
 # How long leases last: "lan" for fast wired networks, "sd" for boards on SD
 # cards, "wan" for everything else.
 #preset = "wan"
@@ -105,6 +115,10 @@ struct File {
     metered: Option<bool>,
     relay_limit: Option<Bytes>,
     remote: Option<Access>,
+    api: Option<SocketAddr>,
+    api_hosts: Option<Vec<String>>,
+    api_cert: Option<PathBuf>,
+    api_key: Option<PathBuf>,
     labels: Option<BTreeMap<ShortName, ShortName>>,
     preset: Option<PresetName>,
     class: Option<ClassName>,
@@ -121,8 +135,7 @@ struct File {
 /// The file cannot be read or is wrong. The message has the line, the column and the key.
 pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Outcome<Settings> {
     let file = read(&home.path().join(FILE))?;
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let name = flags.name.or(file.name).unwrap_or_else(|| ShortName::salvage(&host));
+    let name = flags.name.or(file.name).unwrap_or_else(host_name);
     let listen = given(flags.listen).or(file.listen);
     let labels = match flags.labels.is_empty() {
         true => file.labels.unwrap_or_default().into_iter().collect(),
@@ -180,6 +193,33 @@ pub(crate) fn remote(home: &Home) -> Outcome<Access> {
     Ok(read(&home.path().join(FILE))?.remote.unwrap_or(Access::All))
 }
 
+/// The address of the API, if it is on, and its other settings.
+///
+/// # Errors
+/// As for [`resolve`].
+pub(crate) fn web(
+    home: &Path,
+    flags: Option<&UpArgs>,
+) -> Outcome<(Option<SocketAddr>, crate::web::Settings)> {
+    let path = home.join(FILE);
+    let wrong =
+        |what: &str| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
+    let file = read(&path)?;
+    let certificate = match (file.api_cert, file.api_key) {
+        (Some(certificate), Some(key)) => Some((home.join(certificate), home.join(key))),
+        (None, None) => None,
+        _ => return Err(wrong("give both `api_cert` and `api_key`, or neither")),
+    };
+    let name = |host: &String| {
+        let what = format!("{host:?} in `api_hosts` is no host name, such as \"mesh.example.org\"");
+        crate::web::name_in(host).ok_or_else(|| wrong(&what))
+    };
+    let hosts = file.api_hosts.iter().flatten().map(name).collect::<Outcome<_>>()?;
+    let board = flags.and_then(|it| it.name.clone()).or(file.name).unwrap_or_else(host_name);
+    let settings = crate::web::Settings { board: board.to_string(), hosts, certificate };
+    Ok((flags.and_then(|it| it.api).or(file.api), settings))
+}
+
 /// Writes the file with all settings as comments, unless it exists.
 ///
 /// # Errors
@@ -190,6 +230,10 @@ pub(crate) fn write_template(home: &Home) -> Outcome {
         return Ok(());
     }
     write_durably(&path, TEMPLATE.as_bytes()).map_err(|e| folder::fault("write", &path, &e))
+}
+
+fn host_name() -> ShortName {
+    ShortName::salvage(&rustix::system::uname().nodename().to_string_lossy())
 }
 
 fn given(list: Vec<String>) -> Option<Vec<String>> {

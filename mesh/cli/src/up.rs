@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::Running;
 use crate::unattended::{TicketFiles, attend};
-use crate::{folder, launcher, settings, systemd};
+use crate::{folder, launcher, settings, systemd, web};
 
 /// The signal by which a system without systemd says that the computer shuts down.
 const POWER: &str = "SIGPWR";
@@ -85,6 +85,8 @@ async fn serve(
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
     let hardware = settings::hardware(&home, &flags)?;
+    // Before the node starts, so that no published port takes the address.
+    let api = bind_api(context, &home, &flags)?;
     let settings = settings::resolve(&home, flags, ticket)?;
     let mut node =
         Node::start_on(hardware, settings, settings::nat(&home)?, Some(launcher::installed()))
@@ -94,7 +96,9 @@ async fn serve(
         let fault = || folder::fault("make the socket", &home.socket(), &error);
         folder::refuse_if_unfit(&home).err().unwrap_or_else(fault)
     })?;
-    let end = run(context, &home, &mut node, signals, files).await;
+    let served = api.as_ref().map(|server| server.served.clone());
+    let _api = api.map(|server| server.spawn(context.clone())).transpose()?;
+    let end = run(context, &home, &mut node, signals, files, served).await;
     if !matches!(end, Ok(End::Again | End::Left { waits: true })) {
         systemd::stopping();
     }
@@ -118,6 +122,16 @@ async fn serve(
     Ok(again)
 }
 
+/// None: the API is off.
+fn bind_api(context: &Context, home: &Home, flags: &UpArgs) -> Outcome<Option<web::Server>> {
+    let (Some(address), settings) = settings::web(home.path(), Some(flags))? else {
+        return Ok(None);
+    };
+    let bound = web::Server::bind(context, address, &settings, "--api, or `api` in hedgerow.toml");
+    // The board of this folder may be the program that has the port.
+    bound.map(Some).map_err(|failure| home.lock().err().map_or(failure, Failure::from))
+}
+
 enum End {
     /// A signal came.
     Stop,
@@ -135,6 +149,7 @@ async fn run(
     node: &mut Node,
     signals: &mut Signals,
     files: &mut TicketFiles,
+    api: Option<web::Served>,
 ) -> Outcome<End> {
     let client = node.client();
     let (past, mut live) = client.events_so_far();
@@ -180,11 +195,9 @@ async fn run(
             Event::Started { node, mesh, incarnation } => {
                 folder::drop_ticket(home)?;
                 let socket = home.socket().display().to_string();
-                let running = Running { node, mesh, incarnation, socket };
+                let running = Running { node, mesh, incarnation, socket, api: api.clone() };
                 systemd::ready("the board runs");
-                context.show(&running, |running| {
-                    format!("Board {} is running. Ctrl-C stops it.", running.node.short())
-                })?;
+                context.show(&running, announce)?;
             }
             Event::Left => {
                 tracing::info!("this board has left its mesh: stopping");
@@ -193,6 +206,16 @@ async fn run(
             _ => {}
         }
     }
+}
+
+fn announce(running: &Running) -> String {
+    let api =
+        running.api.as_ref().map(|it| format!("\nAPI and dashboard: {}{}", it.url, it.trust()));
+    format!(
+        "Board {} is running. Ctrl-C stops it.{}",
+        running.node.short(),
+        api.unwrap_or_default()
+    )
 }
 
 /// Whether the whole computer stops with this signal. Otherwise only the agent does, and the services run on.

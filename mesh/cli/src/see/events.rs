@@ -95,11 +95,8 @@ impl Filter {
     fn choose(&self, line: &str) -> Outcome<Option<EventLine>> {
         let event: EventLine = serde_json::from_str(line)
             .map_err(|error| Failure::failed(format!("an event is not understood: {error}")))?;
-        // A board of release 0.3.0 marks nothing as routine.
-        let is_routine =
-            event.fields.get("routine") == Some(&Value::Bool(true)) || event.event == "topic";
         let is_wanted = event.at_ms >= self.since_ms
-            && (self.with_routine || !is_routine)
+            && (self.with_routine || !is_routine(&event))
             && self.is_about(&event);
         Ok((is_wanted || event.event == "lagged").then_some(event))
     }
@@ -113,6 +110,11 @@ impl Filter {
             .any(|it| it == wanted || instances::is_further(it, wanted))
             || ID_FIELDS.iter().filter_map(field).any(|it| self.ids.iter().any(|id| id == it))
     }
+}
+
+/// Whether only `events --verbose` shows it. A board of release 0.3.0 marks nothing as routine.
+pub(crate) fn is_routine(event: &EventLine) -> bool {
+    event.fields.get("routine") == Some(&Value::Bool(true)) || event.event == "topic"
 }
 
 fn show(context: &Context, line: &str, event: &EventLine) -> Outcome {

@@ -47,7 +47,16 @@ impl From<Failure> for Problem {
             Exit::NotFound => StatusCode::NOT_FOUND,
             Exit::Config => StatusCode::UNPROCESSABLE_ENTITY,
             Exit::NoDaemon => StatusCode::SERVICE_UNAVAILABLE,
-            _ => StatusCode::CONFLICT,
+            _ => match &*failure.code {
+                "no-such-path" => {
+                    let message =
+                        "the board runs an older version of Hedgerow, which lacks this: update it";
+                    return Self::new(StatusCode::NOT_FOUND, "update-first", message);
+                }
+                "bad-query" | "name-too-long" | "object-too-long" => StatusCode::BAD_REQUEST,
+                "timeout" => StatusCode::GATEWAY_TIMEOUT,
+                _ => StatusCode::CONFLICT,
+            },
         };
         Self::new(status, &failure.code, failure.message)
     }

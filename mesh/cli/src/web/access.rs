@@ -1,0 +1,190 @@
+//! Who may do what: the stored tokens, and the logins of `dashboard`, which end with its process.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use aide::axum::ApiRouter;
+use aide::axum::routing::{get_with, post_with};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use data_encoding::BASE32_DNSSEC;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::problem::{Answer, Body, Problem};
+use super::tokens::Store;
+use crate::context::Context;
+
+/// How long a link can be used.
+pub(super) const CODE_LIFE: Duration = Duration::from_secs(15 * 60);
+/// The most unused links, and the most logins. A further one displaces the oldest.
+const LOGINS_MAX: usize = 64;
+
+/// What the holder of a token may do.
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    clap::ValueEnum,
+)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Role {
+    /// See everything but secrets, also logs.
+    Read,
+    /// Also give orders.
+    Operate,
+}
+
+/// The hash of a secret. Secrets are random and long, so a fast hash is enough, and the time of a comparison tells nothing.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Hash(pub(super) String);
+
+pub(super) struct Access {
+    stored: Store,
+    /// The highest role on this server. A login gets it.
+    role_max: Role,
+    logins: Mutex<Logins>,
+}
+
+#[derive(Default)]
+struct Logins {
+    codes: VecDeque<(Hash, Instant)>,
+    tokens: VecDeque<Hash>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Login {
+    /// The code in the link that `hedgerow dashboard` prints.
+    code: String,
+}
+
+/// A login.
+#[derive(Serialize, JsonSchema)]
+struct LoggedIn {
+    /// The bearer token. It is valid until `hedgerow dashboard` ends.
+    token: String,
+    role: Role,
+}
+
+/// What the caller may do.
+#[derive(Serialize, JsonSchema)]
+struct Session {
+    role: Role,
+    /// Whether the role allows orders, and this computer has an operator's key.
+    can_order: bool,
+    /// Why not. Empty if it can.
+    why: String,
+}
+
+impl Role {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Operate => "operate",
+        }
+    }
+}
+
+impl Hash {
+    pub(super) fn of(secret: &str) -> Self {
+        Self(blake3::hash(secret.as_bytes()).to_hex().to_string())
+    }
+}
+
+/// A new token. Its prefix lets scanners for leaked secrets find it.
+pub(super) fn new_token() -> String {
+    format!("hedgerow_{}", random())
+}
+
+/// 160 random bits.
+fn random() -> String {
+    BASE32_DNSSEC.encode(&hedgerow_sys::random_seed()[..20])
+}
+
+impl Access {
+    pub(super) fn new(home: &Path, role_max: Role) -> Self {
+        Self { stored: Store::of(home), role_max, logins: Mutex::default() }
+    }
+
+    /// None: the token is not valid at this moment.
+    pub(super) fn role(&self, token: &Hash) -> Option<Role> {
+        if self.logins().tokens.contains(token) {
+            return Some(self.role_max);
+        }
+        Some(self.stored.role(token)?.min(self.role_max))
+    }
+
+    /// A code that logs in once.
+    pub(super) fn new_code(&self) -> String {
+        let code = random();
+        push(&mut self.logins().codes, (Hash::of(&code), Instant::now()));
+        code
+    }
+
+    fn redeem(&self, code: &str) -> Option<String> {
+        let (code, mut logins) = (Hash::of(code), self.logins());
+        let is_it = |(hash, made): &(Hash, Instant)| *hash == code && made.elapsed() < CODE_LIFE;
+        let place = logins.codes.iter().position(is_it)?;
+        logins.codes.remove(place);
+        let token = new_token();
+        push(&mut logins.tokens, Hash::of(&token));
+        Some(token)
+    }
+
+    fn logins(&self) -> MutexGuard<'_, Logins> {
+        self.logins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn push<T>(list: &mut VecDeque<T>, item: T) {
+    if list.len() >= LOGINS_MAX {
+        list.pop_front();
+    }
+    list.push_back(item);
+}
+
+pub(super) fn routes() -> ApiRouter<Context> {
+    ApiRouter::new()
+        .api_route(
+            "/v1/login",
+            post_with(login, |it| it.summary("Turn the code of a link into a token")),
+        )
+        .api_route("/v1/session", get_with(session, |it| it.summary("What this token may do")))
+}
+
+async fn login(
+    Extension(access): Extension<Arc<Access>>,
+    Body(login): Body<Login>,
+) -> Answer<LoggedIn> {
+    let token = access.redeem(&login.code).ok_or_else(|| {
+        let message = "this link was used already, or is too old; press Enter in the terminal of \
+                       `hedgerow dashboard` for a new one";
+        Problem::new(StatusCode::UNAUTHORIZED, "bad-code", message)
+    })?;
+    Ok(Json(LoggedIn { token, role: access.role_max }))
+}
+
+async fn session(
+    State(context): State<Context>,
+    Extension(role): Extension<Role>,
+) -> Json<Session> {
+    let why = match role {
+        Role::Read => "this login may only read".to_owned(),
+        Role::Operate => match context.orders().operator().await {
+            // The key is there, and the board may come back.
+            Ok(_) | Err(hedgerow::orders::Error::Unreachable(_)) => String::new(),
+            Err(error) => error.to_string(),
+        },
+    };
+    Json(Session { role, can_order: why.is_empty(), why })
+}

@@ -1,0 +1,132 @@
+//! The connections of the server: how many there are, and how slow they may be.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use rustix::net::sockopt::set_tcp_user_timeout;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::tls::Tls;
+
+/// The most connections at once. Further ones wait in the kernel.
+const CONNECTIONS_MAX: usize = 256;
+/// If all places are taken, a connection that has shown no token within this time gives up its place.
+const STRANGER_WAIT: Duration = Duration::from_secs(1);
+/// The longest time for the handshake of TLS, and from there or from the last answer to the end of the next header.
+const HEADER_WAIT: Duration = Duration::from_secs(10);
+/// The longest request line with header, bytes. Cookies of other programs on the same host count, too.
+const HEADER_BYTES_MAX: usize = 32 * 1024;
+/// The longest time in which a client takes no byte of its answer, milliseconds.
+const STALL_MS_MAX: u32 = 30_000;
+/// How long, and for how many bytes, the rest of a refused request is read. Unread bytes would reset the connection, and the
+/// client could lose the answer.
+const LINGER_WAIT: Duration = Duration::from_secs(2);
+const LINGER_BYTES_MAX: u64 = 64 << 20;
+/// The pause after an error of `accept`, and between two looks for a place.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The first byte of a handshake of TLS.
+const HANDSHAKE: u8 = 0x16;
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
+    connection: close\r\n\r\n{\"code\":\"use-https\",\"message\":\"this port needs https://\"}";
+
+/// Whether a connection has shown a token. Each request has it as an extension.
+#[derive(Clone, Default)]
+pub(super) struct Known(Arc<AtomicBool>);
+
+struct Open {
+    since: Instant,
+    known: Known,
+    task: AbortHandle,
+}
+
+impl Known {
+    pub(super) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Serves until it is dropped.
+pub(super) async fn accept(listener: TcpListener, mut tls: Option<Tls>, router: Router) {
+    let (mut tasks, mut open) = (JoinSet::new(), VecDeque::new());
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(PAUSE).await;
+            continue;
+        };
+        while tasks.try_join_next().is_some() {}
+        while !make_room(&mut open) {
+            let _ = timeout(PAUSE, tasks.join_next()).await;
+        }
+        let (acceptor, known) = (tls.as_mut().map(Tls::acceptor), Known::default());
+        let task = tasks.spawn(greet(stream, acceptor, router.clone(), known.clone()));
+        open.push_back(Open { since: Instant::now(), known, task });
+    }
+}
+
+/// Whether there is a place for one more connection. Strangers must not keep out those who have a token.
+fn make_room(open: &mut VecDeque<Open>) -> bool {
+    open.retain(|it| !it.task.is_finished());
+    if open.len() < CONNECTIONS_MAX {
+        return true;
+    }
+    let is_stranger =
+        |it: &Open| !it.known.0.load(Ordering::Relaxed) && it.since.elapsed() >= STRANGER_WAIT;
+    let oldest = open.iter().position(is_stranger).and_then(|place| open.remove(place));
+    oldest.inspect(|it| it.task.abort()).is_some()
+}
+
+async fn greet(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, known: Known) {
+    let _ = stream.set_nodelay(true);
+    let _ = set_tcp_user_timeout(&stream, STALL_MS_MAX);
+    let Some(tls) = tls else { return serve(stream, router, known).await };
+    let handshake = async {
+        let mut first = [0];
+        stream.peek(&mut first).await.ok()?;
+        if first == [HANDSHAKE] {
+            return tls.accept(stream).await.ok();
+        }
+        stream.write_all(USE_HTTPS).await.ok()?;
+        linger(stream).await;
+        None
+    };
+    if let Ok(Some(stream)) = timeout(HEADER_WAIT, handshake).await {
+        serve(stream, router, known).await;
+    }
+}
+
+async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, known: Known) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(known.clone());
+        router.call(request)
+    });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_WAIT)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(&mut stream), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "a connection to the API ended early");
+    }
+    linger(stream).await;
+}
+
+async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let rest = async {
+        stream.shutdown().await?;
+        copy(&mut stream.take(LINGER_BYTES_MAX), &mut sink()).await
+    };
+    let _ = timeout(LINGER_WAIT, rest).await;
+}
