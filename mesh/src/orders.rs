@@ -29,6 +29,7 @@ mod lifecycle;
 mod moves;
 mod networks;
 mod operator;
+mod pasted;
 mod paths;
 mod placing;
 mod preview;
@@ -65,6 +66,7 @@ pub use self::file::ServiceFile;
 pub use self::file::image::Keep;
 pub use self::jobs::schedule;
 pub use self::lifecycle::Stopped;
+pub use self::pasted::Pasted;
 pub use self::placing::Placing;
 pub use self::preview::{
     Preview, PreviewContainer, PreviewJob, PreviewMount, PreviewPath, PreviewPort,
@@ -183,6 +185,8 @@ pub struct Orders {
     progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
     /// Whether tasks are given in the name of the board, and not in that of the operator.
     is_member: bool,
+    /// Whether the description is [`Pasted`], so that no image comes from a file or from docker.
+    is_pasted: bool,
     /// If this is set, nothing is changed or stored, and what would happen is noted here.
     preview: Option<Arc<Mutex<Preview>>>,
     /// The states with which an order to run a service lets its new instances begin, by ordinal.
@@ -205,6 +209,7 @@ impl Orders {
             program: "hedgerow".to_owned(),
             progress: Arc::new(progress),
             is_member: false,
+            is_pasted: false,
             preview: None,
             given: Vec::new(),
         }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 use crate::file::Source;
 
@@ -12,6 +13,7 @@ const GROWN_BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(crate) struct Budget {
     bytes: Cell<usize>,
+    pub(crate) disk: Disk,
     pub(crate) sources: RefCell<Vec<Source>>,
 }
 
@@ -24,6 +26,10 @@ pub(crate) struct Budget {
 pub(crate) struct TooLarge;
 
 impl Budget {
+    pub(crate) fn on(disk: &Disk) -> Self {
+        Self { disk: disk.clone(), ..Self::default() }
+    }
+
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), TooLarge> {
         self.bytes.set(self.bytes.get().saturating_add(bytes));
         if self.bytes.get() <= GROWN_BYTES_MAX { Ok(()) } else { Err(TooLarge) }

@@ -10,6 +10,7 @@ use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 use hedgerow_core::words::shell::quoted;
 
 use crate::Options;
+use crate::disk::{Disk, shown};
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin};
 use crate::survey::{self, Disks};
@@ -102,6 +103,8 @@ pub enum Reason {
     Stray(PathBuf),
     /// It may mean a path of this client, or one of the boards.
     Client,
+    /// The file is pasted, so nothing is known about the path.
+    Pasted,
     /// Nothing speaks against a copy.
     Default,
 }
@@ -138,7 +141,7 @@ impl fmt::Display for Decision {
             Kept::Local => "belongs to each board",
             Kept::Undecided => "needs `--state` or `--local`",
         };
-        write!(f, "{} {is}: {}.", self.path.display(), self.reason)?;
+        write!(f, "{} {is}: {}.", shown(&self.path).display(), self.reason)?;
         if self.is_made {
             f.write_str(" A board that lacks the folder makes it.")?;
         }
@@ -174,6 +177,7 @@ impl fmt::Display for Reason {
                 write!(f, "an option names {}, which the file does not mount", other.display())
             }
             Self::Client => f.write_str("this computer is no board, and `--state` takes its files"),
+            Self::Pasted => f.write_str("a pasted file imports nothing, so `--state` begins empty"),
             Self::Default => f.write_str("that is the default, which `--local` changes"),
         }
     }
@@ -190,6 +194,7 @@ pub(crate) struct Rule<'a> {
     pub(crate) is_everywhere: bool,
     pub(crate) options: &'a Options,
     pub(crate) known: &'a Known,
+    pub(crate) disk: &'a Disk,
     /// The names of volumes that belong to no path outside of the folder.
     pub(crate) taken: BTreeSet<String>,
 }
@@ -234,9 +239,17 @@ impl Rule<'_> {
                 warnings.add(at, format_args!("`--local` has no effect on {shown}: {reason}"));
             }
             let is_file = binds.iter().any(|bind| bind.is_named_like_file(path));
-            let exists = path.exists();
+            let exists = self.disk.exists(path);
+            let is_missing = kept == Kept::State && !exists && !self.had_volume(path, binds);
+            let is_filled = |(other, binds): (&&Path, &Vec<&Bind>)| {
+                (path.starts_with(other) || other.starts_with(path))
+                    && binds.iter().any(|it| !it.read_only)
+            };
+            if is_missing && self.disk.is_pasted() && (is_file || !uses.iter().any(is_filled)) {
+                return Err(at.error(self.disk.lacks(path, "")));
+            }
             // Docker makes a folder, and the program then looks for its file in vain.
-            if kept == Kept::State && is_file && !exists && !self.had_volume(path, binds) {
+            if is_missing && is_file {
                 return Err(at.error(format!(
                     "there is no {shown}: create this file, or a folder if the service needs one"
                 )));
@@ -350,6 +363,9 @@ impl Rule<'_> {
         is_writable: bool,
         (uses, disks): (&Uses<'_>, &Disks),
     ) -> Option<Reason> {
+        if self.disk.is_pasted() {
+            return Some(Reason::Pasted);
+        }
         let overlaps = |other: &Path| other.starts_with(path) || path.starts_with(other);
         let inner = uses.range(path..).take_while(|(inner, _)| inner.starts_with(path));
         let mut names = inner.flat_map(|(inner, binds)| {
@@ -389,7 +405,9 @@ impl Rule<'_> {
                 survey::neighbours(path).filter(|it| name(it).len() > name(path).len());
             longer.any(|it| name(&it) == volume || is_below(&it))
         };
-        let is_inner = !path.starts_with(self.folder) && is_below(path) && !is_neighbour();
+        let is_inner = !path.starts_with(self.folder)
+            && is_below(path)
+            && (self.disk.is_pasted() || !is_neighbour());
         (is_above || is_inner).then_some(volume)
     }
 
@@ -450,7 +468,7 @@ impl Rule<'_> {
         }
         match self.local_mounts(path).next() {
             Some((container, mount)) => container.options().create.contains(&mount.target),
-            None => !path.exists() || survey::is_empty(path),
+            None => !self.disk.exists(path) || self.disk.is_empty(path),
         }
     }
 }

@@ -28,9 +28,9 @@ pub(crate) fn of_service(
     for item in service.get("env_file").map_or(&[][..], Node::items) {
         let node = item.get("path").unwrap_or(item);
         let path = paths.absolute(&node.at, node.text()?)?;
-        if !path.exists() {
+        if !paths.disk().has_text(&path) {
             if item.get("required").map_or(Ok(true), Node::flag)? {
-                return Err(node.error(format!("there is no file {}: create it", path.display())));
+                return Err(node.error(paths.disk().lacks(&path, ": create it")));
             }
             continue;
         }

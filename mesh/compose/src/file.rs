@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::budget::Budget;
+use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 
 /// The largest file, bytes.
@@ -39,8 +40,15 @@ pub(crate) fn read_text(
 fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
     let whole = Place::whole(path);
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| whole.error(format!("cannot read this file: {error}")))?;
+    if let Disk::Pasted(pasted) = &budget.disk {
+        let text =
+            pasted.texts.get(path).ok_or_else(|| whole.error(budget.disk.lacks(path, "")))?;
+        bytes.extend(text.as_bytes());
+    } else {
+        let read =
+            File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        read.map_err(|error| whole.error(format!("cannot read this file: {error}")))?;
+    }
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(whole.error("this file has more than 1 MiB: is it the right one?"));
     }

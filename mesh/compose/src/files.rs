@@ -1,8 +1,11 @@
 //! Which files make a project: those that the user names, those of `COMPOSE_FILE`, or the usual ones of a folder.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::budget::Budget;
+use crate::disk::{Disk, Pasted, folder_for};
 use crate::error::{ComposeError, Place};
 use crate::mounts::plain;
 use crate::variables::Variables;
@@ -29,6 +32,7 @@ pub struct Files {
     /// A further folder with a `.env`, whose variables go before those beside the first file.
     pub(crate) start: Option<PathBuf>,
     pub(crate) warnings: Vec<(Place, String)>,
+    pub(crate) disk: Disk,
 }
 
 /// The names in a project.
@@ -45,7 +49,25 @@ impl Files {
     /// Exactly these files, as with `docker compose -f`.
     pub fn listed(first: PathBuf, others: impl IntoIterator<Item = PathBuf>) -> Self {
         let paths = std::iter::once(first).chain(others).collect();
-        Self { paths, start: None, warnings: Vec::new() }
+        Self { paths, start: None, warnings: Vec::new(), disk: Disk::Real }
+    }
+
+    /// The same files in a folder `name` that is not on this computer. The project can read only `texts`, and only `imports` have
+    /// content to mount. Relative paths begin in that folder.
+    #[must_use]
+    pub fn pasted(
+        self,
+        name: &str,
+        texts: BTreeMap<PathBuf, String>,
+        imports: Vec<PathBuf>,
+    ) -> Self {
+        let folder = folder_for(&service_name(name));
+        let whole = |path: PathBuf| plain(&folder.join(path));
+        let paths = self.paths.into_iter().map(whole).collect();
+        let texts = texts.into_iter().map(|(path, text)| (whole(path), text)).collect();
+        let imports = imports.into_iter().map(whole).collect();
+        let disk = Disk::Pasted(Arc::new(Pasted { folder, texts, imports }));
+        Self { paths, start: None, warnings: Vec::new(), disk }
     }
 
     /// The files that `docker compose` finds in the current folder, or above it. None: there are none.
@@ -101,7 +123,7 @@ impl Files {
     /// # Errors
     /// A file cannot be read.
     pub fn outline(&self, environment: Environment<'_>) -> Result<Outline, ComposeError> {
-        let budget = Budget::default();
+        let budget = Budget::on(&self.disk);
         let project = project::load(self, environment, &budget, &mut Warnings::default())?;
         let all = project.file.get("services").and_then(|it| it.map().ok());
         let containers = all.into_iter().flatten().map(|(key, _)| key.name.clone()).collect();
@@ -114,7 +136,8 @@ impl Files {
     }
 
     fn usual(folder: &Path) -> Option<Self> {
-        let mut files = Self { paths: Vec::new(), start: None, warnings: Vec::new() };
+        let mut files =
+            Self { paths: Vec::new(), start: None, warnings: Vec::new(), disk: Disk::Real };
         files.add_first(folder, &USUAL)?;
         files.add_first(folder, &OVERRIDES);
         Some(files)

@@ -4,6 +4,7 @@
 mod budget;
 mod builds;
 mod decisions;
+mod disk;
 mod env_file;
 mod error;
 mod extends;
@@ -32,6 +33,7 @@ use std::path::{Path, PathBuf};
 use budget::Budget;
 pub use builds::{Build, BuildWhen};
 pub use decisions::{Decision, Kept, Known, Reason};
+pub use disk::not_pasted;
 pub use error::{ComposeError, Place};
 pub use file::Source;
 pub use files::{Files, Outline};
@@ -142,7 +144,7 @@ pub fn read_files(
     options: &Options,
     known: &Known,
 ) -> Result<Compose, ComposeError> {
-    let (budget, mut warnings) = (Budget::default(), Warnings::default());
+    let (budget, mut warnings) = (Budget::on(&files.disk), Warnings::default());
     let Project { file, ref folder, folders, variables, name, is_named } =
         project::load(files, environment, &budget, &mut warnings)?;
     let Some(all) = file.get("services") else {

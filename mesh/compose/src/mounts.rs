@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use hedgerow_core::service::containers::{Options, Propagation};
 
+use crate::disk::{Disk, not_pasted};
 use crate::error::{ComposeError, Place};
 use crate::keys::MOUNT;
 use crate::project::Folders;
@@ -38,9 +39,9 @@ pub(crate) struct Bind {
 
 impl Bind {
     /// Adds what this mount needs to the options of its container. `is_volume`: its content is state.
-    pub(crate) fn add_to(&self, options: &mut Options, is_volume: bool) {
+    pub(crate) fn add_to(&self, options: &mut Options, is_volume: bool, disk: &Disk) {
         // A folder is never filled from the image. If it exists, its volume begins with its files anyway.
-        let is_new_folder = matches!(&self.from, Origin::Path(path) if !path.exists());
+        let is_new_folder = matches!(&self.from, Origin::Path(path) if !disk.exists(path));
         if is_volume && (self.no_copy || is_new_folder) {
             options.no_copy.insert(self.target.clone());
         }
@@ -105,6 +106,10 @@ pub(crate) struct Paths<'a> {
 }
 
 impl Paths<'_> {
+    pub(crate) fn disk(&self) -> &Disk {
+        &self.variables.budget.disk
+    }
+
     /// The absolute path, without `.` and `..`.
     pub(crate) fn absolute(&self, at: &Place, text: &str) -> Result<PathBuf, ComposeError> {
         if text.contains('\\') {
@@ -119,7 +124,11 @@ impl Paths<'_> {
             }
             None => self.folders.of(at).unwrap_or(self.folder).join(text),
         };
-        Ok(plain(&path))
+        let path = plain(&path);
+        if !text.starts_with(['/', '~']) && self.disk().is_astray(&path) {
+            return Err(at.error(not_pasted(text)));
+        }
+        Ok(path)
     }
 }
 
@@ -364,8 +373,9 @@ fn single_file(
     let from = match declared.get("file") {
         Some(source) => {
             let (at, source) = (&source.at, paths.absolute(&source.at, source.text()?)?);
-            if !source.is_file() {
-                return Err(at.error(format!("there is no file {}: create it", source.display())));
+            let disk = paths.disk();
+            if !disk.exists(&source) || disk.is_file(&source) == Some(false) {
+                return Err(at.error(disk.lacks(&source, ": create it")));
             }
             Origin::Path(source)
         }

@@ -242,9 +242,9 @@ impl Loader<'_> {
         if text.contains("://") || text.starts_with("git@") {
             return Err(node.error("Hedgerow reads local files only: download this one first"));
         }
-        match path.exists() {
+        match self.budget.disk.has_text(&path) {
             true => Ok(path),
-            false => Err(node.error(format!("there is no file {}", path.display()))),
+            false => Err(node.error(self.budget.disk.lacks(&path, ""))),
         }
     }
 

@@ -191,8 +191,8 @@ fn labels(
     let mut all = BTreeMap::new();
     for item in service.get("label_file").map_or(&[][..], Node::items) {
         let path = paths.absolute(&item.at, item.text()?)?;
-        if !path.exists() {
-            return Err(item.error(format!("there is no file {}: create it", path.display())));
+        if !paths.disk().has_text(&path) {
+            return Err(item.error(paths.disk().lacks(&path, ": create it")));
         }
         env_file::add(&path, paths.variables, &mut all, warnings)?;
     }

@@ -34,7 +34,9 @@ impl<'a> Variables<'a> {
         folder: &Path,
         warnings: &mut Warnings,
     ) -> Result<(), ComposeError> {
-        let path = Some(folder.join(".env")).filter(|path| path.is_file());
+        let disk = &self.budget.disk;
+        let is_there = |path: &PathBuf| disk.has_text(path) && disk.is_file(path) != Some(false);
+        let path = Some(folder.join(".env")).filter(is_there);
         self.add_files(path.as_slice(), warnings)
     }
 

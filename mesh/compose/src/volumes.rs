@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 
 use crate::decisions::{Decision, Decisions, Kept, Known, Rule, is_top};
+use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin, Paths};
 use crate::warnings::Warnings;
 use crate::yaml::Node;
-use crate::{Import, Options, settings, survey};
+use crate::{Import, Options, settings};
 
 /// The volumes of the service.
 pub(crate) struct Volumes<'a> {
@@ -23,6 +24,7 @@ pub(crate) struct Volumes<'a> {
     names: BTreeMap<String, String>,
     /// Folders and files of this computer, and the volume that each becomes.
     roots: BTreeMap<PathBuf, String>,
+    disk: &'a Disk,
     /// The empty folders that the image fills, because they are named volumes.
     unfilled: BTreeSet<PathBuf>,
     /// The secrets and configs that are no files of this computer, by their paths in the volumes.
@@ -39,8 +41,9 @@ impl<'a> Volumes<'a> {
         warnings: &mut Warnings,
     ) -> Result<Self, ComposeError> {
         let (decisions, names, roots, unfilled, texts) = Default::default();
-        let before = &known.before;
-        let mut all = Self { folder, options, before, decisions, names, roots, unfilled, texts };
+        let (before, disk) = (&known.before, &variables.budget.disk);
+        let mut all =
+            Self { folder, options, before, decisions, names, roots, disk, unfilled, texts };
         for (key, volume) in file.get("volumes").map_or(Ok(&[][..]), Node::map)? {
             if !is_plain(&key.name) {
                 let problem =
@@ -63,7 +66,8 @@ impl<'a> Volumes<'a> {
         let binds = || binds.iter().flat_map(|(_, binds)| binds);
         let (at, home) = (&file.at, variables.get("HOME").map(PathBuf::from));
         let is_everywhere = settings::is_everywhere(file);
-        let rule = Rule { folder, at, home, is_everywhere, options, known, taken: taken.clone() };
+        let rule =
+            Rule { folder, at, home, is_everywhere, options, known, disk, taken: taken.clone() };
         all.decisions = rule.decide(binds(), warnings)?;
         let mut paths: Vec<(&PathBuf, &Place)> = Vec::new();
         for bind in binds() {
@@ -71,8 +75,7 @@ impl<'a> Volumes<'a> {
                 && all.is_state(path)
             {
                 paths.push((path, &bind.at));
-                all.unfilled
-                    .extend((bind.is_named && survey::is_empty(path)).then(|| path.clone()));
+                all.unfilled.extend((bind.is_named && disk.is_empty(path)).then(|| path.clone()));
             }
         }
         // A folder comes before all that is in it. What is in it becomes a part of its volume.
@@ -107,7 +110,7 @@ impl<'a> Volumes<'a> {
             let source = self.source(&container.name, bind, warnings)?;
             let is_made = matches!(&bind.from, Origin::Path(path) if self.decisions[path].is_made);
             container.change_options(|options| {
-                bind.add_to(options, source.volume().is_some());
+                bind.add_to(options, source.volume().is_some(), self.disk);
                 options.create.extend(is_made.then(|| bind.target.clone()));
             });
             let (target, read_only) = (bind.target.clone(), bind.read_only);
@@ -133,7 +136,7 @@ impl<'a> Volumes<'a> {
                     continue;
                 }
                 // A read-only volume needs the folder to mount on.
-                if outer.read_only && !root.exists() {
+                if outer.read_only && !self.disk.exists(root) {
                     let (root, target) = (root.display(), target.display());
                     warnings.add(&bind.at, format_args!("{target} lacks the files of the volume `{name}`: create the folder {root}"));
                     continue;
@@ -213,8 +216,10 @@ impl<'a> Volumes<'a> {
 
     /// What is copied into the volumes at the first start.
     pub(crate) fn imports(&self) -> Vec<Import> {
-        let there =
-            self.roots.iter().filter(|(path, _)| path.exists() && !self.unfilled.contains(*path));
+        let there = self
+            .roots
+            .iter()
+            .filter(|(path, _)| self.disk.exists(path) && !self.unfilled.contains(*path));
         there.map(|(path, name)| Import { volume: name.clone(), path: path.clone() }).collect()
     }
 
@@ -247,7 +252,7 @@ impl<'a> Volumes<'a> {
             let mut mounts = self.before.containers.iter().flat_map(|it| &it.mounts);
             mounts.any(|mount| matches!(&mount.source, Source::Volume(it) if it == name))
         };
-        let is_file = if root.exists() { root.is_file() } else { had(&file) && !had(volume) };
+        let is_file = self.disk.is_file(root).unwrap_or_else(|| had(&file) && !had(volume));
         if is_file { file } else { volume.to_owned() }
     }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use hedgerow_compose::{Build, BuildWhen, Compose};
+use hedgerow_compose::{Build, BuildWhen, Compose, not_pasted};
 use hedgerow_core::service::containers::Containers;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
@@ -33,6 +33,9 @@ pub(super) async fn find(
 ) -> Result<()> {
     if builds.is_empty() {
         return Ok(());
+    }
+    if orders.is_pasted {
+        return keep(orders, name, containers, builds).await;
     }
     if orders.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
         leave_unread(containers, builds);
@@ -93,6 +96,23 @@ pub(super) async fn find(
             None => build_or_keep(orders, name, &engine, build).await?,
         };
         users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
+    }
+    Ok(())
+}
+
+/// A pasted file builds nothing. The service keeps the images that were built for it.
+async fn keep(
+    orders: &Orders,
+    service: &str,
+    containers: &mut Containers,
+    builds: &[Build],
+) -> Result<()> {
+    for build in builds {
+        let refused = format!("{}: {}", build.at, not_pasted("`build`"));
+        let refused = Error::refused(images::NOT_PASTED, refused);
+        let digest = images::as_before(orders, service, &build.image, refused).await?;
+        let users = containers.containers.iter_mut().filter(|it| it.image.name == build.image);
+        users.for_each(|it| it.image.digest.clone_from(&digest));
     }
     Ok(())
 }

@@ -19,7 +19,8 @@ use hedgerow_core::trust::record::Name;
 use super::file::compose::{self, Given};
 use super::file::image::add_mount;
 use super::{
-    Error, ImageService, Orders, Progress, Result, Run, Source, Written, builds, images, imports,
+    Error, ImageService, Orders, Pasted, Progress, Result, Run, Source, Written, builds, images,
+    imports,
 };
 
 /// The compose files of a source. None: it is something else.
@@ -32,7 +33,11 @@ pub(super) fn files_of(source: &Source) -> Result<Option<Files>> {
     Ok(match source {
         Source::Compose(files) => Some(files.clone()),
         Source::File(path) if is_compose(path) => Some(Files::at(path, &variable)?),
-        Source::File(_) | Source::Image(_) | Source::Text(_) | Source::Revision(_) => None,
+        Source::File(_)
+        | Source::Image(_)
+        | Source::Text(_)
+        | Source::Pasted(_)
+        | Source::Revision(_) => None,
     })
 }
 
@@ -52,14 +57,15 @@ pub(super) async fn from_compose(
 ) -> Result<(ServiceSpec, bool)> {
     let used = Mutex::new(BTreeMap::new());
     let variable = |name: &str| {
-        let value = variable(name)?;
+        let value = run.pasted().map_or_else(|| variable(name), |it| it.variable(name))?;
         used.lock().ok()?.insert(name.to_owned(), value.clone());
         Some(value)
     };
     let read = |options: &Options, known: &Known| {
         hedgerow_compose::read_files(files, &variable, options, known)
     };
-    let mut compose = orders.decide_paths(&run.compose, read).await?;
+    let options = run.pasted().map(|_| Pasted::options(files, &run.compose));
+    let mut compose = orders.decide_paths(options.as_ref().unwrap_or(&run.compose), read).await?;
     written.add_project((files, &compose), used.into_inner().unwrap_or_default());
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
@@ -68,12 +74,17 @@ pub(super) async fn from_compose(
     // All mistakes come before the downloads and builds, which can take minutes.
     let (mut spec, is_everywhere) = with_settings(orders, &compose, run).await?;
     let path = files.first();
-    imports::claim_name(orders, &compose, path).await?;
     let mut containers = Containers::parse(&spec.later.containers)?;
+    match run.pasted() {
+        Some(pasted) => pasted.keep_imports((files, &compose), &mut containers)?,
+        None => imports::claim_name(orders, &compose, path).await?,
+    }
     builds::find(orders, &mut containers, &compose, run.build).await?;
     images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new("")))
         .await?;
-    imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
+    if run.pasted().is_none() {
+        imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
+    }
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok((spec, is_everywhere))
 }

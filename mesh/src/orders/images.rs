@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
+use hedgerow_compose::not_pasted;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
 use hedgerow_images::{ImageError, is_path};
 use hedgerow_sys::files::write_durably;
@@ -25,6 +26,8 @@ use crate::board::registries;
 pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
 /// The file in the data folder with the digest that each name had when its registry answered last.
 const DIGESTS: &str = "image-digests.json";
+/// The code of the error for an image that a pasted file cannot have.
+pub(super) const NOT_PASTED: &str = "local-image";
 
 /// Finds all images that have no digest yet. Paths of files begin in `folder`. An image that this computer lacks stays as it is in
 /// the present revision of `service`.
@@ -44,6 +47,10 @@ pub(super) async fn find(
             Some(digest) => digest.clone(),
             None => {
                 let found = match is_path(&image.name) {
+                    true if orders.is_pasted => Err(Error::refused(
+                        NOT_PASTED,
+                        not_pasted(format_args!("the image {}", image.name)),
+                    )),
                     true => import(orders, &folder.join(&image.name)).await,
                     false => look_up(orders, &image.name, &mut containers.logins).await,
                 };
@@ -66,6 +73,7 @@ pub(super) async fn find(
 fn is_absent(error: &Error) -> bool {
     match error {
         Error::File { source, .. } => source.kind() == io::ErrorKind::NotFound,
+        Error::Refused(reply) => reply.code == NOT_PASTED,
         Error::Image(error) => matches!(
             error,
             ImageError::Unreachable { .. }
@@ -187,6 +195,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         }
         // docker may have a much older image of this name, which must not meet the newer data.
         (ImageError::Name { .. } | ImageError::Digest(_), _) | (_, Some(_)) => None,
+        (_, None) if orders.is_pasted => None,
         (_, None) if orders.is_preview() => is_in_engine(name).await.then(|| UNREAD.to_owned()),
         (_, None) => from_engine(orders, name).await?,
     };

@@ -23,6 +23,7 @@ use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+pub(super) use self::hide::HIDDEN;
 pub use self::hide::Hider;
 pub use self::written::{FileKind, Written, WrittenFile};
 use super::{Error, LOOK_AGAIN, Operator, Orders, Progress, Result};

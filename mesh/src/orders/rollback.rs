@@ -193,7 +193,11 @@ impl Orders {
 
     /// Boards fetch the archive of an import only from its packer. If that board is gone, a board of the service takes its place,
     /// or the packer of the same archive in another revision. After a restore, only that board may have the archive.
-    async fn find_packers(&self, spec: &mut ServiceSpec, history: &History) -> Result<()> {
+    pub(super) async fn find_packers(
+        &self,
+        spec: &mut ServiceSpec,
+        history: &History,
+    ) -> Result<()> {
         let Some(mut all) = spec.containers() else { return Ok(()) };
         let nodes = self.board.status().await?.nodes;
         let is_up = |board| nodes.iter().any(|it| it.node == board && it.state == "up");

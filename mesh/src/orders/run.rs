@@ -12,8 +12,8 @@ use super::jobs::JobKeys;
 use super::revisions::Draft;
 use super::secrets::Secrets;
 use super::{
-    Choices, Error, FileKind, Orders, Placing, Progress, Result, Revision, ServiceFile, Written,
-    containers, everywhere, images, trial,
+    Choices, Error, FileKind, Orders, Pasted, Placing, Progress, Result, Revision, ServiceFile,
+    Written, containers, everywhere, images, trial,
 };
 
 /// What to run, and how.
@@ -54,6 +54,8 @@ pub enum Source {
     Compose(Files),
     /// The text of a service file that a program has written.
     Text(String),
+    /// Text from the network.
+    Pasted(Box<Pasted>),
     /// A revision as it is. The other settings of the [`Run`] do not change it.
     Revision(Box<Revision>),
 }
@@ -213,6 +215,7 @@ impl Orders {
             Source::File(path) => {
                 self.of_service_file(ServiceFile::read(path)?, path, run, &mut written).await?
             }
+            Source::Pasted(pasted) => self.of_pasted(pasted, run, &mut written).await?,
             Source::Text(text) => {
                 let read = ServiceFile::of_text("the generated file".to_owned(), text)?;
                 self.of_service_file(read, Path::new("-"), run, &mut written).await?
@@ -229,7 +232,7 @@ impl Orders {
         Ok((self.complete(spec, run).await?, is_everywhere, written))
     }
 
-    async fn of_service_file(
+    pub(super) async fn of_service_file(
         &self,
         read: ServiceFile,
         path: &Path,
@@ -245,7 +248,7 @@ impl Orders {
         let name = name.map_or_else(|| format!("{}.toml", spec.name).into(), PathBuf::from);
         written.add_file(&name, FileKind::Service, read.text);
         written.has_secrets = read.secrets.names().next().is_some();
-        read.secrets.add_to(&mut spec, path, written)?;
+        read.secrets.add_to(&mut spec, (path, run.pasted()), written)?;
         Ok((spec, read.is_everywhere))
     }
 

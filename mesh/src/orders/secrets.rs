@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use hedgerow_compose::not_pasted;
 use hedgerow_core::base::bounded::{OverLimit, Text};
 use hedgerow_core::base::id::Digest16;
 use hedgerow_core::service::containers::ContainersError;
@@ -12,7 +13,7 @@ use hedgerow_core::trust::secrets::TooLong;
 use serde::Deserialize;
 
 use super::syntax::read_text;
-use super::{Error, FileKind, Orders, Result, Written};
+use super::{Error, FileKind, Orders, Pasted, Result, Written};
 use crate::board::home::{Home, KeyFile};
 
 /// A client asks so many gateways for a key, if they die one after the other.
@@ -38,6 +39,8 @@ enum SecretError {
     File(Error),
     #[error("set the variable {0} in the shell that runs this command")]
     NoVariable(String),
+    #[error("{}", not_pasted(.0))]
+    NotPasted(String),
     #[error("it has a zero byte, which no variable can have: encode it as text")]
     ZeroByte,
     #[error("it is too long: {0}")]
@@ -60,13 +63,15 @@ impl Secrets {
     pub(super) fn add_to(
         &self,
         spec: &mut ServiceSpec,
-        file: &Path,
+        (file, pasted): (&Path, Option<&Pasted>),
         written: &mut Written,
     ) -> Result<()> {
         let folder = file.parent().unwrap_or(Path::new(""));
         for (name, secret) in &self.0 {
             let failed = |why| Error::Secrets(format!("the secret {name}: {why}"));
-            let value = secret.value(folder).map_err(failed)?;
+            let value = pasted
+                .map_or_else(|| secret.value(folder), |it| secret.kept(it))
+                .map_err(failed)?;
             match secret {
                 Secret::Text(_) => {}
                 Secret::File { file } => written.add_file(file, FileKind::Secret, value.clone()),
@@ -125,6 +130,18 @@ async fn encrypt_as_client(orders: &Orders, spec: ServiceSpec) -> Result<Service
 }
 
 impl Secret {
+    /// The value in the revision that a pasted file edits.
+    fn kept(&self, pasted: &Pasted) -> Result<String, SecretError> {
+        let kept = match self {
+            Self::Text(text) => Ok(text.clone()),
+            Self::File { file } => pasted.secret(file).ok_or_else(|| file.display().to_string()),
+            Self::Variable { env } => {
+                pasted.variable(env).ok_or_else(|| format!("the variable {env}"))
+            }
+        };
+        kept.map_err(SecretError::NotPasted)
+    }
+
     fn value(&self, folder: &Path) -> Result<String, SecretError> {
         match self {
             Self::Text(text) => Ok(text.clone()),

@@ -10,7 +10,7 @@ use toml::Spanned;
 
 use super::{FileKind, Revision, WrittenFile};
 
-pub(super) const HIDDEN: &str = "<hidden>";
+pub(in crate::orders) const HIDDEN: &str = "<hidden>";
 /// A name with one of these words in it names a secret.
 const WORDS: [&str; 10] =
     ["auth", "content", "creds", "dsn", "key", "pass", "pin", "psk", "pw", "salt"];

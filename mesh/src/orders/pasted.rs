@@ -1,0 +1,227 @@
+//! A description that is text from the network. It gets no file, variable or local image of this computer.
+//!
+//! What it names besides its own text must be in the revision that it edits.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use hedgerow_compose::{Compose, Files, Kept, Options, not_pasted};
+use hedgerow_core::service::containers::{Containers, Source};
+use hedgerow_core::service::spec::ServiceSpec;
+
+use super::revisions::HIDDEN;
+use super::{
+    Error, FileKind, Orders, Progress, Result, Revision, Run, ServiceFile, Written, WrittenFile,
+    containers,
+};
+
+/// The file with the variables of a compose project.
+const ENV: &str = ".env";
+/// The name of a compose project whose file and folder have none.
+const NAMELESS: &str = "compose";
+
+/// A compose file or a service file as text.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Pasted {
+    /// The name of the service. The file must give the same one, or none.
+    pub name: Option<String>,
+    /// Whether it is a compose file.
+    pub is_compose: bool,
+    /// The text of the file.
+    pub file: String,
+    /// The text of `.env`, for a compose file. None: that of `base`.
+    pub env: Option<String>,
+    /// The revision whose first file this one replaces. Its other files, its variables and its imports stay.
+    pub base: Option<Revision>,
+}
+
+impl Orders {
+    /// The specification of a pasted file, and whether the service runs everywhere.
+    pub(super) async fn of_pasted(
+        &self,
+        pasted: &Pasted,
+        run: &Run,
+        written: &mut Written,
+    ) -> Result<(ServiceSpec, bool)> {
+        pasted.check_texts()?;
+        if !run.imports.is_empty() || run.build {
+            return Err(Error::Usage(not_pasted("`--import` or `--build`")));
+        }
+        let orders = Self { is_pasted: true, ..self.clone() };
+        if !pasted.is_compose {
+            let path = pasted.files().first().map(|it| it.path.clone());
+            let shown = path.as_deref().unwrap_or(Path::new("service.toml")).display().to_string();
+            let read = ServiceFile::of_text(shown, &pasted.file)?;
+            pasted.check_name(&read.spec.name)?;
+            return orders.of_service_file(read, &path.unwrap_or("-".into()), run, written).await;
+        }
+        let files = pasted.project();
+        let name = files.outline(&|name| pasted.variable(name))?.name;
+        if pasted.name.is_none() && name == NAMELESS {
+            let message = "the service needs a name: give one, or write `name:` in the file";
+            return Err(Error::Usage(message.to_owned()));
+        }
+        pasted.check_name(&name)?;
+        let (mut spec, is_everywhere) =
+            containers::from_compose(&orders, &files, run, written).await?;
+        let is_read = |old: &&WrittenFile| written.files.iter().any(|it| it.path == old.path);
+        for dropped in pasted.files().iter().filter(|it| !is_read(it) && it.path != Path::new(ENV))
+        {
+            let path = dropped.path.display();
+            self.report(Progress::Warning(&format!("nothing names {path}, so it has no effect")));
+        }
+        if !written.imports.is_empty() {
+            let history = self.history(&name, is_everywhere).await?;
+            self.find_packers(&mut spec, &history).await?;
+        }
+        Ok((spec, is_everywhere))
+    }
+}
+
+impl Run {
+    pub(super) fn pasted(&self) -> Option<&Pasted> {
+        match &self.source {
+            super::Source::Pasted(pasted) => Some(pasted),
+            _ => None,
+        }
+    }
+}
+
+impl Pasted {
+    /// A variable that the shell had for `base`. A line of a new `.env` replaces it.
+    pub(super) fn variable(&self, name: &str) -> Option<String> {
+        if self.is_compose && name == "PWD" {
+            return Some(self.project().first().parent()?.display().to_string());
+        }
+        let sets = |line: &str| {
+            let line = line.trim_start().trim_start_matches("export ").trim_start();
+            line.strip_prefix(name).is_some_and(|rest| rest.trim_start().starts_with(['=', ':']))
+        };
+        let kept = self.base.as_ref()?.written.variables.get(name)?;
+        (!self.env.iter().flat_map(|it| it.lines()).any(sets)).then(|| kept.clone())
+    }
+
+    /// A file of `base` with a secret.
+    pub(super) fn secret(&self, path: &Path) -> Option<String> {
+        let mut secrets = self.files().iter().filter(|it| it.kind == FileKind::Secret);
+        secrets.find(|it| it.path == path).map(|it| it.text.clone())
+    }
+
+    /// The options, whose relative paths begin in the folder of `files`.
+    pub(super) fn options(files: &Files, given: &Options) -> Options {
+        let folder = files.first().parent().unwrap_or(files.first());
+        let whole = |all: &[PathBuf]| all.iter().map(|it| folder.join(it)).collect();
+        Options { state: whole(&given.state), local: whole(&given.local) }
+    }
+
+    /// Gives the containers the content of their mounted files and folders, as `base` has it.
+    ///
+    /// # Errors
+    /// `base` does not have it, or a path beside the file is one of the board.
+    pub(super) fn keep_imports(
+        &self,
+        (files, compose): (&Files, &Compose),
+        containers: &mut Containers,
+    ) -> Result<()> {
+        let folder = files.first().parent().unwrap_or(files.first());
+        let refused = |path: &Path| {
+            let path = path.strip_prefix(folder).map_or(path.into(), |it| Path::new(".").join(it));
+            Error::Containers(not_pasted(path.display()))
+        };
+        let before = self.base.as_ref().and_then(|it| it.spec.containers()).unwrap_or_default();
+        let (had, has) = (board_paths(&before), board_paths(containers));
+        for it in &compose.paths {
+            let Ok(beside) = it.path.strip_prefix(folder) else { continue };
+            let was_local = |old: &PathBuf| old.ends_with(beside) && !has.contains(old);
+            if it.kept != Kept::State || had.iter().any(was_local) {
+                return Err(refused(&it.path));
+            }
+        }
+        for import in &compose.imports {
+            let seed = before.seeds.get(&import.volume).ok_or_else(|| refused(&import.path))?;
+            containers.seeds.insert(import.volume.clone(), seed.clone());
+            let prefix = format!("{}/", import.volume);
+            let texts = before.files.iter().filter(|(name, _)| name.starts_with(&prefix));
+            containers.files.extend(texts.map(|(name, text)| (name.clone(), text.clone())));
+        }
+        Ok(())
+    }
+
+    /// The files of `base`, unless they are of the other kind.
+    fn files(&self) -> &[WrittenFile] {
+        let files = self.base.as_ref().map_or(&[][..], |it| &it.written.files);
+        let fits = |first: &WrittenFile| (first.kind == FileKind::Compose) == self.is_compose;
+        if files.first().is_some_and(fits) { files } else { &[] }
+    }
+
+    fn project(&self) -> Files {
+        let files = self.files();
+        let mut texts: BTreeMap<PathBuf, String> =
+            files.iter().map(|it| (it.path.clone(), it.text.clone())).collect();
+        let first = files.first().map_or("compose.yaml".into(), |it| it.path.clone());
+        texts.insert(first.clone(), self.file.clone());
+        match &self.env {
+            Some(env) if env.is_empty() && !texts.contains_key(Path::new(ENV)) => {}
+            Some(env) => drop(texts.insert(ENV.into(), env.clone())),
+            None => {}
+        }
+        let others = files.iter().skip(1).filter(|it| it.kind == FileKind::Compose);
+        let imports = self.base.iter().flat_map(|it| it.written.imports.values().cloned());
+        Files::listed(first, others.map(|it| it.path.clone())).pasted(
+            self.name.as_deref().unwrap_or(NAMELESS),
+            texts,
+            imports.collect(),
+        )
+    }
+
+    fn check_name(&self, written: &str) -> Result<()> {
+        match self.name.as_deref().filter(|name| *name != written) {
+            Some(name) => Err(Error::Usage(format!(
+                "the file describes the service {written}, and not {name}: give both the same name"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses texts that would lose a secret.
+    fn check_texts(&self) -> Result<()> {
+        let env = self.env.as_deref().unwrap_or_default();
+        for (what, text) in [("the file", &*self.file), (ENV, env)] {
+            let is_old =
+                |line: &str| self.files().iter().any(|it| it.text.lines().any(|l| l == line));
+            if let Some(at) = text.lines().position(|it| it.contains(HIDDEN) && !is_old(it)) {
+                return Err(Error::Secrets(format!(
+                    "line {} of {what} has `{HIDDEN}` in the place of a secret: edit the real text, or write the value",
+                    at + 1
+                )));
+            }
+        }
+        if !self.is_compose && !env.trim().is_empty() {
+            let message = "a service file has no `.env`: write the values in `env` and `secrets`";
+            return Err(Error::Usage(message.to_owned()));
+        }
+        let is_everywhere = self.base.as_ref().is_some_and(|it| it.is_everywhere);
+        if is_everywhere && self.is_compose && env.is_empty() && self.file.contains("${") {
+            let message = "the mesh keeps no `.env` for a service that runs everywhere: send its variables again, or a \
+                           comment if it needs none";
+            return Err(Error::Usage(message.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for Pasted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pasted").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+fn board_paths(all: &Containers) -> Vec<PathBuf> {
+    let mounts = all.containers.iter().flat_map(|it| &it.mounts);
+    let paths = mounts.filter_map(|mount| match &mount.source {
+        Source::Board(path) => Some(path.into()),
+        _ => None,
+    });
+    paths.collect()
+}
