@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hedgerow::client::{Gateway, Wishes};
-use hedgerow::orders::Orders;
+use hedgerow::orders::{Orders, Progress};
 use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};
 use rustix::process::geteuid;
@@ -16,6 +16,7 @@ use crate::args::{Args, Command, Output};
 use crate::client::Client;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::meshes::{self, Meshes};
+use crate::output::Said;
 use crate::service::progress;
 use crate::text;
 
@@ -37,6 +38,18 @@ pub(crate) struct Context {
     pub(crate) verbose: u8,
     /// Whether suggested commands need `--home`.
     suggest_home: bool,
+    /// Set if the work is done for a request from the network.
+    caller: Option<Caller>,
+}
+
+/// Gets the progress and the remarks that a command would print.
+#[derive(Clone)]
+struct Caller(Arc<dyn Fn(Progress<'_>) + Send + Sync>);
+
+impl std::fmt::Debug for Caller {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Caller")
+    }
 }
 
 impl Context {
@@ -71,7 +84,17 @@ impl Context {
         let client = meshes.client_for(&args.command)?;
         let gateway = client.clone().map(|folder| Arc::new(Gateway::new(folder, wishes(args))));
         let home = client.unwrap_or(home);
-        Ok(Self { home, meshes, gateway, json, verbose: args.verbose, suggest_home })
+        Ok(Self { home, meshes, gateway, json, verbose: args.verbose, suggest_home, caller: None })
+    }
+
+    /// The same for a request from the network. Progress and remarks go to `tell`.
+    pub(crate) fn for_caller(&self, tell: impl Fn(Progress<'_>) + Send + Sync + 'static) -> Self {
+        Self { json: true, caller: Some(Caller(Arc::new(tell))), ..self.clone() }
+    }
+
+    /// Whether a user has typed a command, so that the current folder has a meaning.
+    pub(crate) fn is_typed(&self) -> bool {
+        self.caller.is_none()
     }
 
     /// Whether this computer is no board, so that [`Context::client`] leads to a board elsewhere.
@@ -106,8 +129,12 @@ impl Context {
 
     /// Gives orders through the daemon of this folder, and shows their progress.
     pub(crate) fn orders(&self) -> Orders {
-        Orders::new(self.home.clone(), Arc::new(self.client()), progress::printer(self.clone()))
-            .suggesting(self.program())
+        let (home, board) = (self.home.clone(), Arc::new(self.client()));
+        let orders = match self.caller.clone() {
+            Some(Caller(tell)) => Orders::new(home, board, move |progress| tell(progress)),
+            None => Orders::new(home, board, progress::printer(self.clone())),
+        };
+        orders.suggesting(self.program())
     }
 
     /// The client for the daemon of this folder.
@@ -132,9 +159,24 @@ impl Context {
         print(&text)
     }
 
+    /// Prints the result of an order.
+    ///
+    /// # Errors
+    /// Standard output cannot be written.
+    pub(crate) fn say<T: Serialize>(&self, said: &Said<T>) -> Outcome {
+        self.show(&said.value, |_| text::wrap(&said.sentence, 2))
+    }
+
+    /// Tells the caller of the API that something may not work as expected.
+    pub(crate) fn warn(&self, warning: &str) {
+        self.caller.iter().for_each(|Caller(tell)| tell(Progress::Warning(warning)));
+    }
+
     /// Prints a remark for people to standard error. Not with JSON output.
     pub(crate) fn note(&self, sentence: &str) {
-        if !self.json {
+        if let Some(Caller(tell)) = &self.caller {
+            tell(Progress::Note(sentence));
+        } else if !self.json {
             print_stderr(&text::wrap(sentence, 2));
         }
     }

@@ -137,24 +137,24 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Pull(args) => client(revisions::pull(context, args)),
         Command::Prune(args) => client(prune::prune(context, args)),
         Command::Failover { name, to, fast } => {
-            client(service::failover(context, &name, to.as_deref(), fast))
+            say(context, service::failover(context, &name, to.as_deref(), fast))
         }
         Command::Scale { name, count } => {
             client(service::placement::scale(context, &name, count.as_deref()))
         }
         Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
-        Command::Checkpoint { name } => client(upkeep::checkpoint(context, &name)),
+        Command::Checkpoint { name } => say(context, upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),
         Command::Restore(args) => client(backup::restore(context, args)),
         Command::Backup(args) => client(backup::backup(context, args)),
         Command::Export { name, at, file } => client(states::export(context, &name, at, file)),
         Command::Delta(command) => delta::run(context, command),
-        Command::Drain { board } => client(upkeep::drain(context, &board, true)),
-        Command::Undrain { board } => client(upkeep::drain(context, &board, false)),
-        Command::Forget { board } => client(upkeep::forget(context, &board)),
+        Command::Drain { board } => say(context, upkeep::drain(context, &board, true)),
+        Command::Undrain { board } => say(context, upkeep::drain(context, &board, false)),
+        Command::Forget { board } => say(context, upkeep::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());
-            client(upkeep::recover(context, service, from, &dead, force))
+            say(context, upkeep::recover(context, service, from, &dead, force))
         }
         Command::Ps(args) => client(service::see::ps(context, args)),
         Command::Resolve { name, port } => {
@@ -193,6 +193,14 @@ fn daemon(context: &Context, flags: args::UpArgs) -> Outcome {
 fn client(work: impl Future<Output = Outcome>) -> Outcome {
     let runtime = Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| no_runtime(&error))?.block_on(work)
+}
+
+/// Gives an order, and prints its result.
+fn say<T: serde::Serialize>(
+    context: &Context,
+    order: impl Future<Output = Outcome<output::Said<T>>>,
+) -> Outcome {
+    client(async { context.say(&order.await?) })
 }
 
 fn no_runtime(error: &std::io::Error) -> Failure {

@@ -24,7 +24,7 @@ pub(crate) struct Label {
 }
 
 /// The longest lifetime except `never`: ten years.
-const LIFETIME_MAX_SECONDS: u64 = 3650 * 86_400;
+pub(crate) const LIFETIME_MAX_SECONDS: u64 = 3650 * 86_400;
 
 /// How long boards can join with a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

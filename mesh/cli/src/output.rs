@@ -14,6 +14,24 @@ pub(crate) use self::service::{
     Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, wants_no_standby,
 };
 
+/// The result of an order, for programs and for people.
+pub(crate) struct Said<T> {
+    pub(crate) value: T,
+    pub(crate) sentence: String,
+}
+
+impl<T> Said<T> {
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Said<U> {
+        Said { value: change(self.value), sentence: self.sentence }
+    }
+}
+
+impl Said<Done> {
+    pub(crate) fn done(word: &str, object: &str, sentence: String) -> Self {
+        Self { value: Done { done: word.to_owned(), object: object.to_owned() }, sentence }
+    }
+}
+
 /// `hedgerow version`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Versions {

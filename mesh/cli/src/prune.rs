@@ -7,6 +7,7 @@ use futures::{StreamExt as _, stream};
 use hedgerow::control::schema::NodeView;
 use hedgerow::orders::{Leftover, Orders};
 use indicatif::HumanBytes;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::context::{Context, print};
@@ -20,17 +21,17 @@ const UNASKED: &str =
     "nothing was removed: add --yes to remove it without a question, or --dry-run to list it";
 
 /// The options of `prune`.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub(crate) struct PruneArgs {
     /// Only the data of this service, and no images.
     #[arg(value_name = "SERVICE")]
-    name: Option<ShortName>,
+    pub(crate) name: Option<ShortName>,
     /// Only data that was set aside longer ago, such as 24h or 30d, and no images.
     #[arg(long, value_name = "TIME")]
-    older_than: Option<Lifetime>,
+    pub(crate) older_than: Option<Lifetime>,
     /// Only on this board [default: all boards, or this one if it has no operator's key].
     #[arg(long)]
-    board: Option<String>,
+    pub(crate) board: Option<String>,
     /// List it, and remove nothing.
     #[arg(long, short = 'n', conflicts_with = "yes")]
     dry_run: bool,
@@ -41,23 +42,23 @@ pub(crate) struct PruneArgs {
 
 /// `hedgerow prune`.
 #[derive(Serialize)]
-struct Pruned {
+pub(crate) struct Pruned {
     /// `listed` or `pruned`.
     done: &'static str,
     /// What was listed or removed.
-    items: Vec<Item>,
+    pub(crate) items: Vec<Item>,
     /// The size of all that.
-    bytes: u64,
+    pub(crate) bytes: u64,
     /// The boards that were not asked, or did not answer.
-    skipped: Vec<Skipped>,
+    pub(crate) skipped: Vec<Skipped>,
     /// The further instances of the named service that have data. Such a name may also be that of another service, so the user
     /// must give it.
     #[serde(skip)]
     further: BTreeSet<String>,
 }
 
-#[derive(Serialize)]
-struct Item {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Item {
     board: String,
     #[serde(flatten)]
     left: Leftover,
@@ -66,8 +67,8 @@ struct Item {
     asked: usize,
 }
 
-#[derive(Serialize)]
-struct Skipped {
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Skipped {
     board: String,
     why: String,
 }
@@ -77,15 +78,7 @@ struct Skipped {
 /// # Errors
 /// The named board does not answer, the user was not asked, or something cannot be removed.
 pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
-    if let Some(name) = &mut args.name {
-        *name = instances::shown(context, name).await;
-    }
-    let orders = context.orders();
-    let boards: Vec<NodeView> = match &args.board {
-        Some(board) => vec![which::board(context, board).await?],
-        None => context.client().get("/v1/nodes").await?,
-    };
-    let mut found = list(&orders, &boards, &args).await?;
+    let (boards, mut found) = find(context, &mut args).await?;
     if args.dry_run || found.items.is_empty() {
         found.done = if args.dry_run { "listed" } else { "pruned" };
         return context.show(&found, for_people);
@@ -96,6 +89,37 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
     if !args.yes && !agrees(context, "Remove this for good?", UNASKED)? {
         return print("Nothing was removed.");
     }
+    let removed = remove(context, &boards, &mut found).await;
+    context.show(&found, |it| format!("Removed {}.", HumanBytes(it.bytes)))?;
+    removed
+}
+
+/// The boards that were asked, and their leftovers.
+///
+/// # Errors
+/// The named board does not answer.
+pub(crate) async fn find(
+    context: &Context,
+    args: &mut PruneArgs,
+) -> Outcome<(Vec<NodeView>, Pruned)> {
+    if let Some(name) = &mut args.name {
+        *name = instances::shown(context, name).await;
+    }
+    let orders = context.orders();
+    let boards: Vec<NodeView> = match &args.board {
+        Some(board) => vec![which::board(context, board).await?],
+        None => context.client().get("/v1/nodes").await?,
+    };
+    let found = list(&orders, &boards, args).await?;
+    Ok((boards, found))
+}
+
+/// Removes what [`find`] has found. `found` then has what is gone.
+///
+/// # Errors
+/// Something cannot be removed.
+pub(crate) async fn remove(context: &Context, boards: &[NodeView], found: &mut Pruned) -> Outcome {
+    let orders = context.orders();
     let mut faults = Vec::new();
     for (asked, board) in boards.iter().enumerate() {
         let here = found.items.iter().filter(|it| it.asked == asked);
@@ -107,7 +131,6 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
         faults.extend(stay.iter().map(|(_, why)| format!("{}: {why}", board.name)));
     }
     (found.done, found.bytes) = ("pruned", bytes_of(&found.items));
-    context.show(&found, |it| format!("Removed {}.", HumanBytes(it.bytes)))?;
     faults.dedup();
     match faults.is_empty() {
         true => Ok(()),

@@ -10,7 +10,8 @@ use hedgerow::orders::{Hider, Revision};
 use hedgerow_core::words::shell::quoted;
 use serde::Serialize;
 
-pub(crate) use self::diff::{DiffArgs, diff};
+pub(crate) use self::diff::{DiffArgs, between, diff, previous};
+pub(crate) use self::folder::variable_lines;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
@@ -68,34 +69,34 @@ pub(crate) struct PullArgs {
 
 /// A line of `history`.
 #[derive(Serialize)]
-struct Listed {
+pub(crate) struct Listed {
     service: String,
-    revision: u32,
-    present: bool,
-    at: Option<u64>,
-    operator: String,
-    revoked: bool,
-    cause: String,
+    pub(crate) revision: u32,
+    pub(crate) present: bool,
+    pub(crate) at: Option<u64>,
+    pub(crate) operator: String,
+    pub(crate) revoked: bool,
+    pub(crate) cause: String,
     /// The digest of each image.
-    images: BTreeMap<String, String>,
+    pub(crate) images: BTreeMap<String, String>,
 }
 
 /// The answer of `show`.
 #[derive(Serialize)]
-struct Shown {
+pub(crate) struct Shown {
     #[serde(flatten)]
-    listed: Listed,
-    options: Vec<String>,
+    pub(crate) listed: Listed,
+    pub(crate) options: Vec<String>,
     /// The names of the variables that came from the shell.
     variables: Vec<String>,
-    files: Vec<ShownFile>,
-    settings: Vec<String>,
+    pub(crate) files: Vec<ShownFile>,
+    pub(crate) settings: Vec<String>,
 }
 
 #[derive(Serialize)]
-struct ShownFile {
-    path: PathBuf,
-    text: String,
+pub(crate) struct ShownFile {
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
 }
 
 /// Prints a revision, or writes its files.
@@ -109,20 +110,7 @@ pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
     if let Some(folder) = &args.to {
         return folder::write(context, revision, folder).await;
     }
-    let (hider, written) = (Hider::of(revision), &revision.written);
-    let pick = |(real, hidden): (String, String)| if args.secrets { real } else { hidden };
-    let file = |it: &hedgerow::orders::WrittenFile| ShownFile {
-        path: it.path.clone(),
-        text: pick((it.text.clone(), hider.file(it))),
-    };
-    let shown = Shown {
-        listed: Listed::of(revision),
-        options: written.options.iter().map(|it| pick((it.clone(), hider.line(it)))).collect(),
-        variables: written.variables.keys().cloned().collect(),
-        files: written.files.iter().map(file).collect(),
-        settings: revision.settings().into_iter().map(pick).collect(),
-    };
-    context.show(&shown, |shown| shown.for_people(args.settings))
+    context.show(&Shown::of(revision, args.secrets), |shown| shown.for_people(args.settings))
 }
 
 /// Lists the revisions of a service.
@@ -135,15 +123,7 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
     context.show(&all.iter().map(Listed::of).collect::<Vec<_>>(), |listed| {
         let mut table = Table::new(&["REVISION", "ORDERED", "OPERATOR", "WHAT"]);
         for (it, revision) in listed.iter().zip(&all) {
-            // A restored revision repeats the one above it, and keeps the predecessor of that one.
-            let above = Revision::numbered(&all, revision.number.saturating_sub(1));
-            let before = above
-                .filter(|above| above.settings() == revision.settings())
-                .or_else(|| Revision::numbered(&all, revision.previous?));
-            let changed = before.map(|before| match diff::summary(before, revision) {
-                summary if revision.number.checked_sub(1) == Some(before.number) => summary,
-                summary => format!("compared with {}: {summary}", before.number),
-            });
+            let changed = changes(&all, revision);
             let revoked = it.revoked.then(|| "its operator is revoked".to_owned());
             let what = [Some(it.cause.clone()), changed, revoked].into_iter().flatten();
             table.row(vec![
@@ -169,7 +149,7 @@ pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
     let (name, number) = meant(context, args.name, args.revision).await?;
     let done = context.orders().rollback(&name, number, args.set_aside).await;
     let (number, started) = show_stuck(context, done)?;
-    context.note(&format!("{name} is as in revision {number} again. Its data has not changed."));
+    context.note(&rolled_back(&name, number));
     show_started(context, started).await
 }
 
@@ -193,15 +173,8 @@ pub(crate) async fn pull(context: &Context, PullArgs { names }: PullArgs) -> Out
     }
     if !all.is_empty() {
         context.show(&all, |all| {
-            let line =
-                |(name, images): (&String, &BTreeMap<String, String>)| match images.is_empty() {
-                    true => format!("{name} is up to date."),
-                    false => {
-                        let new: Vec<String> = images.iter().map(image).collect();
-                        text::wrap(&format!("{name} runs the new {}.", new.join(", ")), 2)
-                    }
-                };
-            all.iter().map(line).collect::<Vec<_>>().join("\n")
+            let lines = all.iter().map(|(name, images)| text::wrap(&pulled(name, images), 2));
+            lines.collect::<Vec<_>>().join("\n")
         })?;
     }
     failure.map_or(Ok(()), Err)
@@ -227,8 +200,34 @@ async fn meant(
     Ok((name, revision))
 }
 
+/// What a revision has changed, in a few words. None for the first one.
+pub(crate) fn changes(all: &[Revision], revision: &Revision) -> Option<String> {
+    // A restored revision repeats the one above it, and keeps the predecessor of that one.
+    let above = Revision::numbered(all, revision.number.saturating_sub(1));
+    let before = above
+        .filter(|above| above.settings() == revision.settings())
+        .or_else(|| Revision::numbered(all, revision.previous?));
+    before.map(|before| match diff::summary(before, revision) {
+        summary if revision.number.checked_sub(1) == Some(before.number) => summary,
+        summary => format!("compared with {}: {summary}", before.number),
+    })
+}
+
+/// The result of `rollback`, for people.
+pub(crate) fn rolled_back(name: &str, number: u32) -> String {
+    format!("{name} is as in revision {number} again. Its data has not changed.")
+}
+
+/// The result of `pull`, for people.
+pub(crate) fn pulled(name: &str, images: &BTreeMap<String, String>) -> String {
+    match &images.iter().map(image).collect::<Vec<_>>()[..] {
+        [] => format!("{name} is up to date."),
+        new => format!("{name} runs the new {}.", new.join(", ")),
+    }
+}
+
 /// The revision with this number. Without one: the present revision, else the last one.
-fn choose<'a>(
+pub(crate) fn choose<'a>(
     context: &Context,
     all: &'a [Revision],
     number: Option<u32>,
@@ -260,7 +259,7 @@ fn for_shell(options: &[String]) -> String {
 }
 
 impl Listed {
-    fn of(it: &Revision) -> Self {
+    pub(crate) fn of(it: &Revision) -> Self {
         let containers = it.spec.containers().unwrap_or_default().containers;
         Self {
             service: it.service.clone(),
@@ -280,6 +279,23 @@ impl Listed {
 }
 
 impl Shown {
+    /// A revision, with or without its `secrets`.
+    pub(crate) fn of(revision: &Revision, secrets: bool) -> Self {
+        let (hider, written) = (Hider::of(revision), &revision.written);
+        let pick = |(real, hidden): (String, String)| if secrets { real } else { hidden };
+        let file = |it: &hedgerow::orders::WrittenFile| ShownFile {
+            path: it.path.clone(),
+            text: pick((it.text.clone(), hider.file(it))),
+        };
+        Self {
+            listed: Listed::of(revision),
+            options: written.options.iter().map(|it| pick((it.clone(), hider.line(it)))).collect(),
+            variables: written.variables.keys().cloned().collect(),
+            files: written.files.iter().map(file).collect(),
+            settings: revision.settings().into_iter().map(pick).collect(),
+        }
+    }
+
     /// The remarks are comments, so a single file without secrets can be run as it is printed.
     fn for_people(&self, as_settings: bool) -> String {
         let Listed { service, revision, present, at, cause, images, .. } = &self.listed;

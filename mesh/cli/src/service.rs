@@ -9,7 +9,7 @@ pub(crate) mod job;
 pub(crate) mod lifecycle;
 pub(crate) mod logs;
 pub(crate) mod placement;
-mod preview;
+pub(crate) mod preview;
 pub(crate) mod progress;
 mod question;
 pub(crate) mod see;
@@ -18,13 +18,13 @@ use hedgerow::control::schema::InstanceView;
 use hedgerow::orders::{Error, ImageService, Pace, Run, Source, Started};
 pub(crate) use hedgerow_compose::Options;
 
-pub(crate) use self::choices::Choices;
+pub(crate) use self::choices::{Choices, Lasting};
 pub(crate) use self::files::FileArgs;
 use crate::args::ImageArgs;
 use crate::context::Context;
 use crate::exit::Outcome;
 use crate::names::ShortName;
-use crate::output::{Done, Moved, Ran};
+use crate::output::{Done, Moved, Ran, Said};
 use crate::{text, which};
 
 /// Runs the service of a file or an image, and prints its board.
@@ -78,9 +78,7 @@ pub(crate) async fn run(
 pub(crate) async fn show_started(context: &Context, started: Started) -> Outcome {
     match started {
         Started::Running(instance) if instance.is_everywhere() => context.show(&instance, |it| {
-            let head =
-                format!("{} runs here, and starts on every other board that fits.", it.instance);
-            [vec![text::wrap(&head, 2)], see::reach(it)].concat().join("\n  ")
+            [vec![text::wrap(&head(it), 2)], see::reach(it)].concat().join("\n  ")
         }),
         Started::Running(first) => {
             let all = context.orders().instances_of(&first.instance).await?;
@@ -90,25 +88,36 @@ pub(crate) async fn show_started(context: &Context, started: Started) -> Outcome
                 false => see::table(&ran.instances),
             })
         }
+        other => context.say(&said(context, &other)),
+    }
+}
+
+/// The result of an order to run a service, in one sentence.
+pub(crate) fn said(context: &Context, started: &Started) -> Said<Done> {
+    let (name, sentence) = match started {
+        Started::Running(it) => (it.service(), head(it)),
         Started::OnOtherBoards(name) => {
-            let sentence =
-                format!("{name} will run on every board that fits, and this board does not.");
-            done(context, "ordered", &name, &sentence)
+            (&**name, format!("{name} will run on every board that fits, and this board does not."))
         }
         Started::Pending(name) => {
-            let sentence = format!(
-                "The order for {name} was accepted, but has not reached this board yet: `{}` will show it.",
-                context.command("ps")
-            );
-            done(context, "ordered", &name, &sentence)
+            let ps = context.command("ps");
+            (
+                &**name,
+                format!(
+                    "The order for {name} was accepted, but has not reached this board yet: `{ps}` will show it."
+                ),
+            )
         }
-        _ => Ok(()),
-    }
+        _ => ("", "The order was accepted.".to_owned()),
+    };
+    Said::done("ordered", name, sentence)
 }
 
 /// Prints the instance that has made an order fail.
 pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
-    if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result {
+    if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result
+        && context.is_typed()
+    {
         context.show(&**instance, for_people)?;
     }
     Ok(result?)
@@ -123,7 +132,7 @@ pub(crate) async fn failover(
     name: &ShortName,
     to: Option<&str>,
     fast: bool,
-) -> Outcome {
+) -> Outcome<Said<Moved>> {
     let pace = if fast { Pace::Fast } else { Pace::Graceful };
     let to = match to {
         Some(board) => {
@@ -134,30 +143,28 @@ pub(crate) async fn failover(
         None => context.orders().move_at(pace, &name.to_name()).await?,
     };
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
-    context.show(&moved, |moved| {
-        let to = moved.to.as_deref().unwrap_or("its standby");
-        let sentence = format!(
-            "{} has moved to {to} with all that it had written to its files; `{}` shows its new standby.",
-            moved.object,
-            context.command("ps")
-        );
-        text::wrap(&sentence, 2)
-    })
+    let sentence = format!(
+        "{name} has moved to {} with all that it had written to its files; `{}` shows its new standby.",
+        moved.to.as_deref().unwrap_or("its standby"),
+        context.command("ps")
+    );
+    Ok(Said { value: moved, sentence })
 }
 
-fn done(context: &Context, word: &str, name: &str, sentence: &str) -> Outcome {
-    let done = Done { done: word.to_owned(), object: name.to_owned() };
-    context.show(&done, |_| text::wrap(sentence, 2))
-}
-
-fn for_people(instance: &InstanceView) -> String {
+fn head(instance: &InstanceView) -> String {
     let InstanceView { instance: name, state, active, epoch, .. } = instance;
-    let head = match *state {
+    match *state {
+        _ if instance.is_everywhere() && instance.is_up() => {
+            format!("{name} runs here, and starts on every other board that fits.")
+        }
         _ if instance.job.is_some() && instance.is_up() => job::sentence(instance),
         "running" => format!("{name} runs on {active}, epoch {epoch}."),
         state => format!("{name} was placed on {active}, epoch {epoch}; it is {state}."),
-    };
-    let mut lines = vec![text::wrap(&head, 2)];
+    }
+}
+
+fn for_people(instance: &InstanceView) -> String {
+    let mut lines = vec![text::wrap(&head(instance), 2)];
     // A port of its own changes with each start, so it is no address for clients.
     let reach = see::reach(instance);
     let lasting = if reach.is_empty() { &instance.endpoints } else { &reach };

@@ -76,6 +76,7 @@ impl Target {
             return Ok(Known { instances, container: self.container.clone() });
         }
         if self.container.is_none()
+            && context.is_typed()
             && let Ok(Some(project)) = project()
             && project.containers.contains(&self.instance)
         {

@@ -9,6 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use hedgerow::net::{Home, HomeError, KeyFile};
 use hedgerow_core::base::id::Keypair;
 
+pub(crate) use self::make::issue;
+pub(crate) use self::revoke::revoke;
 use crate::args::TicketCommand;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -23,7 +25,7 @@ pub(crate) async fn run(context: &Context, command: TicketCommand) -> Outcome {
     match command {
         TicketCommand::New { role, expires } => make::make(context, role, expires).await,
         TicketCommand::Ls => list(context).await,
-        TicketCommand::Revoke(what) => revoke::revoke(context, what).await,
+        TicketCommand::Revoke(what) => context.say(&revoke(context, what).await?),
     }
 }
 
@@ -32,7 +34,11 @@ pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-async fn list(context: &Context) -> Outcome {
+/// The tickets that were made in this data folder.
+///
+/// # Errors
+/// The log cannot be read.
+pub(crate) async fn listed(context: &Context) -> Outcome<Vec<ListedTicket>> {
     let revoked: Option<Vec<String>> = match context.client().get("/v1/revocations").await {
         Ok(revoked) => Some(revoked),
         Err(failure) if failure.exit == Exit::NoDaemon => None,
@@ -47,7 +53,7 @@ async fn list(context: &Context) -> Outcome {
         context.note(&format!("{unreadable} lines of tickets.log are unreadable."));
     }
     let now = now();
-    let listed: Vec<ListedTicket> = entries
+    Ok(entries
         .into_iter()
         .map(|entry| {
             let state = match entry.expires {
@@ -58,8 +64,11 @@ async fn list(context: &Context) -> Outcome {
             };
             ListedTicket { entry, state: state.to_owned() }
         })
-        .collect();
-    context.show(&listed, |listed| {
+        .collect())
+}
+
+async fn list(context: &Context) -> Outcome {
+    context.show(&listed(context).await?, |listed| {
         if listed.is_empty() {
             return wrap("No ticket was made in this data folder yet.", 0);
         }

@@ -11,6 +11,7 @@ mod signers;
 mod status;
 mod store;
 
+pub(crate) use self::fleet::pause;
 pub(crate) use self::status::{findings, progress};
 use crate::context::Context;
 use crate::exit::Outcome;

@@ -8,66 +8,60 @@ use hedgerow_core::service::order::Action;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::output::Done;
-use crate::{text, which};
+use crate::output::{Done, Said};
+use crate::which;
 
 /// Drains a board, so that it hosts and decides nothing, or ends that.
 ///
 /// # Errors
 /// There is no such board, this folder has no operator's key, or the master refuses.
-pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Outcome {
+pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Outcome<Said<Done>> {
     let board = which::board(context, object).await?;
     context.orders().order(Action::Drain { node: board.node, drained }).await?;
     let done = if drained { "drained" } else { "undrained" };
     let done = Done { done: done.to_owned(), object: board.name };
-    context.show(&done, |done| {
-        let sentence = match drained {
-            true => format!(
-                "{} is being drained: its services move to other boards, and it gets no new ones. \
+    let sentence = match drained {
+        true => format!(
+            "{} is being drained: its services move to other boards, and it gets no new ones. \
                  `{}` shows when that is done.",
-                done.object,
-                context.command("status")
-            ),
-            false => format!("{} may run services and vote again.", done.object),
-        };
-        text::wrap(&sentence, 2)
-    })
+            done.object,
+            context.command("status")
+        ),
+        false => format!("{} may run services and vote again.", done.object),
+    };
+    Ok(Said { value: done, sentence })
 }
 
 /// Takes a board that is gone for good out of the mesh.
 ///
 /// # Errors
 /// As for [`drain`].
-pub(crate) async fn forget(context: &Context, object: &str) -> Outcome {
+pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done>> {
     let board = which::absent_board(context, object).await?;
     let incarnation = Incarnation(board.incarnation);
     context.orders().order(Action::Forget { node: board.node, incarnation }).await?;
     let done = Done { done: "forgotten".to_owned(), object: board.name };
-    context.show(&done, |done| {
-        let sentence = format!(
-            "{} is forgotten. If it ever starts again, it is a member again. To lock it out: `{}`",
-            done.object,
-            context.command(&format!("ticket revoke --node {}", board.node))
-        );
-        text::wrap(&sentence, 2)
-    })
+    let sentence = format!(
+        "{} is forgotten. If it ever starts again, it is a member again. To lock it out: `{}`",
+        done.object,
+        context.command(&format!("ticket revoke --node {}", board.node))
+    );
+    Ok(Said { value: done, sentence })
 }
 
 /// Makes a checkpoint of a service now.
 ///
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
-pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome {
+pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<Said<Done>> {
     context.orders().order(Action::Checkpoint(name.to_name())).await?;
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
-    context.show(&done, |done| {
-        let sentence = format!(
-            "The board that runs {} was asked to make a checkpoint; `{}` lists the states that boards keep.",
-            done.object,
-            context.command(&format!("states {}", done.object))
-        );
-        text::wrap(&sentence, 2)
-    })
+    let sentence = format!(
+        "The board that runs {} was asked to make a checkpoint; `{}` lists the states that boards keep.",
+        done.object,
+        context.command(&format!("states {}", done.object))
+    );
+    Ok(Said { value: done, sentence })
 }
 
 /// Continues after boards are gone for good: with one service on the board `from`, or with the whole mesh on
@@ -81,7 +75,7 @@ pub(crate) async fn recover(
     from: Option<&str>,
     dead: &[String],
     force: bool,
-) -> Outcome {
+) -> Outcome<Said<Done>> {
     if !force {
         let message = "a recovery may lose changes that only the missing boards have, and if these \
                        boards are still running, a service may run twice. If you are sure that they \
@@ -120,13 +114,11 @@ pub(crate) async fn recover(
     };
     context.orders().order(action).await?;
     let done = Done { done: "recovered".to_owned(), object };
-    context.show(&done, |done| {
-        let sentence = format!(
-            "{} is recovered by force. It may take ten seconds until everything runs again; `{}` \
+    let sentence = format!(
+        "{} is recovered by force. It may take ten seconds until everything runs again; `{}` \
              shows it.",
-            done.object,
-            context.command("status")
-        );
-        text::wrap(&sentence, 2)
-    })
+        done.object,
+        context.command("status")
+    );
+    Ok(Said { value: done, sentence })
 }

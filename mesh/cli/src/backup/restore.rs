@@ -91,7 +91,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         let ([name], Some(at)) = (&args.names[..], &args.at) else {
             return Err(usage("name one service, or a folder with backups with --from".to_owned()));
         };
-        return states::restore(context, name, at.parse().map_err(usage)?).await;
+        return context.say(&states::restore(context, name, at.parse().map_err(usage)?).await?);
     };
     let progress = progress::printer(context.clone());
     let repository = open(dir, args.passphrase_file.as_deref())?;

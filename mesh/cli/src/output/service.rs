@@ -52,7 +52,7 @@ pub(crate) struct Rebalanced {
 }
 
 /// One move of `hedgerow rebalance`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, schemars::JsonSchema)]
 pub(crate) struct PlannedMove {
     /// What the master proposed.
     #[serde(flatten)]

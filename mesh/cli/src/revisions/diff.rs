@@ -70,18 +70,36 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
     };
     let new = local.as_ref().map_or_else(|| choose(context, &all, args.to), Ok)?;
     let old = match (args.from, &local) {
-        (None, None) => {
-            new.previous.and_then(|number| Revision::numbered(&all, number)).ok_or_else(|| {
-                let message = format!(
-                    "the mesh knows no revision of {} before revision {}",
-                    new.service, new.number
-                );
-                Failure::new(Exit::NotFound, "no-revision", message)
-            })?
-        }
+        (None, None) => previous(&all, new)?,
         (number, _) => choose(context, &all, number)?,
     };
     let to = local.is_none().then_some(new.number);
+    let diff = between((old, new), to, args.secrets);
+    let compared = Compared { service: new.service.clone(), from: old.number, to, diff };
+    context.show(&compared, |it| match it.diff.is_empty() {
+        true => "Nothing differs.".to_owned(),
+        false => printable(&it.diff),
+    })
+}
+
+/// The revision that `new` has replaced.
+///
+/// # Errors
+/// The mesh knows none.
+pub(crate) fn previous<'a>(all: &'a [Revision], new: &Revision) -> Outcome<&'a Revision> {
+    new.previous.and_then(|number| Revision::numbered(all, number)).ok_or_else(|| {
+        let message =
+            format!("the mesh knows no revision of {} before revision {}", new.service, new.number);
+        Failure::new(Exit::NotFound, "no-revision", message)
+    })
+}
+
+/// The difference in the unified format. `to` is the number of `new`, if it has one.
+pub(crate) fn between(
+    (old, new): (&Revision, &Revision),
+    to: Option<u32>,
+    secrets: bool,
+) -> String {
     let sides = [
         format!("revision {}", old.number),
         to.map_or("here".to_owned(), |it| format!("revision {it}")),
@@ -92,17 +110,11 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
     names.sort_by_key(|name| *name == SETTINGS);
     let of = |name: &String| {
         let [old, new] = [&before, &after].map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
-        let hunks =
-            unified(old, new, if name == SETTINGS { 0 } else { CONTEXT_LINES }, args.secrets);
+        let hunks = unified(old, new, if name == SETTINGS { 0 } else { CONTEXT_LINES }, secrets);
         let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
         if hunks.is_empty() { hunks } else { head + &hunks }
     };
-    let diff = names.into_iter().map(of).collect();
-    let compared = Compared { service: new.service.clone(), from: old.number, to, diff };
-    context.show(&compared, |it| match it.diff.is_empty() {
-        true => "Nothing differs.".to_owned(),
-        false => printable(&it.diff),
-    })
+    names.into_iter().map(of).collect()
 }
 
 /// Names the settings that differ, or else the files.

@@ -91,14 +91,12 @@ async fn fill(
         }
     }
     let is_compose = written.files[0].kind == FileKind::Compose;
-    for (name, value) in &written.variables {
-        match is_compose {
-            true => append(&folder.join(".env"), &format!("\n{name}={}\n", for_env_file(value)))?,
-            false => append(
-                &folder.join(VARIABLES),
-                &format!("export {}\n", quoted(format!("{name}={value}").as_ref())),
-            )?,
-        }
+    if is_compose && !written.variables.is_empty() {
+        append(&folder.join(".env"), &variable_lines(revision))?;
+    }
+    for (name, value) in written.variables.iter().filter(|_| !is_compose) {
+        let line = format!("export {}\n", quoted(format!("{name}={value}").as_ref()));
+        append(&folder.join(VARIABLES), &line)?;
     }
     let imports: Vec<(&String, PathBuf)> =
         written.imports.iter().map(|(volume, path)| (volume, place(path))).collect();
@@ -128,6 +126,12 @@ fn append(path: &Path, text: &str) -> Outcome {
             .write_all(text.as_bytes())
     };
     write().map_err(|error| unwritten(path, &error))
+}
+
+/// The variables of the shell that a compose project has used, as further lines of its `.env`.
+pub(crate) fn variable_lines(revision: &Revision) -> String {
+    let variables = revision.written.variables.iter();
+    variables.map(|(name, value)| format!("\n{name}={}\n", for_env_file(value))).collect()
 }
 
 fn for_env_file(value: &str) -> String {

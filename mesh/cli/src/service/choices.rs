@@ -1,6 +1,54 @@
 //! The options of `run` for settings that a compose file has no keys for.
 
-use hedgerow::orders::{self, Bytes, DrillEvery};
+use std::path::PathBuf;
+
+use clap::{CommandFactory as _, Parser as _};
+use hedgerow::orders::{self, Bytes, DrillEvery, Run};
+
+use crate::exit::{Exit, Failure, Outcome};
+
+/// The options of `run` that a revision keeps beside its files.
+#[derive(clap::Parser, Debug)]
+#[command(no_binary_name = true, disable_help_flag = true)]
+pub(crate) struct Lasting {
+    #[arg(long)]
+    state: Vec<PathBuf>,
+    #[arg(long)]
+    local: Vec<PathBuf>,
+    #[command(flatten)]
+    choices: Choices,
+}
+
+impl Lasting {
+    /// Those among the options of a revision. The others describe the container of `run --image`.
+    pub(crate) fn among(words: &[String]) -> Vec<String> {
+        let command = Self::command();
+        let is_known = |word: &&String| {
+            let long = word.strip_prefix("--").and_then(|rest| rest.split('=').next());
+            command.get_arguments().any(|it| it.get_long() == long)
+        };
+        words.iter().take_while(|word| *word != "--").filter(is_known).cloned().collect()
+    }
+
+    /// Gives `run` options such as `--keep=disk`.
+    ///
+    /// # Errors
+    /// An option is wrong.
+    pub(crate) fn apply(words: Vec<String>, run: &mut Run) -> Outcome {
+        let wrong = |why: &str| Failure::new(Exit::Usage, "usage", format!("in `options`: {why}"));
+        if let Some(word) = words.iter().find(|word| !word.starts_with("--")) {
+            return Err(wrong(&format!("write `{word}` with its option, such as `--keep=disk`")));
+        }
+        let Self { state, local, choices } = Self::try_parse_from(&words).map_err(|error| {
+            wrong(
+                error.to_string().lines().next().unwrap_or_default().trim_start_matches("error: "),
+            )
+        })?;
+        (run.compose.state, run.compose.local, run.options) = (state, local, words);
+        (run.placing, run.choices) = (choices.placing(), choices.into());
+        Ok(())
+    }
+}
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Choices {

@@ -8,9 +8,9 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use tokio::time::timeout;
 
-use super::done;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::output::{Done, Said};
 use crate::remote;
 use crate::target::{self, Found, Known, Target};
 
@@ -49,30 +49,32 @@ pub(crate) struct RestartArgs {
 /// # Errors
 /// As for [`stop`]; or a service does not run in time.
 pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
-    each(context, target::or_project(names.targets)?, async |target| {
-        let name = whole(context, target, "start").await?;
-        if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
-            let it = context.orders().start_job(&name).await?;
-            return done(context, "started", &name, &super::job::sentence(&it));
+    let start = async |target: &Target| context.say(&start_one(context, target).await?);
+    each(context, target::or_project(names.targets)?, start).await
+}
+
+/// As [`start`], for one target and without output.
+pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+    let name = whole(context, target, "start").await?;
+    if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
+        let it = context.orders().start_job(&name).await?;
+        return Ok(Said::done("started", &name, super::job::sentence(&it)));
+    }
+    let all = context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
+        failure if failure.code == "update-first" => {
+            let message = format!("{}. Until then, repeat its `run`", failure.message);
+            Failure { message, ..failure }
         }
-        let all =
-            context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
-                failure if failure.code == "update-first" => {
-                    let message = format!("{}. Until then, repeat its `run`", failure.message);
-                    Failure { message, ..failure }
-                }
-                failure => failure,
-            })?;
-        let sentence = match &all[..] {
-            [one] if one.is_everywhere() => format!(
-                "{name} is ordered everywhere. It runs on the board that was asked; the others were not checked."
-            ),
-            [one] => format!("{name} runs on {}.", one.active),
-            all => format!("{name} runs with {} instances.", all.len()),
-        };
-        done(context, "started", &name, &sentence)
-    })
-    .await
+        failure => failure,
+    })?;
+    let sentence = match &all[..] {
+        [one] if one.is_everywhere() => format!(
+            "{name} is ordered everywhere. It runs on the board that was asked; the others were not checked."
+        ),
+        [one] => format!("{name} runs on {}.", one.active),
+        all => format!("{name} runs with {} instances.", all.len()),
+    };
+    Ok(Said::done("started", &name, sentence))
 }
 
 /// Stops services.
@@ -80,17 +82,20 @@ pub(crate) async fn start(context: &Context, names: Names) -> Outcome {
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
 pub(crate) async fn stop(context: &Context, names: Names) -> Outcome {
-    each(context, target::or_project(names.targets)?, async |target| {
-        let name = whole(context, target, "stop").await?;
-        let (word, is) = match context.orders().stop(&name).await? {
-            Stopped::Everywhere => return stops_everywhere(context, "stopping", &name),
-            Stopped::Done => ("stopped", "is stopped"),
-            _ => ("stopping", "is being stopped"),
-        };
-        let start = context.command(&format!("start {name}"));
-        done(context, word, &name, &format!("{name} {is}. Its state is kept; `{start}` starts it."))
-    })
-    .await
+    let stop = async |target: &Target| context.say(&stop_one(context, target).await?);
+    each(context, target::or_project(names.targets)?, stop).await
+}
+
+/// As [`stop`], for one target and without output.
+pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Said<Done>> {
+    let name = whole(context, target, "stop").await?;
+    let (word, is) = match context.orders().stop(&name).await? {
+        Stopped::Everywhere => return Ok(stops_everywhere("stopping", &name)),
+        Stopped::Done => ("stopped", "is stopped"),
+        _ => ("stopping", "is being stopped"),
+    };
+    let start = context.command(&format!("start {name}"));
+    Ok(Said::done(word, &name, format!("{name} {is}. Its state is kept; `{start}` starts it.")))
 }
 
 /// Stops services and removes them from the mesh. Returns when they are gone.
@@ -98,7 +103,9 @@ pub(crate) async fn stop(context: &Context, names: Names) -> Outcome {
 /// # Errors
 /// As for [`stop`]; or a service is not gone after some seconds, with the reason.
 pub(crate) async fn remove(context: &Context, args: RmArgs) -> Outcome {
-    each(context, args.targets, async |target| remove_one(context, target, args.force).await).await
+    let remove =
+        async |target: &Target| context.say(&remove_one(context, target, args.force).await?);
+    each(context, args.targets, remove).await
 }
 
 /// As [`remove`], but a service that is gone already is no error.
@@ -109,10 +116,12 @@ pub(crate) async fn down(context: &Context, names: Names) -> Outcome {
     let is_named = !names.targets.is_empty();
     each(context, target::or_project(names.targets)?, async |target| {
         match remove_one(context, target, false).await {
-            Err(failure) if failure.code == "not-found" && !is_named => {
-                done(context, "removed", &target.instance, &format!("{target} is not in the mesh."))
-            }
-            removed => removed,
+            Err(failure) if failure.code == "not-found" && !is_named => context.say(&Said::done(
+                "removed",
+                &target.instance,
+                format!("{target} is not in the mesh."),
+            )),
+            removed => context.say(&removed?),
         }
     })
     .await
@@ -124,35 +133,46 @@ pub(crate) async fn down(context: &Context, names: Names) -> Outcome {
 /// There is no such service, it is stopped, its board cannot be reached, or it does not run again.
 pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
     each(context, target::or_project(args.targets)?, async |target| {
-        if args.board.is_some() {
-            return restart_one(context, target.resolve(context, args.board.as_deref()).await?)
-                .await;
-        }
-        let Known { mut instances, container } = target.known(context).await?;
-        if let [it] = &instances[..]
-            && it.job.is_some()
-        {
-            let name = whole(context, target, "restart").await?;
-            let it = context.orders().restart_job(&name).await?;
-            return done(context, "restarted", &name, &super::job::sentence(&it));
-        }
-        // Shards that `scale` has stopped stay so.
-        if instances.iter().any(|it| it.state != "stopped") {
-            instances.retain(|it| it.state != "stopped");
-        }
-        for it in instances {
-            // It may have moved while the others were restarted.
-            let it = context.orders().find(&it.instance).await?.unwrap_or(it);
-            let (board, container) =
-                (target::running_board(context, &it).await?, container.clone());
-            restart_one(context, Found { instance: it.instance, container, board }).await?;
-        }
-        Ok(())
+        restart_target(context, target, args.board.as_deref(), |said| context.say(&said)).await
     })
     .await
 }
 
-async fn restart_one(context: &Context, Found { instance, container, board }: Found) -> Outcome {
+/// As [`restart`], for one target. `tell` gets each instance that runs again.
+pub(crate) async fn restart_target(
+    context: &Context,
+    target: &Target,
+    board: Option<&str>,
+    mut tell: impl FnMut(Said<Done>) -> Outcome,
+) -> Outcome {
+    if board.is_some() {
+        return tell(restart_one(context, target.resolve(context, board).await?).await?);
+    }
+    let Known { mut instances, container } = target.known(context).await?;
+    if let [it] = &instances[..]
+        && it.job.is_some()
+    {
+        let name = whole(context, target, "restart").await?;
+        let it = context.orders().restart_job(&name).await?;
+        return tell(Said::done("restarted", &name, super::job::sentence(&it)));
+    }
+    // Shards that `scale` has stopped stay so.
+    if instances.iter().any(|it| it.state != "stopped") {
+        instances.retain(|it| it.state != "stopped");
+    }
+    for it in instances {
+        // It may have moved while the others were restarted.
+        let it = context.orders().find(&it.instance).await?.unwrap_or(it);
+        let (board, container) = (target::running_board(context, &it).await?, container.clone());
+        tell(restart_one(context, Found { instance: it.instance, container, board }).await?)?;
+    }
+    Ok(())
+}
+
+async fn restart_one(
+    context: &Context,
+    Found { instance, container, board }: Found,
+) -> Outcome<Said<Done>> {
     let mut details = Restart::default();
     details.container.clone_from(&container);
     let task = service_task(&instance, Verb::Restart, &details).map_err(remote::refusal)?;
@@ -163,7 +183,7 @@ async fn restart_one(context: &Context, Found { instance, container, board }: Fo
             Ok(Ok(Some(_))) => {}
             Ok(Ok(None)) => {
                 let sentence = format!("{name} runs again on {}.", board.name);
-                return done(context, "restarted", &name.to_string(), &sentence);
+                return Ok(Said::done("restarted", &name.to_string(), sentence));
             }
             Ok(Err(error)) if error.code != "closed" => break remote::refusal(error),
             _ => {
@@ -178,23 +198,28 @@ async fn restart_one(context: &Context, Found { instance, container, board }: Fo
     Err(Failure { message: format!("{name} on {}: {}", board.name, why.message), ..why })
 }
 
-async fn remove_one(context: &Context, target: &Target, force: bool) -> Outcome {
+/// As [`remove`], for one target and without output.
+pub(crate) async fn remove_one(
+    context: &Context,
+    target: &Target,
+    force: bool,
+) -> Outcome<Said<Done>> {
     let name = whole(context, target, "remove").await?;
     if context.orders().remove(&name, force).await? == Stopped::Everywhere {
-        return stops_everywhere(context, "removed", &name);
+        return Ok(stops_everywhere("removed", &name));
     }
     let sentence = format!(
         "{name} is removed. A new service of this name begins empty. If it had data, that is set aside: `{}` lists it.",
         context.command(&format!("prune --dry-run {name}"))
     );
-    done(context, "removed", &name, &sentence)
+    Ok(Said::done("removed", &name, sentence))
 }
 
-fn stops_everywhere(context: &Context, word: &str, name: &str) -> Outcome {
+fn stops_everywhere(word: &str, name: &str) -> Said<Done> {
     let sentence = format!(
         "{name} stops on every board. `rollback`, `run` or a newer release starts it again."
     );
-    done(context, word, name, &sentence)
+    Said::done(word, name, sentence)
 }
 
 /// The name for an order about a whole service or instance. The master judges a name that this board does not know.

@@ -15,9 +15,11 @@ use hedgerow::net::remote::log_files;
 use hedgerow::net::remote::logs::{Line, Query, utc};
 use hedgerow_core::service::order::Instance;
 use jiff::{SignedDuration, Timestamp};
+use tokio::sync::mpsc;
 
 use self::follow::{Follower, Table};
 use self::place::Place;
+pub(crate) use self::print::Sent;
 use self::print::{Form, Origin, Printer};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -29,23 +31,23 @@ use crate::{instances, which};
 /// With `--until`, the last lines get this time to arrive.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 pub(crate) struct LogsArgs {
     /// Services, instances such as web.2, or containers such as shop/db [default: the compose project of this folder].
     #[arg(value_name = "SERVICE[/CONTAINER]")]
-    targets: Vec<Target>,
+    pub(crate) targets: Vec<Target>,
     /// Also show new lines, wherever the service moves, until it is stopped.
     #[arg(short, long)]
-    follow: bool,
+    pub(crate) follow: bool,
     /// Only so many of the last lines of each container, or `all`.
     #[arg(short = 'n', long, value_name = "COUNT", value_parser = count, allow_negative_numbers = true)]
-    tail: Option<usize>,
+    pub(crate) tail: Option<usize>,
     /// Only lines from this time on, such as 10m, 14:00, 2026-12-23T14:00:00Z or unix seconds.
     #[arg(long, value_name = "TIME", value_parser = time)]
-    since: Option<Timestamp>,
+    pub(crate) since: Option<Timestamp>,
     /// Only lines before this time.
     #[arg(long, value_name = "TIME", value_parser = time)]
-    until: Option<Timestamp>,
+    pub(crate) until: Option<Timestamp>,
     /// Show the time of each line.
     #[arg(short, long)]
     timestamps: bool,
@@ -57,7 +59,7 @@ pub(crate) struct LogsArgs {
     no_color: bool,
     /// The board whose files are read [default: the board that runs the service].
     #[arg(long)]
-    board: Option<String>,
+    pub(crate) board: Option<String>,
 }
 
 /// One instance whose lines are shown.
@@ -76,6 +78,15 @@ struct Chosen {
 /// # Errors
 /// A service is unknown, or its files cannot be read or fetched.
 pub(crate) async fn logs(context: &Context, args: LogsArgs) -> Outcome {
+    read(context, args, None).await
+}
+
+/// As [`logs`]. With a `reader`, the lines go there and are not printed; `args` must then have a `tail`.
+pub(crate) async fn read(
+    context: &Context,
+    args: LogsArgs,
+    reader: Option<mpsc::Sender<Sent>>,
+) -> Outcome {
     let (began, mut all) = (Instant::now(), Vec::<Chosen>::new());
     for target in target::or_project(args.targets.clone())? {
         for it in choose(context, &target, args.board.as_deref(), args.form(context, false)).await?
@@ -94,7 +105,7 @@ pub(crate) async fn logs(context: &Context, args: LogsArgs) -> Outcome {
     let mut places: Vec<_> =
         all.iter().map(|it| Place::new(&it.origin, it.board.clone(), &query)).collect();
     let table = Table::new(context);
-    let printer = Printer::new(form, all.iter().map(|it| it.origin.clone()).collect());
+    let printer = Printer::new(form, all.iter().map(|it| it.origin.clone()).collect()).to(reader);
     let work = async {
         let past = join_all(places.iter_mut().map(|place| table.read_all(place))).await;
         let (lines, mut failures) = merged(past);

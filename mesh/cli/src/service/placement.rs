@@ -7,7 +7,7 @@ use hedgerow_core::trust::record::Name;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::output::{PlannedMove, Rebalanced, Scaled};
+use crate::output::{PlannedMove, Rebalanced, Said, Scaled};
 use crate::text::{Table, wrap};
 
 /// Gives a service so many instances. `name` may be `NAME=COUNT`.
@@ -17,19 +17,28 @@ use crate::text::{Table, wrap};
 pub(crate) async fn scale(context: &Context, name: &str, count: Option<&str>) -> Outcome {
     let (name, count) =
         name_and_count(name, count).map_err(|why| Failure::new(Exit::Usage, "usage", why))?;
+    let Said { value, sentence } = scale_to(context, &name, count).await?;
+    context
+        .show(&value, |it| format!("{}\n{}", wrap(&sentence, 2), super::see::table(&it.instances)))
+}
+
+/// As [`scale`], without output.
+pub(crate) async fn scale_to(
+    context: &Context,
+    name: &ShortName,
+    count: u64,
+) -> Outcome<Said<Scaled>> {
     let instances = context.orders().scale(&name.to_name(), count).await;
     let instances = super::show_stuck(context, instances)?;
-    let scaled = Scaled { done: "scaled".to_owned(), object: name.to_string(), count, instances };
-    context.show(&scaled, |scaled| {
-        let has = if count == 1 { "1 instance".to_owned() } else { format!("{count} instances") };
-        let kept = match scaled.instances.iter().any(|it| u64::from(it.ordinal) >= count) {
-            true => " The other shards are stopped, and keep their data.",
-            false => "",
-        };
-        let head =
-            format!("{name} runs with {has}, until a `run` sets the number of its file.{kept}");
-        format!("{}\n{}", wrap(&head, 2), super::see::table(&scaled.instances))
-    })
+    let has = if count == 1 { "1 instance".to_owned() } else { format!("{count} instances") };
+    let kept = match instances.iter().any(|it| u64::from(it.ordinal) >= count) {
+        true => " The other shards are stopped, and keep their data.",
+        false => "",
+    };
+    let sentence =
+        format!("{name} runs with {has}, until a `run` sets the number of its file.{kept}");
+    let value = Scaled { done: "scaled".to_owned(), object: name.to_string(), count, instances };
+    Ok(Said { value, sentence })
 }
 
 fn name_and_count(name: &str, count: Option<&str>) -> Result<(ShortName, u64), String> {
@@ -47,15 +56,35 @@ fn name_and_count(name: &str, count: Option<&str>) -> Result<(ShortName, u64), S
 /// # Errors
 /// No master answers, this folder has no operator's key, or a move has failed. The other moves are tried all the same.
 pub(crate) async fn rebalance(context: &Context, dry_run: bool) -> Outcome {
-    let orders = context.orders();
-    let plan = orders.plan_moves().await?;
-    if !dry_run && !plan.is_empty() {
-        orders.operator().await?;
-        if !context.json {
-            crate::context::print(&table(&plan))?;
-        }
+    let plan = plan(context, dry_run).await?;
+    if !dry_run && !plan.is_empty() && !context.json {
+        crate::context::print(&table(&plan))?;
     }
-    let mut moves = Vec::new();
+    let Said { value, sentence } = carry_out(context, &plan, dry_run).await;
+    let listed = if dry_run && !plan.is_empty() { table(&plan) } else { String::new() };
+    context.show(&value, |_| listed + &wrap(&sentence, 2))?;
+    all_moved(context, &value)
+}
+
+/// The moves that would spread the services better.
+///
+/// # Errors
+/// No master answers, or there are moves to make and this folder has no operator's key.
+pub(crate) async fn plan(context: &Context, dry_run: bool) -> Outcome<Vec<MoveView>> {
+    let plan = context.orders().plan_moves().await?;
+    if !dry_run && !plan.is_empty() {
+        context.orders().operator().await?;
+    }
+    Ok(plan)
+}
+
+/// Tries each move of the plan.
+pub(crate) async fn carry_out(
+    context: &Context,
+    plan: &[MoveView],
+    dry_run: bool,
+) -> Said<Rebalanced> {
+    let (orders, mut moves) = (context.orders(), Vec::new());
     for (number, planned) in plan.iter().enumerate() {
         let mut step = PlannedMove { planned: planned.clone(), moved: false, error: None };
         if !dry_run {
@@ -67,17 +96,19 @@ pub(crate) async fn rebalance(context: &Context, dry_run: bool) -> Outcome {
         }
         moves.push(step);
     }
-    let failed = moves.iter().filter(|it| it.error.is_some());
-    let failed: Vec<&str> = failed.map(|it| &*it.planned.instance).collect();
-    let (failed, moved) = (failed.join(", "), moves.iter().filter(|it| it.moved).count());
-    context.show(&Rebalanced { dry_run, moves }, |_| match plan.len() {
+    let sentence = match plan.len() {
         0 => "No move would spread the services better.".to_owned(),
-        _ if dry_run => {
-            let next = format!("Nothing has moved: `{}` does that.", context.command("rebalance"));
-            table(&plan) + &wrap(&next, 2)
-        }
-        all => format!("Moved: {moved} of {all}."),
-    })?;
+        _ if dry_run => format!("Nothing has moved: `{}` does that.", context.command("rebalance")),
+        all => format!("Moved: {} of {all}.", moves.iter().filter(|it| it.moved).count()),
+    };
+    Said { value: Rebalanced { dry_run, moves }, sentence }
+}
+
+/// # Errors
+/// A move has failed.
+pub(crate) fn all_moved(context: &Context, done: &Rebalanced) -> Outcome {
+    let failed = done.moves.iter().filter(|it| it.error.is_some());
+    let failed = failed.map(|it| &*it.planned.instance).collect::<Vec<_>>().join(", ");
     if failed.is_empty() {
         return Ok(());
     }

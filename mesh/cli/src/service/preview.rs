@@ -42,7 +42,8 @@ fn for_people(it: &Preview) -> String {
     lines.join("\n")
 }
 
-fn head(it: &Preview) -> String {
+/// What would become of the service.
+pub(crate) fn head(it: &Preview) -> String {
     let is = match it.change {
         "new" => "is a new service".to_owned(),
         "changed" => "exists, and would be changed".to_owned(),

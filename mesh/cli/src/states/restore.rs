@@ -11,21 +11,22 @@ use serde::Serialize;
 use super::{At, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::instances;
 use crate::names::ShortName;
-use crate::{instances, text};
+use crate::output::Said;
 
 /// The service does not move for a state that is newer by so many seconds only.
 const NOT_WORTH_A_MOVE: u64 = 60;
 
 /// `hedgerow restore`.
 #[derive(Serialize)]
-struct Restored {
+pub(crate) struct Restored {
     /// `restored`.
     done: &'static str,
     /// The service.
     object: String,
     /// The state.
-    state: String,
+    pub(crate) state: String,
     /// When the state came to its board by that board's clock, unix seconds.
     at: Option<u64>,
 }
@@ -34,7 +35,11 @@ struct Restored {
 ///
 /// # Errors
 /// There is no such service or state, this folder has no operator's key, or the master refuses.
-pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> Outcome {
+pub(crate) async fn restore(
+    context: &Context,
+    name: &ShortName,
+    wanted: At,
+) -> Outcome<Said<Restored>> {
     let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
     let (id, found) = match wanted {
@@ -86,16 +91,14 @@ pub(crate) async fn restore(context: &Context, name: &ShortName, wanted: At) -> 
         state: format!("{}.{}", id.epoch.0, id.seq),
         at: found.and_then(|found| found.at),
     };
-    context.show(&done, |done| {
-        let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-        let sentence = format!(
-            "{0} starts again from state {1}{of}. The files that it had until now are set aside: `{2}` lists them.",
-            done.object,
-            done.state,
-            context.command(&format!("prune --dry-run {}", done.object))
-        );
-        text::wrap(&sentence, 2)
-    })
+    let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
+    let sentence = format!(
+        "{0} starts again from state {1}{of}. The files that it had until now are set aside: `{2}` lists them.",
+        done.object,
+        done.state,
+        context.command(&format!("prune --dry-run {}", done.object))
+    );
+    Ok(Said { value: done, sentence })
 }
 
 /// The newest state that is not from after `time`, if possible on the board that runs the service. The error is the

@@ -20,6 +20,16 @@ use crate::text;
 /// # Errors
 /// The root key is not here, no daemon answers, or no board has an address.
 pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -> Outcome {
+    let (new, mesh_name) = issue(context, role, lifetime).await?;
+    context.show(&new, |new| for_people(&mesh_name, new))
+}
+
+/// Makes a ticket. Also returns the name of the mesh.
+pub(crate) async fn issue(
+    context: &Context,
+    role: RoleArg,
+    lifetime: Lifetime,
+) -> Outcome<(NewTicket, String)> {
     let root = root_key(context)?;
     let status: Status = context.client().get("/v1/status").await?;
     same_mesh(&root, &status)?;
@@ -38,8 +48,7 @@ pub(super) async fn make(context: &Context, role: RoleArg, lifetime: Lifetime) -
     let ticket = Ticket::issue(&root, request, random_seed())
         .map_err(|error| Failure::failed(format!("cannot make the ticket: {error}")))?;
     let entry = log::append(&Home::open(&context.home)?, &ticket)?;
-    let new = NewTicket { ticket: ticket.to_string(), entry };
-    context.show(&new, |new| for_people(&status.mesh_name, new))
+    Ok((NewTicket { ticket: ticket.to_string(), entry }, status.mesh_name.clone()))
 }
 
 /// A board without a clock battery may believe that it is 1970. Other boards judge its tickets by the real

@@ -13,14 +13,14 @@ use super::{log, now, root_key, same_mesh};
 use crate::args::RevokeArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::Done;
-use crate::{text, which};
+use crate::output::{Done, Said};
+use crate::which;
 
 /// Revokes a ticket or a key.
 ///
 /// # Errors
 /// The root key is not here, no daemon answers, or nothing matches.
-pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
+pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Said<Done>> {
     let root = root_key(context)?;
     let client = context.client();
     let status: Status = client.get("/v1/status").await?;
@@ -67,7 +67,7 @@ pub(super) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome {
     }
     let done = Done { done: "revoked".to_owned(), object: target.to_string() };
     let object = operator.as_ref().unwrap_or(&done.object);
-    context.show(&done, |_| text::wrap(&format!("Revoked: {object}. {effect}"), 2))
+    Ok(Said { sentence: format!("Revoked: {object}. {effect}"), value: done })
 }
 
 fn which_ticket(context: &Context, given: &str) -> Outcome<Digest16> {

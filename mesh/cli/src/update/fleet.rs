@@ -94,16 +94,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
             .await
         }
         Command::Pause { name } => {
-            let all = ask(context, &Request::Status).await?.releases;
-            for release in release::found(
-                all.iter().map(|it| &it.release).filter(|it| it.name == name),
-                &name,
-            )? {
-                context
-                    .orders()
-                    .announce(Statement::Pause(release.target(), release.round))
-                    .await?;
-            }
+            pause(context, &name).await?;
             status::show(context, ask(context, &Request::Status).await?, Some(&name), None).await
         }
         Command::Resume { name, channel, location } => {
@@ -121,6 +112,20 @@ pub(super) async fn run(context: &Context, command: Command) -> Outcome {
         }
         Command::Describe { file, to } => Ok(context.orders().describe(&file, &to).await?),
     }
+}
+
+/// Lets no further board begin with a release of this package.
+///
+/// # Errors
+/// There is no such package, or this folder has no operator's key.
+pub(crate) async fn pause(context: &Context, name: &str) -> Outcome {
+    let all = ask(context, &Request::Status).await?.releases;
+    for release in
+        release::found(all.iter().map(|it| &it.release).filter(|it| it.name == name), name)?
+    {
+        context.orders().announce(Statement::Pause(release.target(), release.round)).await?;
+    }
+    Ok(())
 }
 
 pub(crate) async fn ask(context: &Context, request: &Request) -> Outcome<Status> {

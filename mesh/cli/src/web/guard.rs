@@ -192,7 +192,7 @@ fn bad_token() -> Problem {
     Problem::new(StatusCode::UNAUTHORIZED, "bad-token", message)
 }
 
-fn busy(code: &str, count: usize, what: &str) -> Problem {
+pub(super) fn busy(code: &str, count: usize, what: &str) -> Problem {
     let message = format!("{count} {what}, which is the limit; try again later");
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
 }

@@ -4,10 +4,12 @@ use std::cell::RefCell;
 use std::fmt;
 
 use hedgerow::net::remote::logs::Line;
+use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc};
 
-use crate::exit::Outcome;
+use crate::exit::{Failure, Outcome};
 use crate::{remote, text};
 
 /// How lines are printed.
@@ -43,7 +45,24 @@ struct Entry<'a> {
     text: &'a str,
 }
 
+/// A line of a log.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LogLine")]
+pub(crate) struct Sent {
+    /// When it was written, unix milliseconds. 0: unknown.
+    at_ms: i64,
+    instance: String,
+    /// None: a process or the supervisor has written it.
+    container: Option<String>,
+    /// `out` or `err`.
+    stream: String,
+    /// Without colours and control characters.
+    text: String,
+}
+
 pub(super) struct Printer {
+    /// None: standard output.
+    reader: Option<mpsc::Sender<Sent>>,
     form: Form,
     origins: RefCell<Vec<Origin>>,
     /// Keeps the lines of two instances apart.
@@ -52,7 +71,11 @@ pub(super) struct Printer {
 
 impl Printer {
     pub(super) fn new(form: Form, origins: Vec<Origin>) -> Self {
-        Self { form, origins: RefCell::new(origins), turn: Mutex::new(()) }
+        Self { reader: None, form, origins: RefCell::new(origins), turn: Mutex::new(()) }
+    }
+
+    pub(super) fn to(self, reader: Option<mpsc::Sender<Sent>>) -> Self {
+        Self { reader, ..self }
     }
 
     pub(super) fn has(&self, origin: &Origin) -> bool {
@@ -71,6 +94,13 @@ impl Printer {
     /// The output cannot be written.
     pub(super) async fn print(&self, lines: impl Iterator<Item = (usize, &str)>) -> Outcome {
         let _turn = self.turn.lock().await;
+        if let Some(reader) = &self.reader {
+            for (origin, stored) in lines {
+                let line = self.origins.borrow()[origin].sent(&Line::of(stored));
+                reader.send(line).await.map_err(|_| Failure::reader_gone())?;
+            }
+            return Ok(());
+        }
         for (is_error, text) in self.render(lines) {
             match is_error {
                 true => remote::write(tokio::io::stderr(), text.as_bytes()).await?,
@@ -121,6 +151,17 @@ impl Printer {
 }
 
 impl Origin {
+    fn sent(&self, line: &Line<'_>) -> Sent {
+        let (container, text) = self.split(line);
+        Sent {
+            at_ms: line.time.parse().map_or(0, Timestamp::as_millisecond),
+            instance: self.instance.clone(),
+            container: container.map(str::to_owned),
+            stream: line.stream.trim_end_matches('+').to_owned(),
+            text: plain(text),
+        }
+    }
+
     /// Whether all lines of the other one are among its own.
     pub(super) fn covers(&self, other: &Self) -> bool {
         self.instance == other.instance

@@ -1,0 +1,105 @@
+//! The output of a service: its last lines, or a stream that follows it from board to board.
+
+use aide::axum::ApiRouter;
+use aide::axum::routing::get_with;
+use axum::extract::State;
+use futures::{StreamExt as _, stream};
+use hedgerow::orders::Progress;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::work::{EVENTS_MAX, Reply, apart, ask, each, event};
+use super::{Service, about};
+use crate::context::Context;
+use crate::exit::{Exit, Failure};
+use crate::names::ShortName;
+use crate::service::logs::{self, LogsArgs, Sent};
+use crate::web::guard::busy;
+use crate::web::problem::{Path, Problem, Query};
+
+/// The most logs that are followed at a time.
+const FOLLOWED_MAX: usize = 16;
+/// The lines of each container from before the request.
+const TAIL: u16 = 200;
+const TAIL_MAX: u16 = 5000;
+
+static FOLLOWED: Semaphore = Semaphore::const_new(FOLLOWED_MAX);
+
+#[derive(Deserialize, JsonSchema)]
+struct WhichLines {
+    /// Only this container.
+    container: Option<String>,
+    /// So many of the last lines of each container. The default is 200, and more than 5000 count as 5000.
+    tail: Option<u16>,
+    /// Answer with events until the service is stopped: `line`, `note` with `text`, and perhaps `error`.
+    #[serde(default)]
+    follow: bool,
+    /// Only lines from this time on, such as `10m` or `2026-12-23T14:00:00Z`.
+    since: Option<String>,
+    /// Only lines before this time.
+    until: Option<String>,
+    /// The board whose files are read. The default is the board that runs the service.
+    #[schemars(with = "Option<String>")]
+    board: Option<ShortName>,
+}
+
+pub(super) fn routes() -> ApiRouter<Context> {
+    let route = get_with(read, about("logs", "Read or follow the output of a service"));
+    ApiRouter::new().api_route("/v1/services/{service}/logs", route)
+}
+
+async fn read(
+    State(context): State<Context>,
+    Path(path): Path<Service>,
+    Query(which): Query<WhichLines>,
+) -> Result<Reply<Vec<Sent>>, Problem> {
+    let usage = |why: String| Failure::new(Exit::Usage, "usage", why);
+    let time = |text: Option<String>| text.map(|it| logs::time(&it).map_err(usage)).transpose();
+    let container = which.container.filter(|it| !it.is_empty()).map(|it| it.parse().map_err(usage));
+    let mut args = LogsArgs::default();
+    (args.targets, args.follow) = (vec![path.target(container.transpose()?)], which.follow);
+    (args.since, args.until) = (time(which.since)?, time(which.until)?);
+    args.tail = Some(which.tail.unwrap_or(TAIL).min(TAIL_MAX).into());
+    args.board = which.board.map(|it| it.to_string());
+    if which.follow {
+        return follow(&context, args).await;
+    }
+    let all = ask(&context, async |context| {
+        let (reader, lines) = mpsc::channel(EVENTS_MAX);
+        let read = logs::read(context, args, Some(reader));
+        let (read, lines) = tokio::join!(read, each(lines).collect::<Vec<_>>());
+        // The lines of the other instances are of use although one board is down.
+        if lines.is_empty() { read.map(|()| lines) } else { Ok(lines) }
+    });
+    all.await.map(Reply::Whole)
+}
+
+async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, Problem> {
+    let permit = FOLLOWED
+        .try_acquire()
+        .map_err(|_| busy("too-many-streams", FOLLOWED_MAX, "logs are followed"))?;
+    let ((reader, lines), (remarks, notes)) =
+        (mpsc::channel(EVENTS_MAX), mpsc::channel(EVENTS_MAX));
+    let context = context.for_caller(move |progress| {
+        if let Progress::Note(text) = progress {
+            let _ = remarks.try_send(event("note", &json!({ "text": text })));
+        }
+    });
+    if args.board.is_none() {
+        args.targets[0].known(&context).await?;
+    }
+    let result = apart(permit, async move || {
+        tokio::select! {
+            done = logs::read(&context, args, Some(reader.clone())) => done,
+            () = reader.closed() => Ok(()),
+        }
+    });
+    let lines = each(lines).map(|line| event("line", &line));
+    // A note such as "is stopped" belongs behind the lines that were sent before it.
+    let both =
+        stream::select_with_strategy(lines, each(notes), |(): &mut ()| stream::PollNext::Left);
+    let end = stream::once(result).filter_map(async |done| Some(event("error", &done.err()?)));
+    Ok(Reply::events(both.chain(end)))
+}

@@ -1,0 +1,123 @@
+//! Runs a pasted file, as a new service or in the place of the first file of a revision.
+
+use aide::axum::ApiRouter;
+use aide::axum::routing::{post_with, put_with};
+use hedgerow::control::schema::InstanceView;
+use hedgerow::orders::{Pasted, Revision, Run, Source, Started};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::work::{Order, Ordered};
+use super::{Service, about};
+use crate::context::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::names::ShortName;
+use crate::output::Said;
+use crate::revisions::choose;
+use crate::service::{self, Lasting};
+use crate::web::problem::{Body, Path};
+
+/// The kind of a file.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "FileKind")]
+pub(super) enum Kind {
+    Compose,
+    Service,
+}
+
+/// A service as text. It cannot use files, variables or local images of the computer that serves the API.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Description {
+    /// The name of the service. The file must give the same one, or none.
+    #[schemars(with = "Option<String>")]
+    name: Option<ShortName>,
+    kind: Kind,
+    /// The text of the file.
+    file: String,
+    /// The text of `.env`, for a compose file. An edit without it keeps the present one.
+    env: Option<String>,
+    /// Options of `hedgerow run`, such as `--replicas=3` or `--local=/srv/media`. An edit without them keeps the present ones.
+    options: Option<Vec<String>>,
+    /// Only find out what would happen.
+    #[serde(default)]
+    dry_run: bool,
+    /// Go on although a volume with data is dropped. That data is kept until it is pruned.
+    #[serde(default)]
+    set_aside: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Ran {
+    /// The name of the service.
+    service: String,
+    /// Its first instance, if the board knows it.
+    instance: Option<InstanceView>,
+    /// For a dry run: what `hedgerow run --dry-run --json` prints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    preview: Option<serde_json::Value>,
+}
+
+pub(super) fn routes() -> ApiRouter<Context> {
+    ApiRouter::new()
+        .api_route("/v1/services", post_with(create, about("run", "Run a service")))
+        .api_route(
+            "/v1/services/{service}",
+            put_with(
+                edit,
+                about("edit", "Replace the first file of a service, and keep the others"),
+            ),
+        )
+}
+
+async fn create(order: Order, Body(given): Body<Description>) -> Ordered<Ran> {
+    order.give(async |context| run(context, given, None).await).await
+}
+
+async fn edit(
+    order: Order,
+    Path(path): Path<Service>,
+    Body(given): Body<Description>,
+) -> Ordered<Ran> {
+    let name = path.service;
+    let edit = async move |context: &Context| {
+        if given.name.as_ref().is_some_and(|it| *it != name) {
+            let message = format!("an edit cannot rename {name}: leave `name` out");
+            return Err(Failure::new(Exit::Usage, "usage", message));
+        }
+        let all = context.orders().revisions(&name.to_name()).await?;
+        let base = choose(context, &all, None)?.clone();
+        run(context, Description { name: Some(name), ..given }, Some(base)).await
+    };
+    order.give(edit).await
+}
+
+async fn run(context: &Context, given: Description, base: Option<Revision>) -> Outcome<Said<Ran>> {
+    let kept = || base.as_ref().map(|it| Lasting::among(&it.written.options));
+    let options = given.options.or_else(kept).unwrap_or_default();
+    let mut pasted = Pasted::default();
+    (pasted.name, pasted.base) = (given.name.map(|it| it.to_string()), base);
+    (pasted.is_compose, pasted.file, pasted.env) =
+        (given.kind == Kind::Compose, given.file, given.env);
+    let mut run = Run::new(Source::Pasted(Box::new(pasted)));
+    run.set_aside = given.set_aside;
+    Lasting::apply(options, &mut run)?;
+    if !given.dry_run {
+        return Ok(ran(context, context.orders().run(&run).await?));
+    }
+    let mut preview = context.orders().preview(&run).await?;
+    if !preview.refused.is_empty() {
+        return Err(preview.refused.remove(0).into());
+    }
+    preview.warnings.iter().for_each(|warning| context.warn(warning));
+    let sentence = format!("{} This was a dry run.", service::preview::head(&preview));
+    let (service, preview) = (preview.service.clone(), serde_json::to_value(&preview).ok());
+    Ok(Said { value: Ran { service, instance: None, preview }, sentence })
+}
+
+pub(super) fn ran(context: &Context, started: Started) -> Said<Ran> {
+    let Said { value, sentence } = service::said(context, &started);
+    let instance = if let Started::Running(it) = started { Some(*it) } else { None };
+    Said { value: Ran { service: value.object, instance, preview: None }, sentence }
+}

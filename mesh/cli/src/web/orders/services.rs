@@ -1,0 +1,220 @@
+//! The orders about a service that exists.
+
+use std::collections::BTreeMap;
+
+use aide::axum::ApiRouter;
+use aide::axum::routing::{delete_with, post_with};
+use hedgerow::control::schema::InstanceView;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::run::{Ran, ran};
+use super::work::{Optional, Order, Ordered, plain};
+use super::{Service, about};
+use crate::context::Context;
+use crate::exit::{Exit, Failure};
+use crate::names::ShortName;
+use crate::output::Said;
+use crate::service::{self, lifecycle, placement};
+use crate::web::problem::{Body, Path, Query};
+use crate::{revisions, states, upkeep};
+
+#[derive(Deserialize, JsonSchema)]
+struct Removal {
+    /// Do not wait for its boards: they are gone for good.
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct RestartOrder {
+    /// Only this container.
+    #[schemars(with = "Option<String>")]
+    container: Option<ShortName>,
+    /// For a service that runs everywhere: the board on which it is restarted.
+    #[schemars(with = "Option<String>")]
+    board: Option<ShortName>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct MoveOrder {
+    /// The name or id of a board. The default is the standby.
+    #[schemars(with = "Option<String>")]
+    to: Option<ShortName>,
+    /// As `hedgerow failover --fast`.
+    fast: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ScaleOrder {
+    /// The number of replicas or shards.
+    count: u16,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct RollbackOrder {
+    /// The default is the revision that ran before.
+    revision: Option<u32>,
+    /// Go on although that revision drops a volume with data. That data is kept until it is pruned.
+    set_aside: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RestoreOrder {
+    /// A `state` of `/v1/states/{service}`, or a time as for `hedgerow restore --at`.
+    state: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Moved {
+    /// The board that runs it, if that is known already.
+    to: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Scaled {
+    /// The instances, with the shards that are stopped.
+    instances: Vec<InstanceView>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RolledBack {
+    /// The number of the revision that was ordered again.
+    revision: u32,
+    #[serde(flatten)]
+    ran: Ran,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NewImages {
+    /// The new digest of each image that has changed.
+    images: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Restored {
+    /// The state from which the service starts again.
+    state: String,
+}
+
+pub(super) fn routes() -> ApiRouter<Context> {
+    let orders = [
+        ("", delete_with(remove, about("remove", "Remove a service. Its data is set aside"))),
+        ("/start", post_with(start, about("start", "Start a stopped service, or run a job now"))),
+        ("/stop", post_with(stop, about("stop", "Stop a service. Its state is kept"))),
+        ("/restart", post_with(restart, about("restart", "Restart a service or one container"))),
+        ("/move", post_with(move_to, about("move", "Move a service to another board"))),
+        ("/scale", post_with(scale, about("scale", "Change the number of instances"))),
+        ("/rollback", post_with(rollback, about("rollback", "Run an earlier revision again"))),
+        ("/pull", post_with(pull, about("pull", "Give a service the newest images for its tags"))),
+        ("/restore", post_with(restore, about("restore", "Start again from an older state"))),
+        ("/checkpoint", post_with(checkpoint, about("checkpoint", "Make a checkpoint now"))),
+    ];
+    orders.into_iter().fold(ApiRouter::new(), |all, (end, order)| {
+        all.api_route(&format!("/v1/services/{{service}}{end}"), order)
+    })
+}
+
+async fn remove(order: Order, Path(path): Path<Service>, Query(how): Query<Removal>) -> Ordered {
+    let target = path.target(None);
+    order.give_plain(async move |it| lifecycle::remove_one(it, &target, how.force).await).await
+}
+
+async fn start(order: Order, Path(path): Path<Service>) -> Ordered {
+    order.give_plain(async move |it| lifecycle::start_one(it, &path.target(None)).await).await
+}
+
+async fn stop(order: Order, Path(path): Path<Service>) -> Ordered {
+    order.give_plain(async move |it| lifecycle::stop_one(it, &path.target(None)).await).await
+}
+
+async fn restart(
+    order: Order,
+    Path(path): Path<Service>,
+    Optional(how): Optional<RestartOrder>,
+) -> Ordered {
+    let (target, board) = (path.target(how.container), how.board.map(|it| it.to_string()));
+    let restart = async move |context: &Context| {
+        let mut sentences = Vec::new();
+        let tell = |said: Said<_>| {
+            context.note(&said.sentence);
+            sentences.push(said.sentence);
+            Ok(())
+        };
+        lifecycle::restart_target(context, &target, board.as_deref(), tell).await?;
+        Ok(plain(sentences.join(" ")))
+    };
+    order.give(restart).await
+}
+
+async fn move_to(
+    order: Order,
+    Path(path): Path<Service>,
+    Optional(how): Optional<MoveOrder>,
+) -> Ordered<Moved> {
+    let to = how.to.map(|it| it.to_string());
+    let work = async move |context: &Context| {
+        let said = service::failover(context, &path.service, to.as_deref(), how.fast).await?;
+        Ok(said.map(|it| Moved { to: it.to }))
+    };
+    order.give(work).await
+}
+
+async fn scale(
+    order: Order,
+    Path(path): Path<Service>,
+    Body(how): Body<ScaleOrder>,
+) -> Ordered<Scaled> {
+    let scale = async move |context: &Context| {
+        let said = placement::scale_to(context, &path.service, how.count.into()).await?;
+        Ok(said.map(|it| Scaled { instances: it.instances }))
+    };
+    order.give(scale).await
+}
+
+async fn rollback(
+    order: Order,
+    Path(path): Path<Service>,
+    Optional(how): Optional<RollbackOrder>,
+) -> Ordered<RolledBack> {
+    let name = path.service.to_name();
+    let rollback = async move |context: &Context| {
+        let (revision, started) =
+            context.orders().rollback(&name, how.revision, how.set_aside).await?;
+        let value = RolledBack { revision, ran: ran(context, started).value };
+        Ok(Said { value, sentence: revisions::rolled_back(&name, revision) })
+    };
+    order.give(rollback).await
+}
+
+async fn pull(order: Order, Path(path): Path<Service>) -> Ordered<NewImages> {
+    let name = path.service.to_name();
+    let pull = async move |context: &Context| {
+        let images = context.orders().pull(&name).await?.images;
+        Ok(Said { sentence: revisions::pulled(&name, &images), value: NewImages { images } })
+    };
+    order.give(pull).await
+}
+
+async fn restore(
+    order: Order,
+    Path(path): Path<Service>,
+    Body(how): Body<RestoreOrder>,
+) -> Ordered<Restored> {
+    let at = how.state.parse().map_err(|why: String| Failure::new(Exit::Usage, "usage", why))?;
+    let restore = async move |context: &Context| {
+        Ok(states::restore(context, &path.service, at)
+            .await?
+            .map(|it| Restored { state: it.state }))
+    };
+    order.give(restore).await
+}
+
+async fn checkpoint(order: Order, Path(path): Path<Service>) -> Ordered {
+    order.give_plain(async move |it| upkeep::checkpoint(it, &path.service).await).await
+}
