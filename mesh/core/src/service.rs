@@ -9,4 +9,5 @@ pub mod job;
 pub mod networks;
 pub mod order;
 pub mod placement;
+pub mod routing;
 pub mod spec;

@@ -8,6 +8,7 @@ pub mod jobs;
 pub mod links;
 pub mod members;
 pub(crate) mod noted;
+pub mod routes;
 pub mod specs;
 pub mod table;
 pub mod voters;

@@ -419,6 +419,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             placement: Default::default(),
             access,
             job: None,
+            routing: Default::default(),
             drill_ms: file.drill.map(|every| every.0),
         },
     })

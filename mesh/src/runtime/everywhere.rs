@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
 use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope};
-use hedgerow_core::service::networks::Offer;
+use hedgerow_core::service::networks::{Offer, Protocol};
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -160,6 +160,8 @@ impl Everywhere {
             for (name, port, protocol, host) in open.chain(bound) {
                 let (mut scope, mut dial) = (Scope::default(), Dial::to(&spec, name));
                 (scope.protocol, scope.host, dial.ordinal) = (protocol, host, seen.ordinal);
+                let is_tcp = protocol != Some(Protocol::Udp);
+                scope.http = spec.later.routing.http_of(name).filter(|_| is_tcp);
                 // No other board has a reason to call here.
                 scope.boards = vec![self.node];
                 let target = seen.serving.as_ref().map(|(_, ports)| {

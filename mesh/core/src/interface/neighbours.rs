@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::io::Target;
 use crate::base::id::NodeId;
 use crate::service::networks::Member;
+use crate::service::routing::Weighing;
 
 /// An instance that has networks. All of this comes from signed orders, and from the table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +31,8 @@ pub struct Neighbour {
     pub process_ports: Option<Vec<(u16, String)>>,
     /// For a process: the names and ports to which it connects.
     pub uses: Vec<(String, u16)>,
+    /// Where its weight comes from.
+    pub weighing: Weighing,
 }
 
 impl Neighbour {
@@ -70,6 +73,7 @@ mod tests {
             members: members.iter().map(member).collect(),
             process_ports: None,
             uses: Vec::new(),
+            weighing: Weighing::default(),
         }
     }
 

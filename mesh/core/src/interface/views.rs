@@ -10,6 +10,7 @@ use crate::base::id::{Digest16, MeshId, NodeId};
 use crate::service::drill::Drill;
 use crate::service::job::{JobRun, Turn};
 use crate::service::order::Update;
+pub use crate::service::routing::Http;
 use crate::trust::record::Class;
 
 /// The epoch in the views of services that run on every board. No row of the table has it.
@@ -358,6 +359,9 @@ pub struct ResolvedView {
     /// As [`Target::is_unsteady`].
     #[serde(skip)]
     pub is_unsteady: bool,
+    /// Where its weight comes from.
+    #[serde(skip)]
+    pub weighing: crate::service::routing::Weighing,
     /// All instances that the name means and that serve, each under its own name. The first one is the one above.
     #[serde(skip)]
     pub instances: Vec<ResolvedView>,
@@ -400,6 +404,12 @@ pub struct Scope {
     /// For a port on loopback: the boards that answer on it.
     #[serde(skip)]
     pub boards: Vec<NodeId>,
+    /// For a port that speaks HTTP: its settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<Http>,
+    /// Where the weight of the instance comes from.
+    #[serde(skip)]
+    pub weighing: crate::service::routing::Weighing,
 }
 
 /// How a client is connected to a target.

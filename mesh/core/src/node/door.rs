@@ -61,7 +61,9 @@ impl Node {
             0 => self.specs.get(&row.spec).map(ServiceSpec::wire_version),
             _ => Some(crate::wire::WIRE_PLACES),
         };
-        rows.filter_map(needed).max().unwrap_or(WIRE_VERSION_MIN)
+        let has_routes = self.directory.newest().is_some_and(|it| !it.table.routes.is_empty());
+        let of_routes = has_routes.then_some(crate::wire::WIRE_ROUTES);
+        rows.filter_map(needed).chain(of_routes).max().unwrap_or(WIRE_VERSION_MIN)
     }
 
     fn accept(

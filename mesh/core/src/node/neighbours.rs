@@ -40,6 +40,7 @@ impl Node {
             target: self.running(&instance).map(|serving| self.target_at(serving, String::new())),
             instance: instance.to_string(),
             members,
+            weighing: self.weighing(&instance),
             process_ports: is_process.then(|| own.chain(published).filter(|it| it.0 > 0).collect()),
             uses: spec
                 .later

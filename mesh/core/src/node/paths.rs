@@ -7,7 +7,6 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::effects::Effects;
 use crate::interface::io::PublishedView;
-use crate::interface::views::Scope;
 use crate::policy::paths::{self, PathNews};
 use crate::service::order::{Endpoint, Serving};
 use crate::trust::record::NodeRecord;
@@ -56,7 +55,7 @@ impl Node {
             port: 0,
             target: self.target(serving, endpoint),
             addresses: Vec::new(),
-            scope: Scope::default(),
+            scope: self.open_scope(&serving.instance, &endpoint.name),
         };
         let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
         rows.filter_map(|row| self.directory.serving(&row.instance()))

@@ -5,8 +5,9 @@ use crate::base::id::NodeId;
 use crate::interface::io::{PublishedView, Reply, ResolvedView, Target};
 use crate::interface::reason::{CommandError, Reason};
 use crate::interface::views::{Dial, Scope};
-use crate::service::networks::Binding;
+use crate::service::networks::{Binding, Protocol};
 use crate::service::order::{Endpoint, Instance, Serving};
+use crate::service::routing::Weighing;
 use crate::service::spec::Publish;
 use crate::state::table::Row;
 use crate::trust::record::Name;
@@ -45,6 +46,7 @@ impl Node {
             endpoints: endpoints.map(|e| (e.name.to_string(), e.address.to_string())).collect(),
             ordinal: instance.ordinal,
             is_unsteady: !serving.later.containers.is_fine(),
+            weighing: self.weighing(instance),
             instances: Vec::new(),
         })
     }
@@ -71,7 +73,8 @@ impl Node {
         let mut all = Vec::new();
         for (instance, reach, offer) in self.directory.ways() {
             let open = reach.published.iter().filter(|_| offer.bindings.is_empty());
-            let open = open.map(|Publish { name, port }| (name, *port, Scope::default()));
+            let open =
+                open.map(|Publish { name, port }| (name, *port, self.open_scope(instance, name)));
             let bound = offer.bindings.iter().filter_map(|binding| {
                 Some((&binding.name, binding.port, self.scope(instance, binding)?))
             });
@@ -96,10 +99,24 @@ impl Node {
         all
     }
 
+    /// The scope of a port that answers on all addresses.
+    pub(super) fn open_scope(&self, instance: &Instance, port: &str) -> Scope {
+        let http = self.directory.offer(instance).and_then(|offer| offer.routing.http_of(port));
+        Scope { http, weighing: self.weighing(instance), ..Scope::default() }
+    }
+
+    /// An operator's choice comes before the policy of the file.
+    pub(super) fn weighing(&self, instance: &Instance) -> Weighing {
+        let set = self.directory.newest().and_then(|newest| newest.table.weighing(instance));
+        let of_file = || Some(Weighing::By(self.directory.offer(instance)?.routing.policy));
+        set.or_else(of_file).unwrap_or_default()
+    }
+
     /// Where a binding answers. None: not on this board.
     fn scope(&self, instance: &Instance, binding: &Binding) -> Option<Scope> {
-        let mut scope =
-            Scope { protocol: Some(binding.protocol), host: binding.host, ..Scope::default() };
+        let mut scope = self.open_scope(instance, &binding.name);
+        (scope.protocol, scope.host) = (Some(binding.protocol), binding.host);
+        scope.http = scope.http.filter(|_| binding.protocol == Protocol::Tcp);
         if binding.host.is_some_and(|host| host.is_loopback()) {
             let rows = self.directory.newest()?.table.rows_of(&instance.service);
             scope.boards = rows.iter().flat_map(Row::boards).collect();

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::containers::Container;
+use super::routing::Routing;
 use super::spec::{PORTS_MAX, ServiceSpec};
 use crate::base::bounded::List;
 use crate::trust::record::Name;
@@ -113,6 +114,9 @@ pub struct Offer {
     pub bindings: List<Binding, BINDINGS_MAX>,
     /// A hash of each network. It only tells boards which orders to ask for: the signed order decides.
     pub networks: List<u32, NETWORKS_MAX>,
+    /// How boards spread its clients.
+    #[serde(default, skip_serializing_if = "Routing::is_empty")]
+    pub routing: Routing,
 }
 
 impl Offer {
@@ -126,6 +130,7 @@ impl Offer {
         Self {
             bindings: List::capped(containers.iter().flat_map(|it| it.options().bindings)),
             networks: List::capped(networks),
+            routing: spec.later.routing.clone(),
         }
     }
 

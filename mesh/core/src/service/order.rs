@@ -9,6 +9,7 @@ use super::address::{FLOATING_MAX, FloatingAddress};
 use super::drill::Drill;
 use super::networks::Offer;
 use super::placement::{COUNT_MAX, Need};
+use super::routing::Steering;
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError, Gap};
@@ -131,6 +132,13 @@ pub enum Action {
     RunJob(Name),
     /// Start the stopped instances of a service, each with the specification that it had.
     Start(Name),
+    /// Set how the clients of a service are spread over its instances.
+    Route {
+        /// The service.
+        service: Name,
+        /// The policy or the weights.
+        steering: Steering,
+    },
 }
 
 /// How a service ends on its board when it moves.
@@ -475,8 +483,8 @@ impl Serving {
 
 impl Signable for Serving {
     const DOMAIN: Domain = Domain::Serving;
-    // Each port is there with its endpoint and its bindings.
-    const EXTRA_BYTES: usize = 28 * 1024;
+    // Each port is there with its endpoint, its bindings and its settings for HTTP.
+    const EXTRA_BYTES: usize = 33 * 1024;
 }
 
 /// For tests.

@@ -14,6 +14,7 @@ use super::health::{Health, HealthError};
 use super::job::{Job, JobError};
 use super::networks::Access;
 use super::placement::{Placement, PlacementError};
+use super::routing::Routing;
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
 use crate::base::id::Digest16;
@@ -117,8 +118,11 @@ pub struct Later {
     #[serde(default)]
     pub access: Access,
     /// When the program runs, if it is not to run all the time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub job: Option<Job>,
+    /// How boards spread its clients.
+    #[serde(default, skip_serializing_if = "Routing::is_empty")]
+    pub routing: Routing,
 }
 
 impl Later {
@@ -284,6 +288,9 @@ pub enum SpecError {
     /// A setting does not fit a job.
     #[error(transparent)]
     Job(#[from] JobError),
+    /// A port is said to speak HTTP that the service does not have.
+    #[error("`{0}` is said to speak HTTP, but the service has no port of that name")]
+    HttpOfNothing(String),
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -323,6 +330,7 @@ impl ServiceSpec {
         match &self.later {
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
             later if later.job.is_some() => crate::wire::WIRE_JOBS,
+            later if !later.routing.is_empty() => crate::wire::WIRE_ROUTES,
             later if later.is_empty() => 1,
             later if *later == only_about => 2,
             later if later.placement.is_empty() => 3,
@@ -451,6 +459,9 @@ impl ServiceSpec {
     }
 
     fn check_published(&self) -> Result<(), SpecError> {
+        if let Some(name) = self.later.routing.unknown_port(&self.ports) {
+            return Err(SpecError::HttpOfNothing(name.to_string()));
+        }
         let published = &self.later.publish;
         for (number, Publish { name, port }) in published.iter().enumerate() {
             if !self.ports.iter().any(|own| own.name == *name) {

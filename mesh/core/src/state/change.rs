@@ -4,6 +4,7 @@ use super::jobs::JobStep;
 use super::table::Row;
 use crate::base::id::{Epoch, NodeId};
 use crate::service::order::Instance;
+use crate::service::routing::Steering;
 use crate::trust::record::Name;
 
 /// A change of the table.
@@ -55,6 +56,13 @@ pub enum ChangeOf {
         /// The change.
         step: JobStep,
     },
+    /// The weights of a service change.
+    Route {
+        /// The service.
+        service: Name,
+        /// The change.
+        steering: Steering,
+    },
 }
 
 /// The change of one row, with the fields of [`ChangeOf::Row`].
@@ -95,7 +103,9 @@ impl ChangeOf {
             Self::Rows(all) => {
                 all.iter().map(|it| (&it.instance, it.made_for, it.row.as_ref())).collect()
             }
-            Self::Drain { .. } | Self::Leave { .. } | Self::Job { .. } => Vec::new(),
+            Self::Drain { .. } | Self::Leave { .. } | Self::Job { .. } | Self::Route { .. } => {
+                Vec::new()
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::{JOBS_MAX, JobRecord};
+use super::routes::{ROUTES_MAX, RouteRecord};
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId, Term};
 use crate::service::order::Instance;
@@ -119,6 +120,8 @@ pub struct Table {
     pub leaving: Vec<NodeId>,
     /// The records of the services that are jobs, sorted by service.
     pub jobs: Vec<JobRecord>,
+    /// The policies and weights that operators have set, sorted by service.
+    pub routes: Vec<RouteRecord>,
 }
 
 /// One instance of a service. A journal holds it in full; a table writes it in compact form.
@@ -283,13 +286,14 @@ struct Compact {
     leaving: List<u16, DRAINED_MAX>,
 }
 
-/// The next voters, and the jobs. A table cannot grow at its end, because its signatures follow it. Without jobs, this has the
-/// bytes of the `Option` that boards below wire version 4 expect.
+/// The next voters, the jobs and the routes. A table cannot grow at its end, because its signatures follow it. Without jobs and
+/// routes, this has the bytes of the `Option` that boards below wire version 4 expect.
 #[derive(Serialize, Deserialize)]
 enum Optional {
     None,
     Incoming(List<u16, VOTERS_MAX>),
     Jobs(Option<List<u16, VOTERS_MAX>>, List<JobRecord, JOBS_MAX>),
+    Routes(Option<List<u16, VOTERS_MAX>>, List<JobRecord, JOBS_MAX>, List<RouteRecord, ROUTES_MAX>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -307,6 +311,17 @@ struct CompactRow {
     flags: u8,
     base: CheckpointId,
     spec: [u8; 32],
+}
+
+impl CompactRow {
+    fn able(&self) -> Result<Option<bool>, InvalidTable> {
+        match self.flags >> 5 {
+            0 => Ok(None),
+            1 => Ok(Some(true)),
+            2 => Ok(Some(false)),
+            _ => Err(InvalidTable),
+        }
+    }
 }
 
 impl From<Table> for Compact {
@@ -342,6 +357,9 @@ impl From<Table> for Compact {
             version: table.version,
             voters: side(&table.voters),
             optional: match table.incoming.as_ref().map(side) {
+                incoming if !table.routes.is_empty() => {
+                    Optional::Routes(incoming, List::capped(table.jobs), List::capped(table.routes))
+                }
                 incoming if !table.jobs.is_empty() => {
                     Optional::Jobs(incoming, List::capped(table.jobs))
                 }
@@ -370,19 +388,16 @@ impl TryFrom<Compact> for Table {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
             Ok(List::capped(nodes))
         };
-        let (incoming, jobs) = match compact.optional {
-            Optional::None => (None, Vec::new()),
-            Optional::Incoming(incoming) => (Some(incoming), Vec::new()),
-            Optional::Jobs(incoming, jobs) => (incoming, jobs.into_vec()),
+        let (incoming, jobs, routes) = match compact.optional {
+            Optional::None => (None, Vec::new(), Vec::new()),
+            Optional::Incoming(incoming) => (Some(incoming), Vec::new(), Vec::new()),
+            Optional::Jobs(incoming, jobs) => (incoming, jobs.into_vec(), Vec::new()),
+            Optional::Routes(incoming, jobs, routes) => {
+                (incoming, jobs.into_vec(), routes.into_vec())
+            }
         };
         let mut rows = Vec::with_capacity(compact.rows.len());
         for row in &compact.rows {
-            let able = match row.flags >> 5 {
-                0 => None,
-                1 => Some(true),
-                2 => Some(false),
-                _ => return Err(InvalidTable),
-            };
             rows.push(Row {
                 generation: compact.version.generation,
                 service: row.service.clone(),
@@ -398,13 +413,14 @@ impl TryFrom<Compact> for Table {
                 lost: row.flags & 4 != 0,
                 retiring: row.flags & 8 != 0,
                 removing: row.flags & 16 != 0,
-                able,
+                able: row.able()?,
                 base: row.base,
                 spec: row.spec,
             });
         }
         let sorted = rows.windows(2).all(|w| key(&w[0]) < key(&w[1]))
-            && jobs.is_sorted_by(|one, next| one.service < next.service);
+            && jobs.is_sorted_by(|one, next| one.service < next.service)
+            && routes.is_sorted_by(|one, next| one.service < next.service);
         let voters: Voters = side(&compact.voters)?;
         if !sorted || voters.is_empty() {
             return Err(InvalidTable);
@@ -428,6 +444,7 @@ impl TryFrom<Compact> for Table {
             drained,
             leaving,
             jobs,
+            routes,
         })
     }
 }
@@ -489,6 +506,7 @@ mod tests {
             drained: vec![node(9)],
             leaving: vec![node(8)],
             jobs: Vec::new(),
+            routes: Vec::new(),
         }
     }
 

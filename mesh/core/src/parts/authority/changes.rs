@@ -125,6 +125,7 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
         ChangeOf::Job { service, epoch, step } => {
             table.put_job(table.job_after(service, *epoch, step).ok_or(Verdict::Conflict)?);
         }
+        ChangeOf::Route { service, steering } => table.steer(service, steering)?,
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
@@ -157,7 +158,10 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
             (Ok(at), Some(row)) => {
                 table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
             }
-            (Ok(at), None) => drop(table.rows.remove(at)),
+            (Ok(at), None) => {
+                table.rows.remove(at);
+                table.forget_weight(instance);
+            }
             (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
             (Err(_), None) => {}
         }

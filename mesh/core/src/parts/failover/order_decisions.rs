@@ -5,9 +5,11 @@ use super::orders::{Done, Passed};
 use crate::base::id::NodeId;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
-use crate::service::order::Action;
+use crate::service::order::{Action, Instance};
+use crate::service::routing::Steering;
 use crate::state::change::{ChangeOf, RowChange};
 use crate::state::jobs::JobStep;
+use crate::state::routes::ROUTES_MAX;
 use crate::state::table::{DRAINED_MAX, Row, Table};
 use crate::trust::record::Name;
 
@@ -54,6 +56,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Start(_)
         | Action::Stop(_)
         | Action::RunJob(_)
+        | Action::Route { .. }
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
         | Action::Forget { .. }
@@ -72,6 +75,7 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::Scale { service, .. }
         | Action::Start(service)
         | Action::RunJob(service)
+        | Action::Route { service, .. }
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),
@@ -137,6 +141,38 @@ pub(super) fn decide_job_run(ctx: &CallContext<'_>, name: &Name) -> Decided {
         }
         Some(_) => Ok(ChangeOf::Job { service: name.clone(), epoch: None, step: JobStep::Ask }),
     }
+}
+
+pub(super) fn decide_route(ctx: &CallContext<'_>, service: &Name, steering: &Steering) -> Decided {
+    let table = chosen(ctx);
+    let found = table.find(service).ok_or_else(|| CommandError::NoService(service.to_string()))?;
+    let refuse = |why| Err(CommandError::Refused(why));
+    if found.service != *service {
+        return refuse(format!(
+            "`{service}` is one instance of a service: name `{}`",
+            found.service
+        ));
+    }
+    if found.removing {
+        return Err(CommandError::BeingRemoved(service.to_string()));
+    }
+    let named = if let Steering::Weights(named) = steering { &named[..] } else { &[] };
+    for (ordinal, _) in named {
+        if table.row(&Instance { service: service.clone(), ordinal: *ordinal }).is_none() {
+            return refuse(format!("`{service}` has no instance `{service}.{ordinal}`"));
+        }
+    }
+    if table.would_drain_all(service, steering) {
+        return refuse(format!(
+            "no instance of `{service}` would get clients: give one a weight above 0, or stop the service"
+        ));
+    }
+    if !table.can_steer(service, steering) {
+        return refuse(format!(
+            "{ROUTES_MAX} services have their weights from `route` already: set one back to `auto`"
+        ));
+    }
+    Ok(ChangeOf::Route { service: service.clone(), steering: steering.clone() })
 }
 
 pub(super) fn decide_drain(ctx: &CallContext<'_>, node: NodeId, drained: bool) -> Decided {

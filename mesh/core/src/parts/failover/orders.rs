@@ -12,7 +12,7 @@ use self::queue::{Answer, ORDER_PATIENCE, OnItsWay, Open, Stage};
 pub(super) use self::queue::{Asker, Done, OrderQueue, PASSED_PATIENCE, Passed, Progress};
 use super::forget::{all_can_forget, may_forget};
 use super::order_decisions::{
-    decide_drain, decide_job_run, decide_rows, is_passed, who_carries_out,
+    decide_drain, decide_job_run, decide_route, decide_rows, is_passed, who_carries_out,
 };
 use super::preparation::who_prepares;
 use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
@@ -35,7 +35,7 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
-use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_STARTS};
+use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_ROUTES, WIRE_STARTS};
 
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
@@ -90,6 +90,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
         Action::Start(service) => (service, WIRE_STARTS),
         Action::RunJob(service) => (service, WIRE_JOBS),
+        Action::Route { service, .. } => (service, WIRE_ROUTES),
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
@@ -499,6 +500,7 @@ impl Failover {
             })
             .map(Some),
             Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
+            Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
             Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
             Action::Forget { node, .. } => {
                 Ok(Some(ChangeOf::Drain { node: *node, drained: false }))

@@ -104,6 +104,7 @@ impl Failover {
             | Action::Start(_)
             | Action::Stop(_)
             | Action::RunJob(_)
+            | Action::Route { .. }
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }
             | Action::Forget { .. }

@@ -295,6 +295,10 @@ impl OrderQueue {
         id: u64,
         action: &Action,
     ) {
+        // Weights fit every version.
+        if matches!(action, Action::Route { .. }) {
+            return;
+        }
         let is_replaced = |(earlier, open): (&u64, &Open)| {
             (service_of(open.stage.new_version()?) == service_of(action)).then_some(*earlier)
         };
