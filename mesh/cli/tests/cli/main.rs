@@ -70,5 +70,6 @@ mod unattended;
 mod update;
 mod upkeep;
 mod versions;
+mod web;
 mod without_data;
 mod writers;
