@@ -1,0 +1,173 @@
+// The dialog in which a file is pasted or edited, checked and run.
+
+import { messageOf, request, url } from "./api.js";
+import { closeDialog, openDialog } from "./dialog.js";
+import { h } from "./dom.js";
+import { give, orderButton, progress, submitButton } from "./orders.js";
+import { redraw } from "./store.js";
+import { bind, button, callout, field, loading, options, prose } from "./widgets.js";
+
+/** @import { Dialog } from "./dialog.js" */
+/** @import { Order } from "./orders.js" */
+
+/** @typedef {{name: string, kind: string, file: string, env: string, setAside: boolean}} Draft */
+
+const ROWS_MIN = 14;
+/** More than the server takes. So it refuses a file that is cut here, and says its limit. */
+const READ_BYTES_MAX = 8 << 20;
+/** @type {Record<string, {label: string, example: string}>} */
+const KINDS = {
+  compose: {
+    label: "Compose file",
+    example: 'services:\n  web:\n    image: nginx:alpine\n    ports:\n      - "8080:80"',
+  },
+  service: { label: "Service file", example: 'name = "clock"\ncommand = ["sh", "-c", "while date; do sleep 5; done"]' },
+};
+
+/** @returns {Draft} */
+const blank = () => ({ name: "", kind: "compose", file: "", env: "", setAside: false });
+/** It outlives its dialog, so that a slip of the Escape key loses nothing. */
+let unsent = blank();
+/** The same for the last edit. It is dropped if the file has changed in the mesh. */
+let edited = { draft: blank(), original: "" };
+
+/** @param {string} label */
+export function runButton(label) {
+  const run = () => openDialog(editor(unsent, true));
+  return orderButton(label, run, { icon: "plus", kind: "primary" });
+}
+
+/** Opens the real text of a service, with its secrets. @param {string} name */
+export async function edit(name) {
+  let error = "";
+  /** @type {Dialog} */
+  const dialog = {
+    title: `Edit ${name}`,
+    isWide: true,
+    body: () => (error ? callout("bad", prose(error)) : loading()),
+    buttons: () => button("Cancel", closeDialog),
+  };
+  openDialog(dialog);
+  try {
+    const source = await request(url`/v1/services/${name}/source`, { method: "POST", body: {} });
+    const original = JSON.stringify([name, source]);
+    const draft = { ...blank(), name, kind: source.kind, file: source.file, env: source.env ?? "" };
+    if (edited.original !== original) edited = { draft, original };
+    Object.assign(dialog, editor(edited.draft, false, dialog));
+  } catch (failure) {
+    error = messageOf(failure);
+  }
+  redraw();
+}
+
+/** @param {Draft} draft @param {boolean} isNew @param {Dialog} [host] The open dialog that takes over the result. @returns {Dialog} */
+function editor(draft, isNew, host) {
+  /** @type {Order | null} */
+  let order = null;
+  let href = "";
+  const send = (/** @type {boolean} */ isCheck) => {
+    if (order?.tone === "busy" || href) return;
+    const { name, kind, file, env, setAside } = draft;
+    const isCompose = kind === "compose";
+    const body = {
+      name: (isCompose && name) || undefined,
+      kind,
+      file,
+      env: isCompose ? env : undefined,
+      dry_run: isCheck,
+      set_aside: setAside,
+    };
+    const then = (/** @type {{service?: string}} */ answer) => {
+      if (isCheck) return;
+      const service = answer.service ?? name;
+      href = service ? url`#/services/${service}` : "#/services";
+      if (draft === unsent) unsent = blank();
+    };
+    const target = isNew ? { path: "/v1/services" } : { path: url`/v1/services/${name}`, method: "PUT" };
+    const title = `${isCheck ? "Checking" : "Running"} ${name || "the file"}`;
+    order = give({ ...target, title, body, then }, host ?? dialog);
+  };
+  const consent = () =>
+    (draft.setAside || (order?.tone === "bad" && order.result.includes("set-aside"))) &&
+    h("label.check", h("input", { type: "checkbox", ...bind(draft, "setAside") }), "Go on, and set that data aside");
+  const focus = (/** @type {HTMLElement} */ element) => element.focus();
+  /** @type {Dialog} */
+  const dialog = {
+    title: isNew ? "Run a service" : `Edit ${draft.name}`,
+    isWide: true,
+    body: () => [
+      !href && h("fieldset.stack", { disabled: order?.tone === "busy" }, fields(draft, isNew)),
+      !href && consent(),
+      order && progress(order),
+    ],
+    buttons: () => [
+      button(order ? "Close" : "Cancel", closeDialog),
+      !href && button("Check", () => send(true)),
+      href
+        ? h("a.button.primary", { href, onclick: closeDialog, mounted: focus }, "Open service")
+        : submitButton("Run", order),
+    ],
+    submit: () => send(false),
+  };
+  return dialog;
+}
+
+/** @param {Draft} draft @param {boolean} isNew */
+function fields(draft, isNew) {
+  const { label, example } = KINDS[draft.kind] ?? KINDS.compose;
+  const plain = { spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
+  const lines = draft.file.split("\n").length;
+  const rows = Math.max(lines + 1, ROWS_MIN);
+  const text = h("textarea", {
+    id: "file",
+    rows,
+    wrap: "off",
+    required: true,
+    placeholder: example,
+    ...plain,
+    ...bind(draft, "file"),
+  });
+  const numbers = h(
+    "div.gutter",
+    { "aria-hidden": "true" },
+    Array.from({ length: lines }, (_, index) => index + 1).join("\n"),
+  );
+  const isCompose = draft.kind === "compose";
+  const kinds = options([
+    ["compose", "Compose (YAML)"],
+    ["service", "Process (TOML)"],
+  ]);
+  const env = h("textarea.mono", { rows: 4, placeholder: "PASSWORD=…", ...plain, ...bind(draft, "env") });
+  return [
+    isNew &&
+      h(
+        "div.fields",
+        isCompose &&
+          field("Name", h("input", { placeholder: "The name in the file", ...plain, ...bind(draft, "name") })),
+        field("Format", h("select", bind(draft, "kind"), kinds)),
+      ),
+    h(
+      "div.field",
+      h(
+        "div.spread",
+        h("label", { for: "file" }, label),
+        button("Open a file", () => pick(draft), { kind: "small quiet" }),
+      ),
+      h("div.editor", numbers, text),
+    ),
+    isCompose && h("details", h("summary", "Variables"), field("Content of .env", env)),
+  ];
+}
+
+/** @param {Draft} draft */
+function pick(draft) {
+  const input = Object.assign(document.createElement("input"), { type: "file", accept: ".yaml,.yml,.toml" });
+  input.addEventListener("change", async () => {
+    const file = input.files?.[0];
+    if (!file) return;
+    draft.file = await file.slice(0, READ_BYTES_MAX).text();
+    draft.kind = file.name.endsWith(".toml") ? "service" : "compose";
+    redraw();
+  });
+  input.click();
+}

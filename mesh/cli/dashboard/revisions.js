@@ -1,0 +1,136 @@
+// The file of a service, and its history with the changes of each revision.
+
+import { url } from "./api.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { confirm, orderButton } from "./orders.js";
+import { load } from "./store.js";
+import { callout, copyButton, empty, loaded, muted, prose, section } from "./widgets.js";
+
+/** @import { Service } from "./model.js" */
+/** @import { Revision, RevisionFiles } from "./types.js" */
+
+/** A revision never changes. */
+const FOREVER_MS = Infinity;
+
+/** @param {Service} service @param {(newestFirst: Revision[]) => import("./dom.js").Child} view */
+function withRevisions({ name }, view) {
+  return loaded(load(url`/v1/services/${name}/revisions`, 10_000), (/** @type {Revision[]} */ list) =>
+    list.length ? view([...list].sort((a, b) => b.number - a.number)) : empty("No revision of this service is kept"),
+  );
+}
+
+/** @param {Service} service @param {string} number Empty: the present revision. */
+export function fileTab(service, number) {
+  return withRevisions(service, (list) => {
+    const revision = list.find((it) => (number ? String(it.number) === number : it.is_present)) ?? list[0];
+    const answer = load(url`/v1/services/${service.name}/revisions/${revision.number}`, FOREVER_MS);
+    const pull = (/** @type {RevisionFiles} */ { kind }) =>
+      kind === "compose" && orderButton("Pull images", () => askPull(service), { icon: "pull" });
+    return loaded(answer, (/** @type {RevisionFiles} */ it) => [
+      h(
+        "div.spread",
+        muted(`Revision ${revision.number}, ordered ${format.ago(revision.at * 1000)}. Secrets are hidden.`),
+        pull(it),
+      ),
+      !revision.is_present &&
+        callout(
+          "off",
+          "This is not the revision that runs. ",
+          h("a", { href: `${service.href}/file` }, "Show that one"),
+        ),
+      it.files.map((file) => listing(file.name, file.text)),
+      it.settings && listing("Settings", it.settings),
+    ]);
+  });
+}
+
+/** @param {string} title @param {string} text */
+function listing(title, text) {
+  const lines = text.split(/(?<=\n)/).map((line) => {
+    const [, indent, key, rest] = /^(\s*(?:- )?)([\w.-]+(?=:\s| = |:$))?(.*)$/s.exec(line) ?? [];
+    return h("span", { class: line.trimStart().startsWith("#") && "comment" }, indent, key && h("b", key), rest);
+  });
+  const head = h("div.listing-head", h("h2", title), copyButton("Copy", text));
+  return h(
+    "div.card",
+    { key: title },
+    head,
+    h("pre.listing.numbered", { tabindex: 0, role: "group", "aria-label": title }, lines),
+  );
+}
+
+/** @param {Service} service @param {string} number The revision whose changes are shown. Empty: the newest. */
+export function historyTab(service, number) {
+  return withRevisions(service, (list) => {
+    const chosen = list.find((it) => String(it.number) === number) ?? list[0];
+    const items = list.map((it) => {
+      const props = { href: `${service.href}/history/${it.number}`, "aria-current": it === chosen ? "true" : null };
+      const name = h("span", h("strong", `Revision ${it.number}`), it.is_present && h("span.tag.good", "present"));
+      const time = h("time.muted", { title: format.moment(it.at * 1000) }, format.ago(it.at * 1000));
+      const changes = h("span.muted", prose([it.cause, it.changes].filter(Boolean).join(": ")));
+      return h("li", { key: it.number }, h("a", props, h("span.spread", name, time), changes));
+    });
+    const older = list[list.indexOf(chosen) + 1];
+    return h(
+      "div.columns.history",
+      section("Revisions", null, h("ol.card.revisions", items)),
+      changesOf(service, chosen, older),
+    );
+  });
+}
+
+/** @param {Service} service @param {Revision} revision @param {Revision | undefined} older */
+function changesOf(service, revision, older) {
+  const tools = h(
+    "div.actions",
+    h("a.button.small", { href: `${service.href}/file/${revision.number}` }, "Show file"),
+    !revision.is_present &&
+      orderButton("Roll back", () => askRollback(service, revision), { icon: "restart", kind: "small" }),
+  );
+  const head = h(
+    "div.listing-head",
+    muted(`Ordered on ${format.moment(revision.at * 1000)} by `, h("code", revision.operator.slice(0, 24))),
+  );
+  const content = older
+    ? diff(service, older, revision)
+    : h("p.padded.muted", "This is the oldest revision that is kept.");
+  return section(`Changes in revision ${revision.number}`, tools, h("div.card", head, content));
+}
+
+/** @param {Service} service @param {Revision} from @param {Revision} to */
+function diff({ name }, from, to) {
+  const answer = load(url`/v1/services/${name}/diff?from=${from.number}&to=${to.number}`, FOREVER_MS);
+  return loaded(answer, (/** @type {{diff: string}} */ it) => {
+    if (!it.diff.trim()) return h("p.padded.muted", "The files are the same.");
+    const kindOf = (/** @type {string} */ line) =>
+      /^(@@|\+\+\+ |--- )/.test(line) ? "comment" : { "+": "added", "-": "removed" }[line[0]];
+    const lines = it.diff.split(/(?<=\n)/).map((line) => h("span", { class: kindOf(line) }, line));
+    return h("pre.listing", { tabindex: 0, role: "group", "aria-label": "Differences" }, lines);
+  });
+}
+
+/** @param {Service} service @param {Revision} revision */
+function askRollback({ name }, { number }) {
+  confirm({
+    title: `Roll ${name} back to revision ${number}?`,
+    label: "Roll back",
+    body: () =>
+      h("p", "The service starts again with the file and the images of that revision. Its data stays as it is."),
+    order: () => ({
+      title: `Rolling back ${name}`,
+      path: url`/v1/services/${name}/rollback`,
+      body: { revision: number },
+    }),
+  });
+}
+
+/** @param {Service} service */
+function askPull({ name }) {
+  confirm({
+    title: `Pull new images for ${name}?`,
+    label: "Pull",
+    body: () => h("p", "It gets the newest images for its tags. If they fail their trial, the old ones go on."),
+    order: () => ({ title: `Pulling images for ${name}`, path: url`/v1/services/${name}/pull` }),
+  });
+}

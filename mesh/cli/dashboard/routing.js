@@ -1,0 +1,71 @@
+// How the clients of a service are shared among its instances.
+
+import { url } from "./api.js";
+import { h } from "./dom.js";
+import { percent } from "./format.js";
+import { confirm, orderButton } from "./orders.js";
+import { load } from "./store.js";
+import { bar, bind, field, muted, options, section } from "./widgets.js";
+
+/** @import { Service } from "./model.js" */
+/** @import { Route } from "./types.js" */
+
+/** @type {Record<string, string>} */
+const POLICIES = { equal: "Equal shares", cpu: "By free CPU", latency: "By latency", manual: "By weights" };
+
+/** @param {Service} service */
+export function routing(service) {
+  /** @type {Route[]} */
+  const all = load("/v1/routes", 3000).data ?? [];
+  const routes = all.filter((it) => it.service === service.name);
+  if (routes.length === 0) return null;
+  const tools =
+    service.instances.length > 1 && orderButton("Change routing", () => change(service, routes[0]), { kind: "small" });
+  return section("Routing", tools, h("div.charts", { "data-count": routes.length }, routes.map(card)));
+}
+
+/** @param {Route} route */
+function card({ port, protocol, published, policy, targets }) {
+  const rows = targets.map(({ instance, board, share }) =>
+    h(
+      "li",
+      { key: `${instance} ${board}` },
+      h("span", instance, muted(` on ${board}`)),
+      bar(share, ""),
+      h("b.reading", percent(share)),
+    ),
+  );
+  const title = h("h3", port, h("span.tag", `${protocol.toUpperCase()} ${published ?? ""}`));
+  const body = rows.length ? h("ul.shares", rows) : h("p.muted", "No instance answers on this port.");
+  return h(
+    "div.card.padded.stack",
+    { key: `${port} ${protocol}` },
+    h("div.spread", title, muted(POLICIES[policy] ?? policy)),
+    body,
+  );
+}
+
+/** @param {Service} service @param {Route} route */
+function change({ name, instances }, route) {
+  const form = { policy: route.policy };
+  const shareOf = (/** @type {string} */ instance) => route.targets.find((it) => it.instance === instance)?.share ?? 0;
+  const weights = Object.fromEntries(
+    instances.map(({ instance }) => [instance, String(Math.round(shareOf(instance) * 100))]),
+  );
+  const weight = (/** @type {string} */ instance) =>
+    field(`Weight of ${instance}`, h("input", { type: "number", min: 0, required: true, ...bind(weights, instance) }));
+  const numbers = () => Object.fromEntries(Object.entries(weights).map(([instance, text]) => [instance, Number(text)]));
+  confirm({
+    title: `Change the routing of ${name}`,
+    label: "Apply",
+    body: () => [
+      field("Policy", h("select", bind(form, "policy"), options(Object.entries(POLICIES)))),
+      form.policy === "manual" && h("div.fields", Object.keys(weights).map(weight)),
+    ],
+    order: () => ({
+      title: `Changing the routing of ${name}`,
+      path: url`/v1/services/${name}/route`,
+      body: form.policy === "manual" ? { weights: numbers() } : form,
+    }),
+  });
+}

@@ -1,0 +1,235 @@
+// One service: its heading, its tabs, and the first tab with instances, containers, charts and routing.
+
+import { url } from "./api.js";
+import { chartSection } from "./chart.js";
+import { h } from "./dom.js";
+import { eventList } from "./events.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { logsTab } from "./logs.js";
+import { isAboutService, toneOf } from "./model.js";
+import { problemList } from "./problems.js";
+import { fileTab, historyTab } from "./revisions.js";
+import { routing } from "./routing.js";
+import { serviceActions } from "./service-actions.js";
+import { boardLink, standbyOf } from "./services.js";
+import { statesTab } from "./states.js";
+import { load, store } from "./store.js";
+import {
+  badge,
+  bind,
+  callout,
+  empty,
+  facts,
+  heading,
+  muted,
+  options,
+  prose,
+  reading,
+  section,
+  table,
+} from "./widgets.js";
+
+/** @import { Chart } from "./chart.js" */
+/** @import { Mesh, Placed, Service } from "./model.js" */
+/** @import { Container, Detail, Job } from "./types.js" */
+/** @import { Column } from "./widgets.js" */
+
+/** @typedef {{placed: Placed, container: Container}} ContainerRow */
+
+const TABS = { "": "Summary", logs: "Logs", file: "File", history: "History", states: "States" };
+const EVENTS_MAX = 6;
+/** @type {Chart[]} */
+const CHARTS = [
+  { title: "CPU", note: "of one core", lines: [["cpu"]] },
+  { title: "Memory", lines: [["memory"]] },
+  {
+    title: "Requests",
+    lines: [
+      ["requests", "all"],
+      ["errors", "errors"],
+    ],
+  },
+  {
+    title: "Latency",
+    lines: [
+      ["latency_p50", "p50"],
+      ["latency_p95", "p95"],
+      ["latency_p99", "p99"],
+    ],
+  },
+  { title: "Connections", lines: [["connections"]] },
+  { title: "Age of the copy", lines: [["copy_age"]] },
+];
+
+const charted = { container: "" };
+
+/** @param {Mesh} mesh @param {string} name @param {string} tab @param {string} item The container or revision that the tab shows. */
+export function serviceView(mesh, name, tab, item) {
+  const above = h("a.crumb", { href: "#/services" }, "Services");
+  const service = mesh.services.find((it) => it.name === name);
+  if (!service)
+    return [
+      heading({ title: name, above }),
+      empty("This service is not in the mesh", h("p", "It may have been removed.")),
+    ];
+  /** @type {Record<string, Detail>} */
+  const details = load(url`/v1/details?service=${name}`, 3000).data ?? {};
+  const rows = service.instances.flatMap((placed) =>
+    (details[placed.instance]?.containers ?? []).map((container) => ({ placed, container })),
+  );
+  const containers = [...new Set(rows.map((it) => it.container.name))];
+  const links = Object.entries(TABS).map(([path, title]) =>
+    h(
+      "a",
+      { href: path ? `${service.href}/${path}` : service.href, "aria-current": path === tab ? "page" : null },
+      title,
+    ),
+  );
+  const content = () => {
+    if (tab === "logs") return logsTab(service, containers, item);
+    if (tab === "file") return fileTab(service, item);
+    if (tab === "history") return historyTab(service, item);
+    return tab === "states" ? statesTab(mesh, service) : summary(mesh, service, details, rows);
+  };
+  const problems = problemList(mesh, (it) => isAboutService(it, service));
+  const head = heading({
+    title: name,
+    above,
+    beside: badge(service),
+    below: subtitle(service),
+    actions: serviceActions(mesh, service),
+  });
+  return [
+    h("div.stack", head, problems && h("div.card", problems), h("nav.tabs", { "aria-label": "Service" }, links)),
+    h("div.view", { key: tab }, content()),
+  ];
+}
+
+/** @param {Service} service */
+function subtitle({ instances: [{ about, published = [], bound = [], addresses = [] }] }) {
+  const values = (/** @type {string[]} */ pairs) => pairs.map((it) => it.slice(it.indexOf("=") + 1));
+  const ports =
+    published.length > 0 && `${published.length > 1 ? "Ports" : "Port"} ${values(published).join(", ")} on every board`;
+  return [about, ports, ...values(bound), ...addresses].filter(Boolean).join(" · ");
+}
+
+/** @param {Mesh} mesh @param {Service} service @param {Record<string, Detail>} details @param {ContainerRow[]} rows */
+function summary(mesh, service, details, rows) {
+  const { job, update } = service.instances[0];
+  const isOwn = (/** @type {string | undefined} */ name) => service.instances.some((it) => it.instance === name);
+  const events = (store.events ?? []).filter((it) => isOwn(it.instance)).slice(-EVENTS_MAX);
+  const uncopied = mesh.status.not_copied?.[service.name];
+  return [
+    update === "on-trial" &&
+      callout("busy", "A new version is on trial. If it fails its health check, the old one runs again."),
+    uncopied
+      ? callout("off", "No standby has a copy of these paths of the board: ", h("code", uncopied.join(", ")))
+      : null,
+    job && section("Job", null, jobFacts(job)),
+    section("Instances", null, instanceTable(mesh, service, details)),
+    rows.length > 0 && section("Containers", null, containerTable(service, rows)),
+    charts(service, rows),
+    routing(service),
+    events.length > 0 && section("Latest events", null, eventList(events, false)),
+  ];
+}
+
+/** @param {number | null | undefined} ms */
+const uptime = (ms) => (typeof ms === "number" ? format.span(Math.round(ms / 1000)) : muted("–"));
+
+/** @param {Placed} placed @param {string} [container] */
+function measured({ on, instance }, container) {
+  const readings = on?.readings?.instances[instance];
+  return { readings: container ? readings?.containers[container] : readings, stale: on?.stale ?? "" };
+}
+
+/** @param {Mesh} mesh @param {Service} service @param {Record<string, Detail>} details */
+function instanceTable(mesh, { instances }, details) {
+  const isTold = (/** @type {string} */ why) => [...mesh.problems, ...mesh.notices].some((it) => it.text === why);
+  /** @type {Column<Placed>[]} */
+  const columns = [
+    { title: "Instance", cell: (it) => [it.instance, it.why && !isTold(it.why) && h("span.why", prose(it.why))] },
+    { title: "State", cell: badge },
+    { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
+    { title: "Standby", cell: standbyOf },
+    { title: "Age of the copy", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
+    { title: "Up for", kind: "number", cell: (it) => uptime(details[it.instance]?.uptime_ms) },
+    { title: "Restarts", kind: "number", cell: (it) => details[it.instance]?.restarts ?? muted("–") },
+    { title: "CPU", kind: "number", cell: (it) => reading(measured(it), "cpu") },
+    { title: "Memory", kind: "number", cell: (it) => reading(measured(it), "memory") },
+  ];
+  return table("Instances", columns, instances, (it) => it.instance);
+}
+
+/** @param {Container} container @returns {Parameters<typeof badge>[0]} */
+function containerState({ state, failing, healthy, exit_code: code }) {
+  if (state === "running" && healthy === false) return { label: "unhealthy", tone: "bad" };
+  const label = state !== "running" && code !== null ? `${state} (${code})` : state;
+  return { label, tone: failing ? "bad" : toneOf(state) };
+}
+
+/** @param {Service} service @param {ContainerRow[]} rows */
+function containerTable(service, rows) {
+  const logs = (/** @type {string} */ name) => {
+    const props = { href: service.href + url`/logs/${name}`, "aria-label": `Logs of ${name}` };
+    return h("a.button.small", props, icon("logs"), "Logs");
+  };
+  /** @type {Column<ContainerRow>[]} */
+  const columns = [
+    {
+      title: "Container",
+      cell: (it) => [it.container.name, service.instances.length > 1 && h("span.tag", it.placed.instance)],
+    },
+    { title: "State", cell: (it) => badge(containerState(it.container)) },
+    {
+      title: "Image",
+      kind: "text",
+      cell: ({ container }) => h("code.image", { title: container.image }, container.image),
+    },
+    { title: "Up for", kind: "number", cell: (it) => uptime(it.container.uptime_ms) },
+    { title: "Restarts", kind: "number", cell: (it) => it.container.restarts },
+    { title: "CPU", kind: "number", cell: (it) => reading(measured(it.placed, it.container.name), "cpu") },
+    { title: "Memory", kind: "number", cell: (it) => reading(measured(it.placed, it.container.name), "memory") },
+    { title: "Logs", kind: "actions", cell: (it) => logs(it.container.name) },
+  ];
+  return table("Containers", columns, rows, (it) => `${it.placed.instance} ${it.container.name}`);
+}
+
+/** @param {Service} service @param {ContainerRow[]} rows */
+function charts(service, rows) {
+  const names = [...new Set(rows.map((it) => it.container.name))];
+  const choices = options([["", "All containers"], ...names.map((it) => /** @type {[string, string]} */ ([it, it]))]);
+  const picker = names.length > 1 && h("select", { "aria-label": "Charts of", ...bind(charted, "container") }, choices);
+  const chosen = rows.filter((it) => it.container.name === charted.container);
+  if (chosen.length === 0) return chartSection(url`service=${service.name}`, service, CHARTS, picker);
+  /** The history of a container is the sum of all instances, so its present values are, too. @type {Record<string, number>} */
+  const values = {};
+  const parts = chosen.map((it) => measured(it.placed, charted.container).readings);
+  for (const [name, value] of parts.flatMap((it) => Object.entries(it?.values ?? {})))
+    values[name] = (values[name] ?? 0) + value;
+  const source = { readings: { values, missing: parts[0]?.missing ?? {} }, stale: service.stale };
+  return chartSection(url`service=${service.name}&container=${charted.container}`, source, CHARTS, picker);
+}
+
+/** @param {Job} job */
+function jobFacts({ schedule, time_zone: zone, next, running, last, is_overdue: isOverdue }) {
+  const when = (/** @type {number} */ at) => [format.moment(at * 1000), muted(` · ${format.ago(at * 1000)}`)];
+  const result = last && [
+    badge({ label: last.outcome.replace("-", " "), tone: last.outcome === "succeeded" ? "good" : "bad" }),
+    last.took_ms > 0 && muted(` after ${format.span(last.took_ms / 1000)}`),
+    last.why && h("span.why", prose(last.why)),
+  ];
+  return facts([
+    ["Schedule", schedule ? [h("code", schedule), muted(` ${zone}`)] : "once"],
+    running !== null && [
+      `Run ${running.number}`,
+      [badge({ label: "running", tone: "busy" }), " since ", when(running.started)],
+    ],
+    ["Last result", result ?? muted("It has not run yet.")],
+    last !== null && ["Last run", [when(last.turn.started), muted(` · run ${last.turn.number}`)]],
+    next !== null && ["Next run", [when(next), isOverdue && h("span.tag.warn", "overdue")]],
+  ]);
+}
+
+addEventListener("hashchange", () => (charted.container = ""));

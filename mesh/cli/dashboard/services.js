@@ -1,0 +1,105 @@
+// The table of services: one row for each.
+
+import { h } from "./dom.js";
+import { runButton } from "./editor.js";
+import { count } from "./format.js";
+import { protection, worstFirst } from "./model.js";
+import { badge, empty, heading, matches, muted, reading, search, segments, table } from "./widgets.js";
+
+/** @import { Board, Mesh, Placed, Service } from "./model.js" */
+/** @import { Column } from "./widgets.js" */
+
+const filter = { text: "", isTroubled: false };
+
+/** @type {Column<Service>[]} */
+const COLUMNS = [
+  { title: "Service", cell: name },
+  { title: "State", cell: badge },
+  { title: "Runs on", cell: (it) => boardsOf(it.instances) },
+  { title: "Standby", cell: standby },
+  { title: "CPU", kind: "number", cell: (it) => reading(it, "cpu") },
+  { title: "Memory", kind: "number", cell: (it) => reading(it, "memory") },
+];
+/** @type {Column<Service>[]} */
+const HTTP_COLUMNS = [
+  { title: "Requests", kind: "number", cell: (it) => reading(it, "requests") },
+  { title: "Latency p95", kind: "number", cell: (it) => reading(it, "latency_p95") },
+];
+
+/** @param {Mesh} mesh */
+export function servicesView({ services, problems }) {
+  const suffering = new Set(problems.flatMap((it) => [it.subject, ...it.instances]));
+  const isTroubled = (/** @type {Service} */ service) =>
+    service.instances.some((it) => it.tone === "bad" || suffering.has(it.instance));
+  const shown = services.filter((it) => {
+    const words = [it.name, it.label, ...it.instances.map(({ active, about }) => `${active} ${about}`)];
+    return matches(filter, words.join(" ")) && (!filter.isTroubled || isTroubled(it));
+  });
+  /** @type {[boolean, string][]} */
+  const kinds = [
+    [false, "All"],
+    [true, "With problems"],
+  ];
+  const actions = [
+    search("Filter services", filter),
+    segments("Show", kinds, filter.isTroubled, (it) => (filter.isTroubled = it)),
+  ];
+  const instances = services.flatMap((it) => it.instances).length;
+  return [
+    heading({
+      title: "Services",
+      below: `${count(services.length, "service")}, ${count(instances, "instance")}`,
+      actions,
+    }),
+    shown.length || !services.length ? serviceTable(shown) : empty("No service matches the filter"),
+  ];
+}
+
+/** @param {Service[]} services */
+export function serviceTable(services) {
+  if (services.length === 0) {
+    const text = h(
+      "p",
+      "Paste a compose file. Hedgerow picks a board for it, and keeps a copy of its data on another.",
+    );
+    return empty("Nothing runs yet", text, runButton("Run your first service"));
+  }
+  const hasHttp = services.some((it) => it.readings?.values.requests !== undefined);
+  return table("Services", hasHttp ? [...COLUMNS, ...HTTP_COLUMNS] : COLUMNS, services, (it) => it.name);
+}
+
+/** @param {Board | undefined} board @param {string} name Stands in for a board that is no member. */
+export function boardLink(board, name) {
+  return board ? h("a.plain", { href: board.href }, board.name) : name || "–";
+}
+
+/** The standby of one instance, and its state unless it is ready. @param {Placed} placed */
+export function standbyOf(placed) {
+  const state = protection(placed);
+  if (!placed.standby) return muted(state.label);
+  return h("span.pair", boardLink(placed.spare, placed.standby), state.tone !== "good" && badge(state));
+}
+
+/** @param {Service} service */
+function name({ name, href, instances }) {
+  const { job, about } = instances[0];
+  const tag = job ? "job" : instances.length > 1 && `× ${instances.length}`;
+  return [h("a", { href }, name), tag && h("span.tag", tag), about && h("span.about", { title: about }, about)];
+}
+
+/** @param {Placed[]} instances */
+function boardsOf(instances) {
+  const distinct = [...new Map(instances.map((it) => [it.on?.node, it])).values()];
+  if (distinct.length > 3) return count(distinct.length, "board");
+  return distinct.map((it, index) => [index > 0 && ", ", boardLink(it.on, it.active)]);
+}
+
+/** @param {Service} service */
+function standby({ instances }) {
+  if (instances.length === 1) return standbyOf(instances[0]);
+  const states = instances.map(protection).sort(worstFirst);
+  const ready = states.filter((it) => it.tone === "good").length;
+  if (states.every((it) => it.tone === "off")) return muted("no standby");
+  const label = `${ready} of ${states.length} ready`;
+  return ready === states.length ? label : badge({ label, tone: "warn" });
+}

@@ -1,0 +1,100 @@
+// The data of a service: whether its copy starts, and the older states to which it can return.
+
+import { url } from "./api.js";
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { confirm, give, orderButton } from "./orders.js";
+import { load } from "./store.js";
+import { badge, callout, empty, loaded, muted, prose, section, table } from "./widgets.js";
+
+/** @import { Mesh, Placed, Service } from "./model.js" */
+/** @import { SavedState } from "./types.js" */
+/** @import { Column } from "./widgets.js" */
+
+/** @param {Mesh} mesh @param {Service} service */
+export function statesTab(mesh, { instances }) {
+  const titleOf = (/** @type {Placed} */ it) =>
+    instances.length > 1 ? `Older states of ${it.instance}` : "Older states";
+  return [
+    section(
+      "Drills",
+      muted("A standby starts its copy without a network, to prove that it works."),
+      drills(mesh, instances),
+    ),
+    instances.map((it) => section(titleOf(it), saveButton(it.instance), states(it.instance))),
+  ];
+}
+
+/** @param {Mesh} mesh @param {Placed[]} instances */
+function drills({ boards }, instances) {
+  const result = (/** @type {Placed} */ { drill }) => {
+    if (!drill) return muted("no drill yet");
+    if (!drill.fault) return badge({ label: "the copy works", tone: "good" });
+    return [badge({ label: "failed", tone: "bad" }), h("span.why", prose(drill.fault))];
+  };
+  /** @type {Column<Placed>[]} */
+  const columns = [
+    { title: "Instance", cell: (it) => it.instance },
+    { title: "Result", kind: "text", cell: result },
+    { title: "Board", cell: ({ drill }) => boards.find((it) => it.node === drill?.node)?.name ?? muted("–") },
+    { title: "When", cell: ({ drill }) => (drill ? format.ago(drill.at * 1000) : muted("–")) },
+    { title: "Took", kind: "number", cell: ({ drill }) => (drill ? format.span(drill.took_ms / 1000) : muted("–")) },
+  ];
+  return table("Drills", columns, instances, (it) => it.instance);
+}
+
+/** @param {string} instance */
+function saveButton(instance) {
+  const save = () => give({ title: `Saving ${instance}`, path: url`/v1/services/${instance}/checkpoint` });
+  return orderButton("Save a state now", save, { kind: "small" });
+}
+
+/** @param {string} instance */
+function states(instance) {
+  return loaded(
+    load(url`/v1/states/${instance}`, 10_000),
+    (/** @type {{states: SavedState[], silent: string[]}} */ all) => {
+      const copies = (/** @type {SavedState} */ { state }) => all.states.filter((it) => it.state === state);
+      const restore = (/** @type {SavedState} */ it) =>
+        orderButton("Restore", () => askRestore(instance, it), { kind: "small", name: `Restore state ${it.state}` });
+      /** @type {Column<SavedState>[]} */
+      const columns = [
+        { title: "State", cell: (it) => [it.state, copies(it).some((copy) => copy.pinned) && h("span.tag", "pinned")] },
+        {
+          title: "Saved",
+          kind: "text",
+          cell: ({ at }) => (at ? [format.moment(at * 1000), muted(` · ${format.ago(at * 1000)}`)] : "–"),
+        },
+        {
+          title: "Kept on",
+          cell: (it) =>
+            copies(it)
+              .map((copy) => copy.board)
+              .sort(format.byName)
+              .join(", "),
+        },
+        { title: "Restore", kind: "actions", cell: restore },
+      ];
+      const rows = all.states.filter((it) => copies(it)[0] === it);
+      return [
+        all.silent.length > 0 && callout("off", `No answer from ${all.silent.join(", ")}: there may be more states.`),
+        rows.length
+          ? table(`States of ${instance}`, columns, rows, (it) => it.state)
+          : empty("No state is kept", h("p", "The service has not saved any data yet.")),
+      ];
+    },
+  );
+}
+
+/** @param {string} instance @param {SavedState} saved */
+function askRestore(instance, { state, at }) {
+  const time = at ? ` from ${format.moment(at * 1000)}` : "";
+  confirm({
+    title: `Restore ${instance} to state ${state}?`,
+    label: "Restore",
+    isDangerous: true,
+    body: () =>
+      h("p", `The service starts again with its data${time}. It loses everything that it has written since then.`),
+    order: () => ({ title: `Restoring ${instance}`, path: url`/v1/services/${instance}/restore`, body: { state } }),
+  });
+}

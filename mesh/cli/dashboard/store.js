@@ -1,0 +1,94 @@
+// What the page knows. Whoever changes it calls `redraw`.
+
+import { messageOf, request } from "./api.js";
+
+/** @import { MeshEvent, Session, Status, Telemetry } from "./types.js" */
+
+/** @template T @typedef {{data: T | undefined, error: string}} Loaded */
+/** @typedef {Loaded<any> & {askedAt: number, usedAt: number, isLoading: boolean, isOutdated: boolean}} Entry */
+
+/** An answer that no view has used for so long is dropped. */
+const UNUSED_MS_MAX = 60_000;
+const RETRY_MS = 5000;
+
+export const store = {
+  /** @type {Session | null} */
+  session: null,
+  /** @type {Status | null} */
+  status: null,
+  statusAt: 0,
+  /** @type {Telemetry | null} */
+  telemetry: null,
+  telemetryAt: 0,
+  /** Oldest first. Null until they are loaded. @type {MeshEvent[] | null} */
+  events: null,
+  eventsError: "",
+  /** Why nothing new arrives. Empty while the stream works. */
+  broken: "",
+  /** The instances that have changed their board lately. @type {Map<string, {from: string, to: string, at: number}>} */
+  moves: new Map(),
+};
+
+/** @type {Map<string, Entry>} */
+const answers = new Map();
+let draw = () => {};
+let isDue = false;
+
+/** @param {() => void} painter */
+export function onRedraw(painter) {
+  draw = painter;
+}
+
+/** Draws the page before the next frame. Several calls cost one drawing. */
+export function redraw() {
+  if (isDue) return;
+  isDue = true;
+  requestAnimationFrame(() => {
+    isDue = false;
+    draw();
+    for (const [path, entry] of answers) if (Date.now() - entry.usedAt > UNUSED_MS_MAX) answers.delete(path);
+  });
+}
+
+/**
+ * The last answer to a GET. It is asked again while a view uses it, so nothing is polled for a view that is closed.
+ * @param {string} path @param {number} everyMs @returns {Loaded<any>}
+ */
+export function load(path, everyMs) {
+  const now = Date.now();
+  const fresh = { data: undefined, error: "", askedAt: 0, usedAt: 0, isLoading: false, isOutdated: true };
+  const entry = answers.get(path) ?? fresh;
+  answers.set(path, entry);
+  entry.usedAt = now;
+  const isOld = entry.isOutdated || now - entry.askedAt > (entry.error ? RETRY_MS : everyMs);
+  if (isOld && !entry.isLoading && !store.broken) {
+    Object.assign(entry, { isLoading: true, isOutdated: false });
+    request(path)
+      .then((data) => Object.assign(entry, { data, error: "" }))
+      .catch((error) => (entry.error = messageOf(error)))
+      .finally(() => {
+        Object.assign(entry, { isLoading: false, askedAt: Date.now() });
+        redraw();
+      });
+  }
+  return entry.data === undefined && store.broken ? { data: undefined, error: store.broken } : entry;
+}
+
+/** Has every answer asked again, because something has changed. */
+export function reload() {
+  for (const entry of answers.values()) entry.isOutdated = true;
+  redraw();
+}
+
+/** Drops all that was read with a token. */
+export function forget() {
+  answers.clear();
+  store.moves.clear();
+  Object.assign(store, { session: null, status: null, telemetry: null, events: null, broken: "" });
+}
+
+/** Tells a screen reader. @param {string} text */
+export function announce(text) {
+  const region = document.getElementById("announcer");
+  if (region) region.textContent = text;
+}
