@@ -287,7 +287,7 @@ impl Node {
     /// # Errors
     /// The node had stopped by itself before, and why.
     pub async fn shutdown(mut self) -> Result<(), RunError> {
-        self.client.stop.notify_one();
+        self.client.stop().await;
         self.stopped().await
     }
 }

@@ -264,6 +264,16 @@ impl Mesh {
         Topic::new(self.client.clone(), name)
     }
 
+    /// What the boards measure about themselves, every two seconds, as topics `telemetry:BOARD:METRIC`. In `pattern`, `*` stands
+    /// for any one part: `telemetry:*:cpu`. docs/reference/telemetry.md lists the metrics. A board that lacks the sensor, or does not
+    /// answer, sends nothing.
+    ///
+    /// These values never mix with those that applications publish on a [`Mesh::topic`] of the same name. Call this on a tokio runtime.
+    #[cfg(feature = "net")]
+    pub fn telemetry(&self, pattern: &str) -> Subscriber<f64> {
+        Subscriber::new(pattern, self.client.telemetry_topic(pattern.to_owned()))
+    }
+
     /// A service by its name: up to 63 lower-case letters, digits, `-`, `_` and `.`. Nothing happens until
     /// you call [`ServiceBuilder::host`].
     ///

@@ -196,9 +196,13 @@ impl Workloads {
         self.workers.clone()
     }
 
-    /// Measures the memory of the instances.
+    /// Measures what the instances use.
     pub(crate) fn meter(&self) -> Meter {
-        Meter::new(self.workers(), self.backends.shims.launcher.clone())
+        Meter::new(
+            self.workers(),
+            self.everywhere.workers.clone(),
+            self.backends.shims.launcher.clone(),
+        )
     }
 
     /// The images of this board.

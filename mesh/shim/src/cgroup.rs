@@ -11,6 +11,7 @@
 //! the one of the agent.
 
 mod memory;
+mod usage;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};

@@ -80,6 +80,8 @@ impl Client {
     /// Stops the node: what was sent is flushed, peers see the connection close. Returns when it has stopped.
     pub(crate) async fn stop(&self) {
         self.stop.notify_one();
+        #[cfg(feature = "net")]
+        self.save_telemetry().await;
         self.stopped().await;
     }
 

@@ -322,7 +322,7 @@ impl Events {
 }
 
 /// Whether the name of a topic matches. In `wanted`, a part `*` between colons stands for any one part.
-fn is_wanted(wanted: &str, topic: &str) -> bool {
+pub(super) fn is_wanted(wanted: &str, topic: &str) -> bool {
     let (mut wanted, mut parts) = (wanted.split(':'), topic.split(':'));
     loop {
         match (wanted.next(), parts.next()) {

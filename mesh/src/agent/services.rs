@@ -37,8 +37,8 @@ use self::revisions::Duties;
 pub(crate) use self::settings::Wish;
 use self::settings::Wishes;
 use self::sweep::Sweeper;
-use super::Settings;
 use super::error::StartError;
+use super::{Settings, telemetry};
 use crate::board::facts::memory_bytes;
 use crate::board::home::{HomeLock, SERVICES};
 use crate::copies::Copies;
@@ -78,6 +78,7 @@ pub(super) struct Services {
     given: given::Given,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     metering: Metering,
+    telemetry: Arc<telemetry::Shared>,
     /// The memory of other programs at the start, if this board tells it.
     other_memory: Option<u64>,
     _names: Option<Names>,
@@ -140,6 +141,7 @@ impl Services {
             given: given::Given::default(),
             looks,
             metering,
+            telemetry: telemetry::Shared::new(home, lock),
             other_memory,
             _names: names,
             name_conflicts,
@@ -160,6 +162,7 @@ impl Services {
             firewall: self.workloads.firewall(),
             updates: self.updates.handle.clone(),
             looks: self.looks.0.clone(),
+            telemetry: self.telemetry.clone(),
             wishes: Wishes::default(),
             waiting: given::Waiting::default(),
             chronicle: chronicle::Chronicle::default(),
@@ -167,13 +170,14 @@ impl Services {
         }
     }
 
-    /// Starts the work that goes through the node: revisions, given states, and releases that become orders. Call this
+    /// Starts the work that goes through the node: revisions, given states, telemetry, and releases that become orders. Call this
     /// before the driver runs.
     pub(super) fn connect(&mut self, client: super::Client) {
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         self.given.start(client.clone());
         self.workloads.read_through(client.reader());
+        telemetry::start(client.clone(), self.metering.gauge.clone());
         self.duties.start(client);
     }
 

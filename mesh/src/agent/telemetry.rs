@@ -1,13 +1,263 @@
 //! The telemetry of this board and of the others.
+//!
+//! Boards send no figures while nobody looks. A board that is asked asks the others, and shares their answers among its callers.
 
+#![cfg_attr(
+    not(feature = "control"),
+    allow(dead_code, reason = "only the API asks for most of it")
+)]
+
+mod past;
+mod sampler;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{Command, NodeView, Reply};
+use hedgerow_core::trust::remote::Verb;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::timeout;
 
-use super::Client;
-use crate::telemetry::BoardTelemetry;
+pub(super) use self::sampler::start;
+use super::{AskError, Client};
+use crate::board::home::HomeLock;
+use crate::remote::{Asker, Channel, service_task};
+use crate::telemetry::history::History;
+use crate::telemetry::report::{self, Report};
+use crate::telemetry::{BoardTelemetry, Telemetry};
+
+/// Values of this age are used again. A caller that comes every two seconds always gets new ones.
+const FRESH: Duration = Duration::from_millis(1800);
+/// An answer waits so long for a board that has died and is not suspected yet.
+const BOARD_WAIT: Duration = Duration::from_millis(900);
+/// A slow board has so long for its answer. It is there for the next caller.
+const ANSWER_WAIT: Duration = Duration::from_secs(6);
+/// Values are stale at this age, if newer ones were asked for and have not come.
+const OVERDUE: Duration = Duration::from_secs(5);
+/// They are stale at this age in any case.
+const AGE_MAX: Duration = Duration::from_secs(30);
+/// The largest answer of one board.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The first wire version with telemetry.
+const WIRE_MIN: u16 = 4;
+const SILENT: &str = "the board does not answer";
+const TOO_OLD: &str = "the board runs release 0.3.0, which has no telemetry: update it";
+
+/// What the sampler and all clients of a node share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    own: watch::Sender<Known>,
+    /// Wakes the sampler.
+    wanted: Notify,
+    others: Mutex<BTreeMap<NodeId, watch::Sender<Known>>>,
+    history: History,
+    /// Readers of the history take turns, so a stalled disk holds one thread.
+    reading: Arc<Semaphore>,
+    lock: Weak<HomeLock>,
+}
+
+/// The last values of a board.
+#[derive(Clone, Debug, Default)]
+struct Known {
+    /// With the time at which it was measured.
+    report: Option<(Instant, Arc<Report>)>,
+    /// Why the last question has brought no report.
+    failure: Option<String>,
+    asked: Option<Instant>,
+    is_asking: bool,
+}
+
+/// The details of `Verb::GetTelemetry`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Question {
+    /// The answer is a [`Report`].
+    Present,
+    /// The answer is the points of that time.
+    Past(past::Past),
+}
 
 impl Client {
-    /// The newest values of a board, which may be this one. Another board is asked at most once in two seconds.
-    pub async fn telemetry_of(&self, _board: NodeId) -> Option<BoardTelemetry> {
-        None
+    /// The newest values of a board. None: it is no member.
+    ///
+    /// For this board, that is the last sample, which is up to ten seconds old: the call measures nothing. Another board is asked at
+    /// most once in about two seconds, and awaited for less than one.
+    pub async fn telemetry_of(&self, board: NodeId) -> Option<BoardTelemetry> {
+        let view = self.boards().await.ok()?.into_iter().find(|it| it.node == board)?;
+        let last = Some(self.shared().own.borrow().clone());
+        Some(match last.filter(|last| view.me && last.report.is_some()) {
+            Some(last) => Known { is_asking: false, ..last }.view(&view),
+            None => self.known(&view).await.view(&view),
+        })
     }
+
+    /// The newest values of the whole mesh. Stale values are no part of the sums for services.
+    pub(crate) async fn telemetry(&self) -> Result<Telemetry, AskError> {
+        let views = self.boards().await?;
+        let known = join_all(views.iter().map(|view| self.known(view))).await;
+        let boards: Vec<_> = known.iter().zip(&views).map(|(it, view)| it.view(view)).collect();
+        let fresh = known.iter().zip(&boards).filter(|(_, board)| board.stale.is_none());
+        let services = report::services(fresh.filter_map(|(it, _)| Some(&*it.report.as_ref()?.1)));
+        Ok(Telemetry { boards, services })
+    }
+
+    /// The answer to another board.
+    pub(super) async fn report_here(&self) -> Result<Report, &'static str> {
+        let (at, report) = self.shared().sampled(ANSWER_WAIT).await.report.ok_or(SILENT)?;
+        let age_ms = at.elapsed().as_millis().try_into().unwrap_or(u32::MAX);
+        Ok(Report { age_ms, ..Report::clone(&report) })
+    }
+
+    /// The members that have not left. The values of all others are dropped.
+    async fn boards(&self) -> Result<Vec<NodeView>, AskError> {
+        let Reply::Nodes(mut all) = self.answer(Command::Nodes).await? else {
+            return Err(AskError::bug());
+        };
+        all.retain(|it| it.state != "left");
+        let mut others = self.shared().others.lock().unwrap_or_else(PoisonError::into_inner);
+        others.retain(|board, _| all.iter().any(|it| it.node == *board));
+        Ok(all)
+    }
+
+    async fn known(&self, view: &NodeView) -> Known {
+        if view.me {
+            return self.shared().sampled(BOARD_WAIT).await;
+        }
+        let (board, others) = (view.node, &self.shared().others);
+        let known =
+            others.lock().unwrap_or_else(PoisonError::into_inner).entry(board).or_default().clone();
+        if view.state != "up" {
+            return known.borrow().clone();
+        }
+        if known.send_if_modified(Known::begin_asking) {
+            let (client, known) = (self.clone(), known.clone());
+            // The task goes on if this caller gives up.
+            tokio::spawn(async move {
+                let report = client.report_of(board).await;
+                known.send_modify(|known| known.take(report));
+            });
+        }
+        answered(&known, BOARD_WAIT).await
+    }
+
+    async fn report_of(&self, board: NodeId) -> Result<Report, String> {
+        let mut report: Report = self.ask_board(board, &Question::Present, ANSWER_WAIT).await?;
+        report.bound();
+        let checked = self.look(move |_, node| {
+            let rows = node.directory().newest().map_or(&[][..], |newest| &newest.table.rows);
+            report.check_instances(board, rows);
+            report
+        });
+        checked.await.map_err(|gone| gone.to_string())
+    }
+
+    /// `sign_of_life` is the time in which the board must take the question.
+    async fn ask_board<T: DeserializeOwned>(
+        &self,
+        board: NodeId,
+        question: &Question,
+        sign_of_life: Duration,
+    ) -> Result<T, String> {
+        let wire = self.look(move |_, node| Some(node.members().get(&board)?.record.board.wire.1));
+        if wire.await.ok().flatten().is_some_and(|wire| wire < WIRE_MIN) {
+            return Err(TOO_OLD.to_owned());
+        }
+        let begin = async {
+            // A task needs the name of a service. This verb does not read it.
+            let task =
+                service_task("board", Verb::GetTelemetry, question).map_err(|it| it.message)?;
+            let channel = Channel::new(self.open_remote(board).await?);
+            channel.begin(board, Asker::Member, task).await.map_err(|it| it.message)?;
+            Ok::<_, String>(channel)
+        };
+        let answer = async {
+            let channel = timeout(sign_of_life, begin).await.map_err(|_| SILENT)??;
+            channel.output_up_to(ANSWER_BYTES_MAX).await.map_err(|it| it.message)
+        };
+        let json = timeout(ANSWER_WAIT, answer).await.map_err(|_| SILENT)??;
+        serde_json::from_slice(&json).map_err(|_| "the answer of the board cannot be read".into())
+    }
+
+    fn shared(&self) -> &Arc<Shared> {
+        &self.services.telemetry
+    }
+}
+
+impl Shared {
+    pub(super) fn new(home: &Path, lock: &Arc<HomeLock>) -> Arc<Self> {
+        Arc::new(Self {
+            own: watch::Sender::default(),
+            wanted: Notify::new(),
+            others: Mutex::default(),
+            history: History::new(home),
+            reading: Arc::new(Semaphore::new(1)),
+            lock: Arc::downgrade(lock),
+        })
+    }
+
+    /// The values of this board, after a new sample if the last one is not fresh.
+    async fn sampled(&self, wait: Duration) -> Known {
+        if self.own.send_if_modified(Known::begin_asking) {
+            self.wanted.notify_one();
+        }
+        answered(&self.own, wait).await
+    }
+}
+
+impl Known {
+    /// Returns whether the caller must ask.
+    fn begin_asking(&mut self) -> bool {
+        let is_due = !self.is_asking && self.asked.is_none_or(|at| at.elapsed() >= FRESH);
+        if is_due {
+            (self.is_asking, self.asked) = (true, Some(Instant::now()));
+        }
+        is_due
+    }
+
+    fn take(&mut self, answer: Result<Report, String>) {
+        (self.is_asking, self.failure) = (false, answer.as_ref().err().cloned());
+        if let Ok(report) = answer {
+            let (now, age) = (Instant::now(), Duration::from_millis(report.age_ms.into()));
+            self.report = Some((now.checked_sub(age).unwrap_or(now), Arc::new(report)));
+        }
+    }
+
+    fn view(&self, board: &NodeView) -> BoardTelemetry {
+        let age = self.report.as_ref().map(|(at, _)| at.elapsed());
+        let age_max = if self.is_asking { OVERDUE } else { AGE_MAX };
+        let stale = match board.state {
+            "down" => Some("the board is down".to_owned()),
+            "suspect" => Some(SILENT.to_owned()),
+            _ if self.failure.is_some() => self.failure.clone(),
+            _ if age.is_some_and(|age| age < age_max) => None,
+            _ if board.me => Some("the board has not finished its measurement".to_owned()),
+            _ => Some(SILENT.to_owned()),
+        };
+        let report = self.report.as_ref().map(|(_, it)| Report::clone(it)).unwrap_or_default();
+        BoardTelemetry {
+            node: board.node,
+            name: board.name.clone(),
+            age_ms: age.and_then(|age| age.as_millis().try_into().ok()),
+            stale,
+            readings: report.board,
+            instances: report.instances,
+            traffic: report.traffic,
+        }
+    }
+}
+
+/// Waits for the question under way, until `wait` after its start. So a silent board does not delay every caller.
+async fn answered(known: &watch::Sender<Known>, wait: Duration) -> Known {
+    let waited = known.borrow().asked.map_or(wait, |at| at.elapsed());
+    let mut changes = known.subscribe();
+    let answer = async { drop(changes.wait_for(|it| !it.is_asking).await) };
+    let _ = timeout(wait.saturating_sub(waited), answer).await;
+    known.borrow().clone()
 }

@@ -12,6 +12,8 @@
 //! | GET | `/v1/revocations` | the revoked tickets and boards: `ticket ID` or `node ID` |
 //! | GET | `/v1/instances` | every instance of every service |
 //! | GET | `/v1/details`, `?service=NAME` | the containers and the uptime of each instance, as its board tells them |
+//! | GET | `/v1/telemetry` | the newest values of all boards and services |
+//! | GET | `/v1/telemetry/history`, `?board=NAME` or `?service=NAME` | their past |
 //! | GET | `/v1/resolve/{service}` | where a service can be reached |
 //! | GET | `/v1/states/{service}` | the states that boards keep |
 //! | GET | `/v1/moves` | the moves that would spread the services better |
@@ -32,6 +34,7 @@
 pub(super) mod clients;
 mod events;
 mod images;
+mod telemetry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +121,8 @@ pub(super) fn router(
         .route("/v1/revocations", get(revocations))
         .route("/v1/instances", get(instances))
         .route("/v1/details", get(details))
+        .route("/v1/telemetry", get(telemetry::present))
+        .route("/v1/telemetry/history", get(telemetry::history))
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
         .route("/v1/moves", get(moves))

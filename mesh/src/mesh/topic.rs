@@ -88,8 +88,7 @@ impl<T> Topic<T> {
     }
 
     fn subscriber(&self, own: bool) -> Subscriber<T> {
-        let next = Box::pin(next(self.client.topic(&self.name, own)));
-        Subscriber { next, last: Arc::from(&*self.name), of: PhantomData }
+        Subscriber::new(&self.name, self.client.topic(&self.name, own))
     }
 }
 
@@ -152,6 +151,10 @@ pub struct Subscriber<T> {
 type Received = Result<Published, broadcast::error::RecvError>;
 
 impl<T> Subscriber<T> {
+    pub(super) fn new(topic: &str, messages: broadcast::Receiver<Published>) -> Self {
+        Self { next: Box::pin(next(messages)), last: Arc::from(topic), of: PhantomData }
+    }
+
     /// The name of the topic of the last message.
     pub fn topic(&self) -> &str {
         &self.last

@@ -87,9 +87,14 @@ impl Channel {
     /// # Errors
     /// As for [`Channel::next_output`], or the output is too long.
     pub async fn output(&self) -> Result<Vec<u8>, ReplyError> {
+        self.output_up_to(ANSWER_BYTES_MAX).await
+    }
+
+    /// As [`Channel::output`], with a lower limit.
+    pub(crate) async fn output_up_to(&self, bytes_max: usize) -> Result<Vec<u8>, ReplyError> {
         let mut all = Vec::new();
         while let Some(piece) = self.next_output().await? {
-            if all.len() + piece.len() > ANSWER_BYTES_MAX {
+            if all.len() + piece.len() > bytes_max {
                 return Err(failed("too-long", "the answer is too long"));
             }
             all.extend(piece);

@@ -1,8 +1,10 @@
-//! Measures the memory of the instances on this board, and of all other programs. Placement uses both.
+//! Measures the CPU time and the memory of the instances and containers on this board, and the memory of all other programs.
+//! Placement gets reports about memory. Telemetry asks for whole passes.
 //!
 //! The figure of a cgroup is cheap. Without one, an instance counts the proportional set size (PSS) of its processes. For that the
 //! kernel walks through all their pages, so it is asked again only when their resident size has changed.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self as sync, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -15,12 +17,16 @@ use hedgerow_shim::cgroup::Cgroup;
 use hedgerow_shim::process::ProcessRuntime;
 use hedgerow_shim::tree;
 use rustix::process::{Pid, getpid};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::Workers;
+use super::everywhere::Ordinal;
 use crate::board::facts::bytes_in;
 
+/// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// A report may be so much early or late, so that it shares its pass with telemetry.
+const LEEWAY: Duration = Duration::from_secs(1);
 /// A PSS is read again if the resident size differs by such a part …
 const DIFFERS_BY_ONE_IN: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
@@ -29,18 +35,45 @@ const PSS_AGE_MAX: Duration = Duration::from_secs(300);
 /// Measures all instances in one pass.
 pub(crate) struct Meter {
     workers: Workers,
+    everywhere: Workers,
     launcher: ProcessRuntime,
-    trees: BTreeMap<Instance, Tree>,
+    /// By instance and container.
+    trees: BTreeMap<(Instance, Option<String>), Tree>,
 }
 
-/// A [`Meter`] on its thread, which ends when this is dropped.
+/// A [`Meter`] on its thread, which ends when this and all its gauges are dropped.
 pub(crate) struct Metering {
-    /// The memory of other programs after each pass, bytes.
+    /// The memory of other programs after each report, bytes.
     pub(crate) others: mpsc::Receiver<u64>,
-    _stop: sync::SyncSender<()>,
+    pub(crate) gauge: Gauge,
 }
 
-/// The last measurement of the processes of an instance.
+/// Asks the meter for a pass.
+#[derive(Clone)]
+pub(crate) struct Gauge(sync::SyncSender<oneshot::Sender<Pass>>);
+
+/// The result of one pass.
+pub(crate) type Pass = BTreeMap<Instance, InstanceUsage>;
+
+/// What an instance with a shim uses.
+pub(crate) struct InstanceUsage {
+    epoch: Epoch,
+    pub(crate) whole: Usage,
+    pub(crate) containers: BTreeMap<String, Usage>,
+}
+
+/// What an instance or a container uses.
+#[derive(Clone, Copy)]
+pub(crate) struct Usage {
+    /// It differs for each run. The CPU times of two runs cannot be compared.
+    pub(crate) run: u64,
+    /// When the CPU time was read.
+    pub(crate) at: Instant,
+    pub(crate) cpu_time: Option<Duration>,
+    pub(crate) memory_bytes: u64,
+}
+
+/// The last measurement of the processes of an instance or a container.
 #[derive(Clone, Copy)]
 struct Tree {
     at: Instant,
@@ -48,9 +81,18 @@ struct Tree {
     proportional_bytes: u64,
 }
 
+impl Gauge {
+    /// Measures now. None if the processes cannot be listed.
+    pub(crate) async fn read(&self) -> Option<Pass> {
+        let (answer, answered) = oneshot::channel();
+        self.0.try_send(answer).ok()?;
+        answered.await.ok()
+    }
+}
+
 impl Meter {
-    pub(super) fn new(workers: Workers, launcher: ProcessRuntime) -> Self {
-        Self { workers, launcher, trees: BTreeMap::new() }
+    pub(super) fn new(workers: Workers, everywhere: Workers, launcher: ProcessRuntime) -> Self {
+        Self { workers, everywhere, launcher, trees: BTreeMap::new() }
     }
 
     /// The memory of programs other than this one and its instances, bytes. Blocks.
@@ -60,51 +102,83 @@ impl Meter {
 
     /// Reports the memory of each instance again and again. `with_others`: that of other programs, too.
     pub(crate) fn start(mut self, with_others: bool) -> io::Result<Metering> {
-        let ((tell, others), (stop, stopped)) = (mpsc::channel(1), sync::sync_channel(0));
+        let ((tell, others), (ask, asked)) = (mpsc::channel(1), sync::sync_channel(1));
+        let gauge = Gauge(ask);
         thread::Builder::new().name("hedgerow-usage".to_owned()).spawn(move || {
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let Some(used) = self.measure() else { continue };
-                // If a queue is full, the next pass will do.
-                if let Some(bytes) = with_others.then(|| others_beside(&used)).flatten() {
-                    let _ = tell.try_send(bytes);
+            let mut reported = Instant::now();
+            loop {
+                let wait = (INTERVAL + LEEWAY).saturating_sub(reported.elapsed());
+                let answer = match asked.recv_timeout(wait) {
+                    Err(RecvTimeoutError::Disconnected) => return,
+                    answer => answer.ok(),
+                };
+                let is_due = reported.elapsed() + LEEWAY >= INTERVAL;
+                if is_due {
+                    reported = Instant::now();
                 }
-                for (instance, epoch, bytes) in used {
-                    self.workers.report(&instance, Report::Memory { epoch, bytes });
+                let Some(pass) = self.measure() else { continue };
+                if is_due {
+                    self.report(&pass, with_others.then_some(&tell));
                 }
+                // The caller may have gone away.
+                let _ = answer.map(|answer| answer.send(pass));
             }
         })?;
-        Ok(Metering { others, _stop: stop })
+        Ok(Metering { others, gauge })
     }
 
-    /// The bytes of each instance that has a shim. None if the processes cannot be listed.
-    fn measure(&mut self) -> Option<Vec<(Instance, Epoch, u64)>> {
-        let (mut used, mut without_group) = (Vec::new(), Vec::new());
-        for (instance, epoch, shim) in self.workers.shims() {
-            match self.in_group(&instance) {
-                Some(bytes) => used.push((instance, epoch, bytes)),
-                None => without_group.push((instance, epoch, shim)),
-            }
+    /// If a queue is full, the next report will do.
+    fn report(&self, pass: &Pass, others: Option<&mpsc::Sender<u64>>) {
+        let _ = others.and_then(|others| others.try_send(others_beside(pass)?).ok());
+        for (instance, used) in placed(pass) {
+            let (epoch, bytes) = (used.epoch, used.whole.memory_bytes);
+            self.workers.report(instance, Report::Memory { epoch, bytes });
         }
-        let before = std::mem::take(&mut self.trees);
-        if without_group.is_empty() {
-            return Some(used);
-        }
-        let shims: Vec<Pid> = without_group.iter().map(|(.., shim)| *shim).collect();
-        let trees = tree::below_each(&shims).ok()?;
-        for ((instance, epoch, shim), below) in without_group.into_iter().zip(trees) {
-            let all: Vec<Pid> = below.iter().map(|process| process.pid).chain([shim]).collect();
-            let tree = Tree::measure(&all, before.get(&instance).copied());
-            used.push((instance.clone(), epoch, tree.proportional_bytes));
-            self.trees.insert(instance, tree);
-        }
-        Some(used)
     }
 
-    fn in_group(&self, instance: &Instance) -> Option<u64> {
+    /// None if the processes cannot be listed.
+    fn measure(&mut self) -> Option<Pass> {
+        let all = [self.workers.shims(), self.everywhere.shims()].concat();
+        let shims: Vec<Pid> = all.iter().map(|(.., shim)| *shim).collect();
+        // Only an instance whose group lacks a figure needs the walk through all processes.
+        let below = LazyCell::new(|| tree::below_each(&shims).ok());
+        let (before, mut pass) = (std::mem::take(&mut self.trees), Pass::new());
+        for (place, (instance, epoch, shim)) in all.into_iter().enumerate() {
+            let group = self.group(&instance);
+            let processes =
+                || Some(below.as_ref()?[place].iter().map(|it| it.pid).chain([shim]).collect());
+            let mut measure = |container, run, group: Option<&Cgroup>, processes: Processes| {
+                let memory_bytes = group.and_then(Cgroup::memory_bytes).or_else(|| {
+                    let key = (instance.clone(), container);
+                    let tree = Tree::measure(&processes()?, before.get(&key).copied());
+                    self.trees.insert(key, tree);
+                    Some(tree.proportional_bytes)
+                })?;
+                let of_processes = || Some(processes()?.into_iter().filter_map(cpu_time).sum());
+                let cpu_time = group.and_then(Cgroup::cpu_time).or_else(of_processes);
+                Some(Usage { run, at: Instant::now(), cpu_time, memory_bytes })
+            };
+            let run = shim.as_raw_nonzero().get().unsigned_abs().into();
+            let whole = measure(None, run, group.as_ref(), &processes)?;
+            let containers = group.iter().flat_map(Cgroup::containers);
+            let containers = containers.filter_map(|(name, (run, group))| {
+                let processes = || Some(group.processes()).filter(|all| !all.is_empty());
+                Some((name.clone(), measure(Some(name), run, Some(&group), &processes)?))
+            });
+            let containers = containers.collect();
+            pass.insert(instance, InstanceUsage { epoch, whole, containers });
+        }
+        Some(pass)
+    }
+
+    fn group(&self, instance: &Instance) -> Option<Cgroup> {
         let files = self.launcher.files(&instance.service, instance.ordinal).ok()?;
-        Cgroup::left_at(fs::read_to_string(files.cgroup()).ok()?.into()).memory_bytes()
+        Some(Cgroup::left_at(fs::read_to_string(files.cgroup()).ok()?.into()))
     }
 }
+
+/// Lists the processes of an instance or a container.
+type Processes<'a> = &'a dyn Fn() -> Option<Vec<Pid>>;
 
 impl Tree {
     fn measure(processes: &[Pid], before: Option<Self>) -> Self {
@@ -122,12 +196,26 @@ impl Tree {
     }
 }
 
-fn others_beside(instances: &[(Instance, Epoch, u64)]) -> Option<u64> {
+/// The instances of the table. For placement, a service that runs everywhere is one of the other programs.
+fn placed(pass: &Pass) -> impl Iterator<Item = (&Instance, &InstanceUsage)> {
+    pass.iter().filter(|(instance, _)| Ordinal::of(instance).is_none())
+}
+
+fn others_beside(pass: &Pass) -> Option<u64> {
     let board = fs::read_to_string("/proc/meminfo").ok()?;
     let used = bytes_in(&board, "MemTotal")?.saturating_sub(bytes_in(&board, "MemAvailable")?);
     // The pages of this program's file count as available.
     let own = bytes_in(&read(getpid(), "status")?, "RssAnon")?;
-    Some(used.saturating_sub(own + instances.iter().map(|(.., bytes)| bytes).sum::<u64>()))
+    Some(used.saturating_sub(own + placed(pass).map(|(_, it)| it.whole.memory_bytes).sum::<u64>()))
+}
+
+/// The CPU time of a process, with that of the children for which it has waited.
+fn cpu_time(pid: Pid) -> Option<Duration> {
+    // These are the fields 14 to 17. The name before field 3 may contain anything.
+    let stat = read(pid, "stat")?;
+    let fields = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
+    let ticks: u64 = fields.filter_map(|field| field.parse::<u64>().ok()).sum();
+    Some(Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()))
 }
 
 fn resident(pid: Pid) -> Option<u64> {

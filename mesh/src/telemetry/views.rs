@@ -18,6 +18,26 @@ pub struct Readings {
     pub missing: BTreeMap<String, String>,
 }
 
+impl Readings {
+    /// Notes a value, or why there is none.
+    pub(crate) fn put(&mut self, metric: &str, value: Result<f64, &str>) {
+        match value {
+            Ok(value) => drop(self.values.insert(metric.to_owned(), value)),
+            Err(why) => drop(self.missing.insert(metric.to_owned(), why.to_owned())),
+        }
+    }
+
+    /// Adds the readings of a part, such as an instance of a service. A metric is missing only if all parts lack it.
+    pub(crate) fn add(&mut self, part: &Self) {
+        for (metric, value) in &part.values {
+            let sum = self.values.entry(metric.clone()).or_default();
+            *sum = if metric == super::COPY_AGE { sum.max(*value) } else { *sum + value };
+        }
+        self.missing.extend(part.missing.clone());
+        self.missing.retain(|metric, _| !self.values.contains_key(metric));
+    }
+}
+
 /// `GET /v1/telemetry`: the newest values of the whole mesh.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -199,3 +199,22 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
         assert!(!said.contains("`hedgerow"), "{said}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_hears_the_metrics_of_all_boards() {
+    let meshes = boards(2).start().await.unwrap();
+    let mut heard = meshes[0].telemetry("telemetry:*:memory");
+    for board in [&meshes[0], &meshes[1]] {
+        let topic = format!("telemetry:{}:memory", board.name());
+        soon("the board is heard", async {
+            while let Some(hedgerow::mesh::Heard::Message(from, bytes)) = heard.next().await {
+                assert!(bytes > 0.0 && heard.topic().ends_with(":memory"));
+                if from == board.id() {
+                    return assert_eq!(heard.topic(), topic);
+                }
+            }
+            panic!("the stream has ended");
+        })
+        .await;
+    }
+}

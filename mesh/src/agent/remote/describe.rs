@@ -89,11 +89,7 @@ impl Client {
         let task = service_task(there.first()?, Verb::Describe, &()).ok()?;
         let channel = Channel::new(self.open_remote(board.node).await.ok()?);
         channel.begin(board.node, Asker::Member, task).await.ok()?;
-        let mut json = Vec::new();
-        while let Some(piece) = channel.next_output().await.ok()? {
-            json.extend(piece);
-            (json.len() <= ANSWER_BYTES_MAX).then_some(())?;
-        }
+        let json = channel.output_up_to(ANSWER_BYTES_MAX).await.ok()?;
         let mut details: Details = serde_json::from_slice(&json).ok()?;
         // A board speaks only for its own instances.
         details

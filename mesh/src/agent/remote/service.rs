@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
 use crate::agent::Client;
+use crate::agent::telemetry::Question;
 use crate::remote::pipe::{NO_PART, NO_STATE, NO_VOLUME, Pipe};
 use crate::remote::{Channel, Frame};
 
@@ -19,6 +20,14 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
     let pipe = Pipe::of_target(channel);
     match task.verb {
         Verb::Describe => answer(&client.details_here().await.map_err(failed)?, channel).await,
+        Verb::GetTelemetry => match details(&task)? {
+            Question::Present => {
+                answer(&client.report_here().await.map_err(failed)?, channel).await
+            }
+            Question::Past(past) => {
+                answer(&client.past_here(past).await.map_err(failed)?, channel).await
+            }
+        },
         Verb::Logs => super::logs::serve(&task, &client.home, channel).await,
         Verb::Restart => super::restart::serve(&task, client, channel).await,
 

@@ -25,6 +25,7 @@ pub(in crate::agent) struct Handle {
     pub(super) firewall: crate::runtime::firewall::Firewall,
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
+    pub(in crate::agent) telemetry: Arc<crate::agent::telemetry::Shared>,
     pub(super) wishes: super::Wishes,
     pub(super) waiting: super::given::Waiting,
     pub(super) chronicle: super::chronicle::Chronicle,

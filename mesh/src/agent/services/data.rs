@@ -129,7 +129,7 @@ impl Client {
         self.look(|services, node| services.sweeper.sweep(node)).await
     }
 
-    pub(super) async fn look<T: Send + 'static>(
+    pub(in crate::agent) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
     ) -> Result<T, Gone> {

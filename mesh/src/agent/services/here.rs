@@ -42,7 +42,7 @@ pub(in crate::agent) struct Here {
     pub(in crate::agent) containers: Vec<Container>,
     /// Whether it tells its ports only after its first health check.
     pub(in crate::agent) is_checked: bool,
-    instance: Instance,
+    pub(in crate::agent) instance: Instance,
     workers: Workers,
     client: Client,
 }
@@ -124,7 +124,7 @@ impl Here {
         door::ask(&folder, &name, wish).await
     }
 
-    async fn detail(&self) -> Detail {
+    pub(in crate::agent) async fn detail(&self) -> Detail {
         let runs = self.run_id().is_some();
         let told = match runs && !self.containers.is_empty() {
             true => timeout(LIST_WAIT, self.ask(Wish::List)).await.ok().and_then(|it| it.ok()?),

@@ -1,0 +1,130 @@
+//! Collects a history from the boards that have a part of it, and saves the history of this board.
+
+use std::thread;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hedgerow_core::interface::io::{NodeView, ReplyError};
+use hedgerow_sys::clock::unix_now;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{ANSWER_WAIT, BOARD_WAIT, Question, SILENT};
+use crate::agent::{AskError, Client};
+use crate::telemetry::TelemetryHistory;
+use crate::telemetry::history::{Points, Subject, Window};
+
+/// A stop waits so long for the disk.
+const SAVE_WAIT: Duration = Duration::from_secs(1);
+/// Clocks that differ by less count as the same, seconds.
+const SKEW_MAX: u64 = 30;
+
+/// A question about the past.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::agent) struct Past {
+    subject: Subject,
+    seconds: u64,
+    /// The clock of the board that asks, unix seconds.
+    now: u64,
+}
+
+impl Client {
+    /// The last `seconds` of the board with this name or id.
+    pub(crate) async fn history_of_board(
+        &self,
+        board: &str,
+        seconds: u64,
+    ) -> Result<TelemetryHistory, AskError> {
+        let mut boards = self.boards().await?;
+        boards.retain(|it| it.name == board || it.node.to_string() == board);
+        let (code, message) = match boards.len() {
+            1 => return Ok(self.history_at(&boards, Subject::Board, seconds).await),
+            0 => ("not-found", "no board has this name or id"),
+            _ => ("ambiguous", "several boards have this name: give the id"),
+        };
+        Err(AskError::Refused(ReplyError { code: code.to_owned(), message: message.to_owned() }))
+    }
+
+    /// The last `seconds` of a service or its containers. Each board may have run it, or have had its clients.
+    pub(crate) async fn history_of(
+        &self,
+        subject: Subject,
+        seconds: u64,
+    ) -> Result<TelemetryHistory, AskError> {
+        Ok(self.history_at(&self.boards().await?, subject, seconds).await)
+    }
+
+    async fn history_at(
+        &self,
+        boards: &[NodeView],
+        subject: Subject,
+        seconds: u64,
+    ) -> TelemetryHistory {
+        let past = Past { subject, seconds, now: unix_now() };
+        let (window, mut points, mut silent) =
+            (Window::before(past.now, seconds), Points::default(), Vec::new());
+        let asked = boards.iter().map(|board| self.past_at(board, past.clone()));
+        let mut answers: FuturesUnordered<_> = asked.collect();
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(part) => points.add(window, part),
+                Err(name) => silent.push(name),
+            }
+        }
+        silent.sort();
+        TelemetryHistory {
+            start: window.start,
+            step: window.step,
+            series: points.series(window),
+            silent,
+        }
+    }
+
+    /// The error is the name of the board.
+    async fn past_at(&self, board: &NodeView, past: Past) -> Result<Points, String> {
+        let points = match board.state {
+            _ if board.me => self.past_here(past).await.ok(),
+            "up" => self.ask_board(board.node, &Question::Past(past), BOARD_WAIT).await.ok(),
+            _ => None,
+        };
+        points.ok_or_else(|| board.name.clone())
+    }
+
+    /// The part of this board. With a clock that differs from that of the asker, it is the time before its own present.
+    pub(in crate::agent) async fn past_here(&self, past: Past) -> Result<Points, &'static str> {
+        let (shared, now) = (self.shared().clone(), unix_now());
+        let now = if past.now.abs_diff(now) <= SKEW_MAX { past.now } else { now };
+        let read = async {
+            let turn = shared.reading.clone().acquire_owned().await.ok()?;
+            on_thread(move || {
+                let _turn = turn;
+                shared.history.read(&past.subject, Window::before(now, past.seconds))
+            })
+            .await
+        };
+        timeout(ANSWER_WAIT, read).await.ok().flatten().ok_or(SILENT)
+    }
+
+    /// Writes the history to the disk. A slow disk goes on with it after the return.
+    pub(in crate::agent) async fn save_telemetry(&self) {
+        let shared = self.shared().clone();
+        let saved = on_thread(move || {
+            // Without the lock, the folder may belong to the next agent.
+            let Some(_lock) = shared.lock.upgrade() else { return };
+            if let Err(error) = shared.history.save() {
+                tracing::debug!(%error, "the newest telemetry is not on the disk");
+            }
+        });
+        let _ = timeout(SAVE_WAIT, saved).await;
+    }
+}
+
+/// A runtime that stops would wait for a blocking task, and a disk may stall.
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (done, result) = oneshot::channel();
+    let thread = thread::Builder::new().name("hedgerow-history".to_owned());
+    thread.spawn(move || drop(done.send(work()))).ok()?;
+    result.await.ok()
+}

@@ -1,0 +1,205 @@
+//! Takes the samples of this board: every ten seconds, and whenever somebody wants fresher ones.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use hedgerow_core::service::order::Instance;
+use hedgerow_network::publish::PortTraffic;
+use hedgerow_network::publish::door::{ContainerState, ContainerView};
+use hedgerow_sys::clock::{now_ns, unix_now};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::Known;
+use crate::agent::services::Here;
+use crate::agent::{Client, Detail};
+use crate::runtime::usage::{Gauge, Pass, Usage};
+use crate::telemetry::history::Subject;
+use crate::telemetry::report::Report;
+use crate::telemetry::sensors::Sensors;
+use crate::telemetry::{COPY_AGE, InstanceTelemetry, Readings, TOO_EARLY, traffic};
+
+/// The time between two samples while nobody looks.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two writes of the history.
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+/// A counter that is read for the first time is read again after this time. So the first look has its rate.
+const FIRST_RATE: Duration = Duration::from_millis(400);
+/// The variable that names a folder with `proc` and `sys`, in place of `/`.
+const SENSORS_ROOT: &str = "HEDGEROW_SENSORS_ROOT";
+const NOT_RUNNING: &str = "it does not run";
+
+struct Sampler {
+    client: Client,
+    gauge: Gauge,
+    /// The counters of the last sample, and its time.
+    usage: Usages,
+    traffic: Vec<PortTraffic>,
+    at_ns: u64,
+}
+
+/// By instance and container.
+type Usages = BTreeMap<(Instance, Option<String>), Usage>;
+
+/// Samples until the node stops.
+pub(in crate::agent) fn start(client: Client, gauge: Gauge) {
+    let (usage, traffic) = (Usages::new(), Vec::new());
+    let sampler = Sampler { client: client.clone(), gauge, usage, traffic, at_ns: now_ns() };
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = sampler.run() => {}
+            () = client.stopped() => {}
+        }
+    });
+}
+
+impl Sampler {
+    async fn run(mut self) -> Option<()> {
+        let (shared, mut saved) = (self.client.shared().clone(), Instant::now());
+        let root = std::env::var_os(SENSORS_ROOT).unwrap_or_else(|| "/".into());
+        let (mut sensors, mut board);
+        (sensors, _) = sense(Sensors::new(root.into(), &self.client.home)).await?;
+        sleep(FIRST_RATE).await;
+        loop {
+            shared.own.send_if_modified(Known::begin_asking);
+            (sensors, board) = sense(sensors).await?;
+            let report = self.sample(board).await;
+            shared.own.send_modify(|own| own.take(Ok(report)));
+            if saved.elapsed() >= SAVE_INTERVAL {
+                saved = Instant::now();
+                let client = self.client.clone();
+                tokio::spawn(async move { client.save_telemetry().await });
+            }
+            // A wish that the last sample has met may still wake this task.
+            let wanted = async {
+                while !shared.own.borrow().is_asking {
+                    shared.wanted.notified().await;
+                }
+            };
+            let _ = timeout(INTERVAL, wanted).await;
+        }
+    }
+
+    async fn sample(&mut self, board: Readings) -> Report {
+        let here = self
+            .client
+            .here(|it| !matches!(it.state, "stopped" | "idle"))
+            .await
+            .unwrap_or_default();
+        let (details, usage) =
+            tokio::join!(join_all(here.iter().map(Here::detail)), self.measure());
+        let instances = here.iter().zip(&details).map(|(here, detail)| {
+            (here.view.instance.clone(), self.instance(here, detail, &usage))
+        });
+        let (instances, traffic) = (instances.collect(), self.client.tunnels.traffic());
+        let (at_ns, now) = (now_ns(), unix_now());
+        let passed = Duration::from_nanos(at_ns.saturating_sub(self.at_ns).max(1));
+        let clients = traffic::rates(&self.traffic, &traffic, passed.as_secs_f64());
+        (self.usage, self.traffic, self.at_ns) = (usage, traffic.clone(), at_ns);
+
+        let mut report = Report { age_ms: 0, board, instances, traffic, clients };
+        let history = &self.client.shared().history;
+        history.record(now, passed, &subjects(&report));
+        // Two seconds have too few requests for a percentile.
+        for (service, clients) in &mut report.clients {
+            clients.values.retain(|metric, _| traffic::bucket_of(metric).is_none());
+            clients.values.extend(history.latencies(service, now));
+        }
+        report
+    }
+
+    /// Measures twice if something has started since the last sample.
+    async fn measure(&mut self) -> Usages {
+        let first = flat(self.gauge.read().await);
+        let mut has_new = false;
+        for (key, usage) in &first {
+            if self.usage.get(key).is_none_or(|before| before.run != usage.run) {
+                self.usage.insert(key.clone(), *usage);
+                has_new = true;
+            }
+        }
+        if !has_new {
+            return first;
+        }
+        sleep(FIRST_RATE).await;
+        flat(self.gauge.read().await)
+    }
+
+    fn instance(&self, here: &Here, detail: &Detail, usage: &Usages) -> InstanceTelemetry {
+        let used = |container: Option<&String>, why_not| {
+            let key = (here.instance.clone(), container.cloned());
+            let (now, mut readings) = (usage.get(&key).ok_or(why_not), Readings::default());
+            readings
+                .put("cpu", now.and_then(|now| cores(now, self.usage.get(&key)).ok_or(TOO_EARLY)));
+            readings.put("memory", now.map(|now| now.memory_bytes as f64));
+            readings
+        };
+        let container = |it: &ContainerView| {
+            let mut readings = match it.state {
+                ContainerState::Running => used(Some(&it.name), "the board has no cgroup for it"),
+                _ => used(Some(&it.name), NOT_RUNNING),
+            };
+            let is_told = it.state != ContainerState::Unknown;
+            let restarts = is_told.then_some(it.restarts.into());
+            readings.put("restarts", restarts.ok_or("its supervisor does not answer"));
+            (it.name.clone(), readings)
+        };
+        let view = &here.view;
+        let mut readings = match view.state == "running" && here.run_id().is_some() {
+            true => used(None, "it has no process of its own"),
+            false => used(None, NOT_RUNNING),
+        };
+        // The starts of a job are no restarts, and nothing counts those of a process that runs everywhere.
+        if view.job.is_none() && (view.starts.is_some() || !detail.containers.is_empty()) {
+            let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();
+            readings.put("restarts", Ok((detail.restarts + inner) as f64));
+        }
+        if !view.is_everywhere() {
+            let age = view.copy_age_ms.map(|ms| ms as f64 / 1e3);
+            readings.put(COPY_AGE, age.ok_or("no other board holds a copy"));
+        }
+        let containers = detail.containers.iter().map(container).collect();
+        InstanceTelemetry { service: view.service().to_owned(), readings, containers }
+    }
+}
+
+async fn sense(mut sensors: Sensors) -> Option<(Sensors, Readings)> {
+    let read = move || {
+        let readings = sensors.read(Instant::now());
+        (sensors, readings)
+    };
+    spawn_blocking(read).await.ok()
+}
+
+fn flat(pass: Option<Pass>) -> Usages {
+    let mut all = Usages::new();
+    for (instance, used) in pass.into_iter().flatten() {
+        let containers = used.containers.into_iter();
+        all.extend(containers.map(|(name, usage)| ((instance.clone(), Some(name)), usage)));
+        all.insert((instance, None), used.whole);
+    }
+    all
+}
+
+/// The cores that were busy between two measurements of the same run.
+fn cores(now: &Usage, before: Option<&Usage>) -> Option<f64> {
+    let before = before.filter(|before| before.run == now.run && before.at < now.at)?;
+    Some(now.cpu_time?.checked_sub(before.cpu_time?)?.div_duration_f64(now.at - before.at))
+}
+
+/// A report as the history keeps it: the instances of a service are one subject.
+fn subjects(report: &Report) -> BTreeMap<Subject, Readings> {
+    let mut all = BTreeMap::from([(Subject::Board, report.board.clone())]);
+    let mut add = |subject, part| all.entry(subject).or_default().add(part);
+    for it in report.instances.values() {
+        add(Subject::Service(it.service.clone()), &it.readings);
+        for (name, container) in &it.containers {
+            add(Subject::Container(it.service.clone(), name.clone()), container);
+        }
+    }
+    for (service, clients) in &report.clients {
+        add(Subject::Service(service.clone()), clients);
+    }
+    all
+}
