@@ -273,6 +273,11 @@ pub(crate) enum Command {
     },
     /// List the services with their boards and containers.
     Ps(crate::service::see::PsArgs),
+    /// Show the CPU, memory and clients of services, or the load of boards.
+    ///
+    /// The table refreshes every two seconds. For a service, 100% is one core; for a board, it is all cores. With `-o json`, each
+    /// refresh is one line.
+    Stats(crate::stats::StatsArgs),
     /// Print where a service can be reached: only host:port.
     Resolve {
         /// The service.

@@ -10,8 +10,8 @@ const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Every day",
         &[
-            "status", "ps", "run", "logs", "exec", "cp", "start", "stop", "restart", "rm", "down",
-            "events", "why",
+            "status", "ps", "stats", "run", "logs", "exec", "cp", "start", "stop", "restart", "rm",
+            "down", "events", "why",
         ],
     ),
     (

@@ -45,6 +45,7 @@ mod see;
 mod service;
 mod settings;
 mod states;
+mod stats;
 mod systemd;
 mod target;
 mod text;
@@ -157,6 +158,7 @@ fn run(context: &Context, command: Command) -> Outcome {
             say(context, upkeep::recover(context, service, from, &dead, force))
         }
         Command::Ps(args) => client(service::see::ps(context, args)),
+        Command::Stats(args) => client(stats::stats(context, args)),
         Command::Resolve { name, port } => {
             client(service::see::resolve(context, &name, port.as_deref()))
         }

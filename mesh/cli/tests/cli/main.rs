@@ -65,6 +65,7 @@ mod signing;
 mod snapshots;
 mod stacks;
 mod states;
+mod telemetry;
 mod trials;
 mod unattended;
 mod update;
