@@ -72,5 +72,6 @@ mod update;
 mod upkeep;
 mod versions;
 mod web;
+mod web_orders;
 mod without_data;
 mod writers;

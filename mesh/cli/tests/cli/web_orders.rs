@@ -1,0 +1,250 @@
+//! Orders as JSON, over TCP.
+
+mod caller;
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use self::caller::Caller;
+use crate::harness::board::{Board, finish, until};
+use crate::harness::containers::Home;
+
+const NONE: Value = Value::Null;
+const NOTES: &str = "/v1/services/notes";
+
+/// A founder with the API, and with a variable that no pasted file may get.
+fn founder() -> Board {
+    let mut board = Board::new();
+    board.json(&["init", "home"]);
+    let mut up = board.up_command("founder");
+    up.args(["--api", "127.0.0.1:0"]).env("OF_THE_SERVER", "nettle");
+    board.up_as(up);
+    until("a master reigns", || board.status().unwrap()["master"].is_object());
+    board
+}
+
+fn notes(greeting: &str) -> String {
+    format!(
+        r#"name = "notes"
+command = ["sh", "-c", "echo \"{greeting} <b>$(cat state/word)</b>\"; exec sleep 600"]
+state = "state"
+replicate = {{ every = "1h" }}
+secrets = {{ WORD = "tulip" }}
+"#
+    )
+}
+
+fn service(file: &str) -> Value {
+    json!({"kind": "service", "file": file})
+}
+
+fn has_logged(api: &Caller, name: &str, text: &str) {
+    until(text, || {
+        let (_, lines) = api.ask(&format!("GET /v1/services/{name}/logs"), NONE);
+        lines.as_array().into_iter().flatten().any(|it| it["text"] == text)
+    });
+}
+
+#[test]
+fn a_service_lives_its_whole_life_through_the_api() {
+    let founder = founder();
+    let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
+    let post = |end: &str, body| api.ok(&format!("POST {NOTES}/{end}"), body);
+    let state = || api.get("/v1/instances")[0].clone();
+
+    let events: Vec<_> = api.events("POST /v1/services", service(&notes("hello"))).collect();
+    assert!(events.iter().any(|(name, it)| name == "progress" && it["kind"] == "step"));
+    let (name, done) = events.last().unwrap();
+    assert_eq!((&**name, &done["instance"]["active"]), ("done", &json!("founder")), "{done}");
+    has_logged(&reader, "notes", "hello <b></b>");
+
+    let mut edit = post("source", NONE);
+    assert_eq!(edit["file"], notes("hello"));
+    edit["file"] = notes("moin").replace("tulip", "aster").into();
+    api.ok(&format!("PUT {NOTES}"), edit);
+    has_logged(&reader, "notes", "moin <b></b>");
+    let seen = ["revisions", "revisions/1", "revisions/2", "diff", "diff?from=2&to=1"]
+        .map(|end| reader.get(&format!("{NOTES}/{end}")));
+    assert_eq!((&seen[0][1]["number"], &seen[0][1]["is_present"]), (&json!(2), &json!(true)));
+    assert!(seen[3]["diff"].as_str().unwrap().contains("+env.WORD = <hidden>"), "{}", seen[3]);
+    let all = json!(seen).to_string();
+    assert!(!all.contains("tulip") && !all.contains("aster"), "{all}");
+    reader.refused(&format!("POST {NOTES}/source"), NONE, 403);
+    let hidden = service(seen[2]["files"][0]["text"].as_str().unwrap());
+    assert!(api.refused(&format!("PUT {NOTES}"), hidden, 422).contains("line 5"));
+    assert_eq!(post("rollback", NONE)["revision"], 1);
+
+    let (ticket, mut guest) = (api.ok("POST /v1/tickets", NONE), Board::new());
+    guest.joins(ticket["ticket"].as_str().unwrap());
+    guest.up("guest");
+    until("it is protected", || state()["ready"] == true);
+    api.ok("POST /v1/revocations", json!({"ticket": ticket["id"]}));
+    let tickets = reader.get("/v1/tickets");
+    assert!(!tickets.to_string().contains(ticket["ticket"].as_str().unwrap()));
+    assert_eq!(tickets.as_array().unwrap().last().unwrap()["state"], "revoked");
+
+    let mut log = reader.events(&format!("GET {NOTES}/logs?follow=true&tail=1"), NONE);
+    assert_eq!(log.next().unwrap().1["text"], "hello <b></b>");
+    let word = |board: &Board| board.home.join("services/notes/state/word");
+    fs::write(word(&founder), "first").unwrap();
+    assert_eq!(post("move", json!({"to": "guest"}))["to"], "guest");
+    assert!(log.any(|(name, it)| name == "line" && it["text"] == "hello <b>first</b>"));
+
+    let states = api.get("/v1/states/notes");
+    let of_guest = states["states"].as_array().unwrap().iter().filter(|it| it["board"] == "guest");
+    let number = |it: &&str| it.split('.').map(|n| n.parse::<u64>().unwrap()).collect::<Vec<_>>();
+    let newest = of_guest.map(|it| it["state"].as_str().unwrap()).max_by_key(number).unwrap();
+    fs::write(word(&guest), "second").unwrap();
+    post("restore", json!({"state": newest}));
+    until("it is restored", || fs::read_to_string(word(&guest)).is_ok_and(|it| it == "first"));
+    until("it runs", || state()["state"] == "running");
+
+    post("stop", NONE);
+    assert!(log.any(|(name, it)| name == "note" && it["text"] == "notes is stopped."));
+    assert!(log.next().is_none());
+    post("start", NONE);
+    post("restart", NONE);
+    api.ok("POST /v1/boards/guest/drain", NONE);
+    until("it has left", || state()["active"] == "founder" && state()["state"] == "running");
+    api.ok("POST /v1/boards/guest/undrain", NONE);
+    api.ok(&format!("DELETE {NOTES}"), NONE);
+    assert_eq!(state(), NONE);
+    let left = |dry_run| api.ok("POST /v1/prune", json!({"dry_run": dry_run}))["items"].clone();
+    until("its data is set aside", || left(true) != json!([]));
+    assert_ne!(left(false), json!([]));
+}
+
+#[test]
+fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
+    let founder = founder();
+    let api = Caller::of(&founder, "operate");
+    let path = founder.home.join("private.yaml");
+    fs::write(&path, "services: {a: {image: 127.0.0.1:1/nettle}}").unwrap();
+    let (path, app) = (path.display(), "services:\n  app:\n    image: 127.0.0.1:1/app\n");
+    let compose = |file: &str| json!({"kind": "compose", "name": "shop", "file": file});
+    let process = "name = \"shop\"\ncommand = [\"sleep\", \"600\"]\n";
+    for body in [
+        compose(&format!("{app}    env_file: {path}")),
+        compose(&format!("{app}    label_file: {path}")),
+        compose(&format!("{app}    env_file: ../../../../../..{path}")),
+        compose(&format!("{app}    extends: {{file: {path}, service: a}}")),
+        compose(&format!("{app}include: [{path}]")),
+        compose(&format!("{app}    secrets: [a]\nsecrets: {{a: {{file: {path}}}}}")),
+        compose(&format!("{app}    configs: [a]\nconfigs: {{a: {{file: ./a}}}}")),
+        compose(&format!("{app}    volumes: ['./html:/html:ro']")),
+        compose(&format!("{app}    volumes: ['../data:/data']")),
+        compose(&format!("{app}    build: {}", founder.home.display())),
+        compose(&format!("services: {{app: {{image: {path}}}}}")),
+        service(&format!("name = \"shop\"\nimage = \"{path}\"")),
+        service(&format!("{process}secrets = {{ A = {{ file = \"{path}\" }} }}")),
+        service(&format!("{process}secrets = {{ A = {{ env = \"OF_THE_SERVER\" }} }}")),
+    ] {
+        let (status, answer) = api.ask("POST /v1/services", body.clone());
+        let says = answer["message"].as_str().unwrap_or_default();
+        assert!(status >= 400 && says.contains("on the command line"), "{body}: {answer}");
+    }
+    let refused = |body, status| api.refused("POST /v1/services", body, status);
+    let says = refused(compose(&format!("{app}    user: ${{OF_THE_SERVER:?is not set}}")), 422);
+    assert!(says.starts_with("compose.yaml:4:") && says.contains("is not set"), "{says}");
+    assert!(refused(service(&format!("{process}stat = 1")), 422).starts_with("service.toml:3:"));
+    assert!(refused(json!({"kind": "compose", "file": app}), 400).contains("needs a name"));
+    assert!(refused(compose(&format!("name: other\n{app}")), 400).contains("same name"));
+    let mut imports = service(process);
+    imports["options"] = json!([format!("--import=a={path}")]);
+    assert!(refused(imports, 400).contains("--import"));
+    assert_eq!(api.get("/v1/instances"), json!([]));
+
+    api.refused("POST /v1/services/..%2Fstatus/stop", NONE, 400);
+    api.refused("GET /v1/services/shop/logs?container=..%2Fa", NONE, 400);
+    api.refused("POST /v1/revocations", json!({"ticket": " "}), 400);
+    api.refused("POST /v1/prune", json!({}), 422);
+    api.refused("POST /v1/recover", json!({"force": false}), 400);
+    api.refused("POST /v1/boards/a%3Fb/drain", NONE, 404);
+    api.refused("POST /v1/services/shop/stop", NONE, 404);
+    api.refused("GET /v1/services/shop/logs?follow=true", NONE, 404);
+    api.refused("PUT /v1/services/shop", service(process), 404);
+    let (name, error) = api.events("POST /v1/services/shop/rollback", NONE).last().unwrap();
+    assert_eq!((&*name, &error["code"]), ("error", &json!("not-found")));
+}
+
+#[test]
+fn a_client_edits_a_service_and_its_secrets_and_options_stay() {
+    let founder = Board::founder();
+    until("a master reigns", || founder.status().unwrap()["master"].is_object());
+    let text = |greeting: &str| {
+        format!(
+            r#"name = "greeter"
+command = ["sh", "-c", "echo {greeting} $A $B; exec sleep 600"]
+secrets = {{ A = {{ file = "word.txt" }}, B = {{ env = "OF_THE_SHELL" }} }}
+"#
+        )
+    };
+    let file = founder.home.join("greeter.toml");
+    fs::write(&file, text("hello")).unwrap();
+    fs::write(founder.home.join("word.txt"), "poppy\n").unwrap();
+    let mut run = founder.command(&["-o", "json", "run", file.to_str().unwrap(), "--spare", "0"]);
+    run.env("OF_THE_SHELL", "aster");
+    finish(run, "").json();
+
+    let client = founder.client();
+    let api = Caller::dashboard(&client, &|| Command::new("env"));
+    api.ok("PUT /v1/services/greeter", service(&text("moin")));
+    has_logged(&api, "greeter", "moin poppy aster");
+    assert_eq!(api.get("/v1/services/greeter/revisions/2")["options"], json!(["--spare=0"]));
+    assert!(api.refused("POST /v1/tickets", NONE, 409).contains("root.key"));
+}
+
+#[test]
+fn orders_go_on_without_their_callers_and_count_until_they_end() {
+    let founder = founder();
+    let api = Caller::of(&founder, "operate");
+    let end = founder.home.join("end");
+    let wait = format!("until [ -e {} ]; do sleep 0.1; done", end.display());
+    let file = format!("name = \"notes\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; {wait}\"]");
+    api.ok("POST /v1/services", service(&file));
+    for _ in 0..8 {
+        let mut events = api.events(&format!("POST {NOTES}/stop"), NONE);
+        assert_eq!(events.next().unwrap().0, "progress");
+    }
+    assert!(api.refused("POST /v1/tickets", NONE, 503).contains("8 orders"));
+    fs::write(end, "").unwrap();
+    until("orders are taken again", || api.ask("POST /v1/tickets", NONE).0 == 200);
+    assert_eq!(api.get("/v1/instances")[0]["state"], "stopped");
+}
+
+#[test]
+fn an_edit_keeps_the_other_files_of_a_compose_project() {
+    let Some(home) = Home::new("sd", "") else { return };
+    let near = || home.lan.enter(0);
+    let api = Caller::dashboard(&home.boards[0], &near);
+    let text = |greeting: &str| {
+        format!(
+            "name: shop\nservices:\n  app:\n    image: 127.0.0.1:5000/mosquitto:2\n    stop_grace_period: 0s\n    \
+             env_file: app.env\n    volumes: ['./conf:/conf:ro', './word.txt:/word.txt:ro', './data:/data']\n    \
+             command: [sh, -c, 'echo {greeting} ${{A}} $$B $$C $$(cat /conf/d /word.txt); sleep 600']\n"
+        )
+    };
+    fs::create_dir(home.place.0.join("conf")).unwrap();
+    let other = "services: {app: {environment: {C: c}}}";
+    let files = [(".env", "A=a"), ("app.env", "B=b"), ("compose.override.yaml", other)];
+    for (name, text) in files.into_iter().chain([("conf/d", "d"), ("word.txt", "e")]) {
+        fs::write(home.place.0.join(name), text).unwrap();
+    }
+    home.try_run("compose.yaml", &text("hello"), &[]).json();
+    fs::write(home.place.0.join("conf/d"), "changed").unwrap();
+
+    let mut edit = api.ok("POST /v1/services/shop/source", NONE);
+    assert_eq!(edit["env"], "A=a");
+    edit["dry_run"] = true.into();
+    assert_eq!(api.ok("PUT /v1/services/shop", edit)["preview"]["change"], "unchanged");
+    api.ok("PUT /v1/services/shop", json!({"kind": "compose", "file": text("moin")}));
+    has_logged(&api, "shop", "moin a b c de");
+
+    let file = "services:\n  app:\n    image: 127.0.0.1:5000/mosquitto:2\n    volumes: ['./data:/data']\n    \
+                command: [sh, -c, 'echo ${A}; sleep 600']";
+    let new = json!({"name": "new", "kind": "compose", "file": file, "env": "A=pasted"});
+    api.ok("POST /v1/services", new);
+    has_logged(&api, "new", "pasted");
+}
