@@ -26,7 +26,10 @@ export function setToken(value) {
   else storage()?.removeItem(TOKEN_KEY);
 }
 
-/** A tag for templates that escapes each value. @param {TemplateStringsArray} parts @param {(string | number)[]} values */
+/**
+ * A tag for templates that escapes each value.
+ * @param {TemplateStringsArray} parts @param {(string | number)[]} values
+ */
 export function url(parts, ...values) {
   return String.raw({ raw: parts }, ...values.map(encodeURIComponent));
 }

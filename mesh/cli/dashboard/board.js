@@ -9,11 +9,12 @@ import { confirm, give, orderButton } from "./orders.js";
 import { problemList } from "./problems.js";
 import { boardLink, standbyOf } from "./services.js";
 import { load } from "./store.js";
-import { badge, callout, empty, facts, heading, loaded, muted, prose, reading, section, table } from "./widgets.js";
+import { table } from "./table.js";
+import { badge, callout, empty, facts, heading, loaded, muted, prose, reading, section } from "./widgets.js";
 
 /** @import { Chart } from "./chart.js" */
 /** @import { Board, Mesh, Placed } from "./model.js" */
-/** @import { Column } from "./widgets.js" */
+/** @import { Column } from "./table.js" */
 
 /** @param {Mesh} mesh @param {string} name Or its id. */
 export function boardView(mesh, name) {
@@ -53,11 +54,12 @@ function actions({ name, node, isDrained, state }) {
   const forget = () =>
     confirm({
       title: `Forget ${name}?`,
+      leadsTo: "#/boards",
       label: "Forget",
       isDangerous: true,
       body: () =>
         h("p", "Do this only if the board is gone for good. Data that only this board has is lost to the mesh."),
-      order: () => ({ title: `Forgetting ${name}`, path: `${path}/forget`, then: () => (location.hash = "#/boards") }),
+      order: () => ({ title: `Forgetting ${name}`, path: `${path}/forget` }),
     });
   const undrain = () => give({ title: `Undraining ${name}`, path: `${path}/undrain` });
   return [
@@ -139,7 +141,7 @@ function capacity(board) {
   const findings = loaded(load(url`/v1/why/${board.node}`, 10_000), (/** @type {{findings: string[]}} */ why) =>
     h(
       "ul.sentences",
-      why.findings.map((it) => h("li", prose(it))),
+      why.findings.map((it) => h("li", prose(format.capital(it)))),
     ),
   );
   return h("div.card.padded.stack", memoryBar(board), findings);

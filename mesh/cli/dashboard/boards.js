@@ -5,22 +5,29 @@ import * as format from "./format.js";
 import { confirm, orderButton } from "./orders.js";
 import { load } from "./store.js";
 import { addBoardButton } from "./ticket.js";
-import { badge, bar, empty, heading, loaded, matches, muted, prose, reading, search, table } from "./widgets.js";
+import { table } from "./table.js";
+import { badge, bar, empty, heading, loaded, matches, muted, prose, reading, search } from "./widgets.js";
 
 /** @import { Board, Mesh } from "./model.js" */
-/** @import { Column } from "./widgets.js" */
+/** @import { Column } from "./table.js" */
 
 const filter = { text: "" };
+
+/** @param {string} name */
+const valueOf = (name) => (/** @type {Board} */ board) => board.readings?.values[name];
+/** @param {string} name */
+const shareOf = (name) => (/** @type {Board} */ board) =>
+  (valueOf(name)(board) ?? 0) / (valueOf(`${name}_total`)(board) || 1);
 
 /** @type {Column<Board>[]} */
 const COLUMNS = [
   { title: "Board", cell: (it) => [h("a", { href: it.href }, it.name), it.role && h("span.tag", it.role)] },
   { title: "State", cell: state },
-  { title: "CPU", kind: "meter", cell: (it) => reading(it, "cpu", meter) },
-  { title: "Memory", kind: "meter", cell: (it) => filled(it, "memory") },
-  { title: "Disk", kind: "meter", cell: (it) => filled(it, "disk") },
-  { title: "Temperature", kind: "number", cell: temperature },
-  { title: "Power", kind: "number", cell: (it) => reading(it, "power") },
+  { title: "CPU", kind: "meter", cell: (it) => reading(it, "cpu", meter), rank: valueOf("cpu") },
+  { title: "Memory", kind: "meter", cell: (it) => filled(it, "memory"), rank: shareOf("memory") },
+  { title: "Disk", kind: "meter", cell: (it) => filled(it, "disk"), rank: shareOf("disk") },
+  { title: "Temperature", kind: "number", cell: temperature, rank: valueOf("temperature") },
+  { title: "Power", kind: "number", cell: (it) => reading(it, "power"), rank: valueOf("power") },
   { title: "Runs", kind: "number", cell: (it) => it.runs.length },
 ];
 
@@ -39,9 +46,9 @@ export function boardsView({ boards }) {
   ];
 }
 
-/** @param {Board[]} boards */
-export function boardTable(boards) {
-  return table("Boards", COLUMNS, boards, (it) => it.node);
+/** @param {Board[]} boards @param {number} [rowsMax] */
+export function boardTable(boards, rowsMax) {
+  return table("Boards", COLUMNS, boards, (it) => it.node, rowsMax);
 }
 
 /** @param {Board} board */

@@ -25,6 +25,8 @@ const RANGES = [
   [86_400, "1 day"],
   [604_800, "7 days"],
 ];
+const TICK_SECONDS = [60, 120, 300, 900, 1800, 7200, 21_600, 172_800];
+const TICKS_MAX = 5;
 const BINARY = /^(memory|disk|network)/;
 const [WIDTH, HEIGHT] = [1000, 100];
 
@@ -32,7 +34,12 @@ let range = 600;
 /** The index of the point under the pointer. @type {number | null} */
 let cursor = null;
 
-/** @param {string} query Says whose history it is. @param {Measured} source @param {Chart[]} charts @param {Child} [tools] */
+/**
+ * @param {string} query Says whose history it is.
+ * @param {Measured} source
+ * @param {Chart[]} charts
+ * @param {Child} [tools]
+ */
 export function chartSection(query, source, charts, tools) {
   const answer = load(`/v1/telemetry/history?${query}&seconds=${range}`, range > 3600 ? 60_000 : 5000);
   const picker = segments("Time range", RANGES, range, (seconds) => (range = seconds));
@@ -59,25 +66,26 @@ function figure(chart, past, source) {
     const point = cursor === null ? undefined : past.series[name]?.[cursor];
     const pointed = typeof point === "number" ? format.metric(name, point) : "–";
     const value = cursor === null ? reading(source, name) : h("span.reading", pointed);
-    return h("span.chart-value", label && h(`span.key.series-${index}`, label), value);
+    return h("span.chart-value", label && h(`span.key.series-${index}.${name}`, label), value);
   });
   const title = h("span.chart-title", chart.title, chart.note && h("span.muted", ` ${chart.note}`));
   const hasPoints = chart.lines.some(([name]) => pointsOf(past, name).length > 0);
   const reason = source.readings?.missing[chart.lines[0][0]] ?? "Nothing was measured in this time.";
-  const body = hasPoints ? plot(chart, past) : h("div.chart-blank", h("p", prose(reason)));
+  const body = hasPoints ? plot(chart, past) : h("div.chart-blank", h("p", prose(format.capital(reason))));
   return h("figure.card.chart", { key: chart.title }, h("figcaption", title, h("span.chart-values", values)), body);
 }
 
 /** @param {Chart} chart @param {Past} past */
 function plot(chart, past) {
   const names = chart.lines.map(([name]) => name);
-  const highest = Math.max(...names.flatMap((name) => pointsOf(past, name)));
+  // Without a floor, the noise of an idle service would fill its chart.
+  const highest = Math.max(names[0] === "cpu" ? 0.01 : 0, ...names.flatMap((name) => pointsOf(past, name)));
   const top = chart.top && chart.top >= highest ? chart.top : roundUp(highest, BINARY.test(names[0]));
   const last = Math.max(...names.map((name) => past.series[name]?.length ?? 0), 2) - 1;
   const timeAt = (/** @type {number} */ index) => (past.start + index * past.step) * 1000;
   const paths = names.map((name, index) => {
     const { line, area } = trace(past.series[name] ?? [], last, top);
-    return [index === 0 && h("path.area", { d: area }), h(`path.line.series-${index}`, { d: line })];
+    return [index === 0 && h("path.area", { d: area }), h(`path.line.series-${index}.${name}`, { d: line })];
   });
   const svg = h(
     "svg",
@@ -87,7 +95,7 @@ function plot(chart, past) {
   const at = cursor === null ? null : Math.min(cursor, last);
   const time = at !== null && (range > 21_600 ? format.moment : format.clock)(timeAt(at));
   const mark = at !== null && h("span.cursor", { vars: { at: at / last } }, h("span", time));
-  const tick = range > 86_400 ? format.day : format.minute;
+
   return h(
     "div.plot",
     { role: "img", tabindex: 0, "aria-label": describe(chart, past), ...cursorKeys(last) },
@@ -97,14 +105,27 @@ function plot(chart, past) {
       h("span", "0"),
     ),
     h("div.canvas", cursorPointer(last), svg, mark),
-    h(
-      "div.x-axis",
-      [0, 1 / 3, 2 / 3, 1].map((share) => h("span", tick(timeAt(share * last)))),
-    ),
+    h("div.x-axis", ticks(timeAt(0), timeAt(last))),
   );
 }
 
-/** The line and the area below it. Both have gaps where nothing was measured. @param {(number | null)[]} series @param {number} last @param {number} top */
+/** Labels at round local times. @param {number} from @param {number} to Unix milliseconds. */
+function ticks(from, to) {
+  const step = 1000 * (TICK_SECONDS.find((seconds) => seconds * 1000 * TICKS_MAX >= to - from) ?? range);
+  const offset = new Date(to).getTimezoneOffset() * 60_000;
+  const first = Math.ceil((from - offset) / step) * step + offset;
+  const label = range > 86_400 ? format.day : format.minute;
+  return Array.from({ length: TICKS_MAX }, (_, index) => {
+    const time = first + index * step;
+    const at = (time - from) / (to - from);
+    return at <= 0.97 && h("span", { vars: { at } }, label(time));
+  });
+}
+
+/**
+ * The line and the area below it. Both have gaps where nothing was measured.
+ * @param {(number | null)[]} series @param {number} last @param {number} top
+ */
 function trace(series, last, top) {
   let [line, area] = ["", ""];
   series.forEach((value, index) => {

@@ -55,7 +55,10 @@ export function render(root, content) {
   for (const hook of due) hook();
 }
 
-/** An absent child keeps its place as an empty text, so that its siblings keep their elements. @param {Children} children @param {View[]} views */
+/**
+ * An absent child keeps its place as an empty text, so that its siblings keep their elements.
+ * @param {Children} children @param {View[]} views
+ */
 function flatten(children, views) {
   for (const child of children) {
     if (Array.isArray(child)) flatten(child, views);

@@ -3,12 +3,13 @@
 import { messageOf, request, url } from "./api.js";
 import { closeDialog, openDialog } from "./dialog.js";
 import { h } from "./dom.js";
-import { give, orderButton, progress, submitButton } from "./orders.js";
-import { redraw } from "./store.js";
-import { bind, button, callout, field, loading, options, prose } from "./widgets.js";
+import { consent, give, orderButton, progress, submitButton } from "./orders.js";
+import { redraw, store } from "./store.js";
+import { bind, button, callout, facts, field, loading, options, prose } from "./widgets.js";
 
 /** @import { Dialog } from "./dialog.js" */
 /** @import { Order } from "./orders.js" */
+/** @import { Preview } from "./types.js" */
 
 /** @typedef {{name: string, kind: string, file: string, env: string, setAside: boolean}} Draft */
 
@@ -60,11 +61,18 @@ export async function edit(name) {
   redraw();
 }
 
-/** @param {Draft} draft @param {boolean} isNew @param {Dialog} [host] The open dialog that takes over the result. @returns {Dialog} */
+/**
+ * @param {Draft} draft
+ * @param {boolean} isNew
+ * @param {Dialog} [host] The open dialog that takes over the result.
+ * @returns {Dialog}
+ */
 function editor(draft, isNew, host) {
   /** @type {Order | null} */
   let order = null;
   let href = "";
+  /** @type {Preview | undefined} */
+  let preview;
   const send = (/** @type {boolean} */ isCheck) => {
     if (order?.tone === "busy" || href) return;
     const { name, kind, file, env, setAside } = draft;
@@ -77,8 +85,11 @@ function editor(draft, isNew, host) {
       dry_run: isCheck,
       set_aside: setAside,
     };
-    const then = (/** @type {{service?: string}} */ answer) => {
+    preview = undefined;
+    const then = (/** @type {{service?: string, preview?: Preview}} */ answer) => {
+      preview = answer.preview;
       if (isCheck) return;
+      draft.setAside = false;
       const service = answer.service ?? name;
       href = service ? url`#/services/${service}` : "#/services";
       if (draft === unsent) unsent = blank();
@@ -87,9 +98,7 @@ function editor(draft, isNew, host) {
     const title = `${isCheck ? "Checking" : "Running"} ${name || "the file"}`;
     order = give({ ...target, title, body, then }, host ?? dialog);
   };
-  const consent = () =>
-    (draft.setAside || (order?.tone === "bad" && order.result.includes("set-aside"))) &&
-    h("label.check", h("input", { type: "checkbox", ...bind(draft, "setAside") }), "Go on, and set that data aside");
+
   const focus = (/** @type {HTMLElement} */ element) => element.focus();
   /** @type {Dialog} */
   const dialog = {
@@ -97,8 +106,7 @@ function editor(draft, isNew, host) {
     isWide: true,
     body: () => [
       !href && h("fieldset.stack", { disabled: order?.tone === "busy" }, fields(draft, isNew)),
-      !href && consent(),
-      order && progress(order),
+      order && progress(order, !href && [consent(order, draft), preview && previewOf(preview)]),
     ],
     buttons: () => [
       button(order ? "Close" : "Cancel", closeDialog),
@@ -133,6 +141,8 @@ function fields(draft, isNew) {
     Array.from({ length: lines }, (_, index) => index + 1).join("\n"),
   );
   const isCompose = draft.kind === "compose";
+  const isTaken = store.status?.workloads.some((it) => it.instance === draft.name);
+  const hint = isTaken && "A service has this name. This file replaces its file.";
   const kinds = options([
     ["compose", "Compose (YAML)"],
     ["service", "Process (TOML)"],
@@ -143,7 +153,7 @@ function fields(draft, isNew) {
       h(
         "div.fields",
         isCompose &&
-          field("Name", h("input", { placeholder: "The name in the file", ...plain, ...bind(draft, "name") })),
+          field("Name", h("input", { placeholder: "As in the file", ...plain, ...bind(draft, "name") }), hint),
         field("Format", h("select", bind(draft, "kind"), kinds)),
       ),
     h(
@@ -157,6 +167,19 @@ function fields(draft, isNew) {
     ),
     isCompose && h("details", h("summary", "Variables"), field("Content of .env", env)),
   ];
+}
+
+/** What a run would do. @param {Preview} preview */
+function previewOf({ containers, program, ports, paths, set_aside: setAside }) {
+  /** @type {[string, string[]][]} */
+  const parts = [
+    ["Program", program ? [program] : []],
+    ["Containers", containers.map((it) => `${it.name}: \`${it.image}\``)],
+    ["Ports", ports.map((it) => `${it.port}/${it.protocol} on ${it.address ?? "every board"}`)],
+    ["Paths", paths.map((it) => it.about)],
+    ["Set aside", setAside],
+  ];
+  return facts(parts.map(([title, lines]) => lines.length > 0 && [title, lines.map((it) => h("p", prose(it)))]));
 }
 
 /** @param {Draft} draft */

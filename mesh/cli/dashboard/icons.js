@@ -17,11 +17,13 @@ const PATHS = {
   unsafe: `${SHIELD}M8 5v3.3M8 10.6v.1`,
   shield: SHIELD,
   master: "M2.5 12.5h11M2.8 10L2 4.5l3.4 2.2L8 3l2.6 3.7L14 4.5L13.2 10z",
-  voter: "M2.5 10v3.5h11V10M5 10.5v-8h6v8M4 10.5h8M6.8 6.4l.9.9l1.5-1.7",
+  voter:
+    "M4 2.5h8a1.5 1.5 0 0 1 1.5 1.5v8a1.5 1.5 0 0 1-1.5 1.5H4A1.5 1.5 0 0 1 2.5 12V4A1.5 1.5 0 0 1 4 2.5zM5.5 8.2l1.7 1.7l3.3-3.7",
   plus: "M8 3v10M3 8h10",
   close: "M4 4l8 8M12 4l-8 8",
   check: "M3.5 8.5l3 3l6-7",
   arrow: "M3 8h10M9 4l4 4l-4 4",
+  sort: "M8 3v10M4.5 9.5L8 13l3.5-3.5",
   start: "M4.5 2.8v10.4L13 8z",
   stop: "M3.75 3.75h8.5v8.5h-8.5z",
   restart: "M13.3 8.8A5.4 5.4 0 1 1 12 4.4l1.3 1.4M13.5 2.5V6H10",
@@ -32,7 +34,7 @@ const PATHS = {
   copy: "M5.75 5.75h8v8h-8zM10.25 3.5V2.25h-8v8H3.5",
   pull: "M8 2.5v8M4.5 7L8 10.5L11.5 7M3 13.5h10",
   logs: "M2.5 4h11M2.5 8h11M2.5 12h6.5",
-  theme: `${RING}M8 2v12M8 5l3.5-2M8 8l5.5-3M8 11l6-3.3`,
+  theme: `${RING}M8 4.5a3.5 3.5 0 0 1 0 7zM9 6v4M10 6.5v3`,
   leave: "M6.5 2.5h-4v11h4M6.5 8H14M11 5l3 3l-3 3",
 };
 

@@ -6,16 +6,25 @@ import { clock } from "./format.js";
 import { redraw } from "./store.js";
 import { button, callout, matches, options, prose, search, section } from "./widgets.js";
 
-/** @import { View } from "./dom.js" */
 /** @import { Service } from "./model.js" */
 
 /** @typedef {{at_ms?: number, instance?: string, container?: string | null, text: string}} Line */
-/** @typedef {{path: string, lines: {text: string, view: View}[], end: string, isPinned: boolean, stop: AbortController}} Log */
+
+/**
+ * @typedef {object} Log
+ * @property {string} path
+ * @property {ReturnType<typeof lineOf>[]} lines
+ * @property {number} width The longest name of a source, characters.
+ * @property {string} end Why no lines arrive.
+ * @property {boolean} isPinned Whether the newest line stays in sight.
+ * @property {AbortController} stop
+ */
 
 const LINES_MAX = 2000;
 const LINE_CHARS_MAX = 4000;
 const TAIL = 200;
 const RETRY_MS = 3000;
+const ENDED = "The output has ended. It goes on when the service runs again.";
 /** The colour and cursor codes of terminals. */
 const ESCAPES = new RegExp(`${String.fromCharCode(27)}\\[[0-9;?]*[A-Za-z]`, "g");
 
@@ -41,7 +50,7 @@ export function logsTab(service, containers, container) {
   isWanted = true;
   if (log?.path !== path) {
     log?.stop.abort();
-    log = { path, lines: [], end: "", isPinned: true, stop: new AbortController() };
+    log = { path, lines: [], width: 0, end: "", isPinned: true, stop: new AbortController() };
     follow(log, service.instances.length > 1);
   }
   const shown = log;
@@ -51,7 +60,12 @@ export function logsTab(service, containers, container) {
   const choices = options([["", "All containers"], ...names.map((it) => /** @type {[string, string]} */ ([it, it]))]);
   const picker = names.length > 0 && h("select", { "aria-label": "Container", value: container, onchange }, choices);
   const tools = h("div.actions", picker, search("Filter lines", filter));
-  return section("Logs", tools, shown.end && callout("warn", prose(shown.end), ". Trying again."), pane(shown));
+  return section(
+    "Logs",
+    tools,
+    shown.end && callout(shown.end === ENDED ? "off" : "warn", prose(shown.end)),
+    pane(shown),
+  );
 }
 
 /** @param {Log} log */
@@ -62,6 +76,7 @@ function pane(log) {
     "aria-label": "Log lines",
     "aria-live": "off",
     tabindex: 0,
+    vars: { width: log.width + 1 },
     onscroll: (/** @type {{target: HTMLElement}} */ { target }) => {
       log.isPinned = target.scrollHeight - target.scrollTop - target.clientHeight < 24;
       redraw();
@@ -84,33 +99,39 @@ function pane(log) {
   );
 }
 
-/** A new stream repeats the last lines, so it replaces the old ones. @param {Log} log @param {boolean} namesInstance */
+/** @param {Log} log @param {boolean} namesInstance */
 async function follow(log, namesInstance) {
   const { signal } = log.stop;
   while (!signal.aborted) {
-    let isFirst = true;
+    // A new stream repeats the last lines.
+    const known = new Set(log.lines.map((it) => it.id));
     try {
       await stream(log.path, { signal }, (name, data) => {
         if (name === "error") throw new Error(data.message);
-        if (isFirst) Object.assign(log, { lines: [], end: "" });
-        isFirst = false;
-        if (log.lines.push(lineOf(data, name === "note", namesInstance)) > LINES_MAX) log.lines.shift();
+        const line = lineOf(data, name === "note", namesInstance);
+        if (log.end !== ENDED || !known.has(line.id)) log.end = "";
+        if (!known.has(line.id) && log.lines.push(line) > LINES_MAX) log.lines.shift();
+        log.width = Math.max(log.width, line.width);
         redraw();
       });
-      log.end = "The output has ended";
+      log.end = ENDED;
     } catch (error) {
-      log.end = `The output cannot be read: ${messageOf(error)}`;
+      log.end = `The output cannot be read: ${messageOf(error)}. Trying again.`;
     }
     redraw();
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
 }
 
-/** A line is described once, so an update skips the lines that it has drawn. @param {Line} line @param {boolean} isNote @param {boolean} namesInstance */
+/**
+ * A line is described once, so an update skips the lines that it has drawn.
+ * @param {Line} line @param {boolean} isNote @param {boolean} namesInstance
+ */
 function lineOf(line, isNote, namesInstance) {
   const whole = line.text.replace(ESCAPES, "");
   const text = whole.length > LINE_CHARS_MAX ? `${whole.slice(0, LINE_CHARS_MAX)}…` : whole;
   const source = [namesInstance && line.instance, line.container].filter(Boolean).join(" ");
   const parts = [h("time", line.at_ms ? `${clock(line.at_ms)} ` : ""), source && h("b", `${source} `), h("span", text)];
-  return { text: `${source} ${text}`, view: h("div", { key: line, class: isNote && "note" }, parts) };
+  const view = h("div", { key: line, class: isNote && "note" }, parts);
+  return { id: `${line.at_ms} ${source} ${text}`, text: `${source} ${text}`, width: source.length, view };
 }

@@ -20,7 +20,16 @@ import { store } from "./store.js";
  * @property {string} stale Why its figures are old. Empty if they are fresh.
  */
 /** @typedef {Member & BoardFacts} Board */
-/** @typedef {{service: string, href: string, label: string, tone: Tone, on?: Board, spare?: Board}} Place */
+/**
+ * @typedef {object} Place
+ * @property {string} service
+ * @property {string} href
+ * @property {string} label
+ * @property {Tone} tone
+ * @property {boolean} suffers Whether a problem names it.
+ * @property {Board} [on]
+ * @property {Board} [spare]
+ */
 /** @typedef {Instance & Place} Placed */
 
 /**
@@ -66,10 +75,11 @@ export function meshOf(status) {
   const stale = store.broken || (isLate ? "no new figures arrive" : "");
   const members = status.nodes.filter((it) => it.state !== "left");
   const boards = members.map((it) => boardOf(it, status, stale)).sort((a, b) => byName(a.name, b.name));
+  const suffering = new Set(status.problems?.flatMap((it) => [it.subject, ...it.instances]));
   /** @type {Map<string, Placed[]>} */
   const groups = new Map();
   for (const instance of [...status.workloads].sort((a, b) => byName(a.instance, b.instance))) {
-    const placed = place(instance, boards);
+    const placed = place(instance, boards, suffering.has(instance.instance));
     groups.set(placed.service, [...(groups.get(placed.service) ?? []), placed]);
   }
   const services = [...groups].map(([name, instances]) => {
@@ -103,8 +113,11 @@ function boardOf(member, status, stale) {
   };
 }
 
-/** Enters an instance at its boards. Boards may share a name, so the ids decide. @param {Instance} instance @param {Board[]} boards */
-function place(instance, boards) {
+/**
+ * Enters an instance at its boards. Boards may share a name, so the ids decide.
+ * @param {Instance} instance @param {Board[]} boards @param {boolean} suffers
+ */
+function place(instance, boards, suffers) {
   const find = (/** @type {string | null} */ name, /** @type {number} */ position) =>
     boards.find((it) => it.name === name && it.node === instance.boards?.[position]) ??
     boards.find((it) => it.name === name);
@@ -112,7 +125,16 @@ function place(instance, boards) {
   const label = instance.failing ? "failing" : instance.state;
   const [on, spare] = [find(instance.active, 0), find(instance.standby, 1)];
   /** @type {Placed} */
-  const placed = { ...instance, service, href: url`#/services/${service}`, label, tone: toneOf(label), on, spare };
+  const placed = {
+    ...instance,
+    service,
+    href: url`#/services/${service}`,
+    label,
+    tone: toneOf(label),
+    suffers,
+    on,
+    spare,
+  };
   on?.runs.push(placed);
   spare?.standsBy.push(placed);
   return placed;
@@ -136,8 +158,10 @@ export function pathLabel(path) {
 }
 
 /** Whether a standby could take over. @param {Placed} instance @returns {{label: string, tone: Tone}} */
-export function protection({ standby, ready, unable, fill }) {
-  if (!standby) return fill ? { label: `${fill} is filling`, tone: "busy" } : { label: "no standby", tone: "off" };
+export function protection({ standby, ready, unable, fill, suffers }) {
+  if (!standby && fill) return { label: `${fill} is filling`, tone: "busy" };
+  // A service may want no standby. The board reports a problem if one is missing.
+  if (!standby) return { label: "no standby", tone: suffers ? "warn" : "off" };
   if (unable) return { label: "cannot start it", tone: "bad" };
   return ready ? { label: "ready", tone: "good" } : { label: "not ready", tone: "warn" };
 }

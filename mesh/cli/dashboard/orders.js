@@ -6,14 +6,16 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { announce, redraw, reload, store } from "./store.js";
-import { bar, button, callout, iconButton, prose } from "./widgets.js";
+import { bar, bind, button, callout, iconButton, prose } from "./widgets.js";
 
 /** @import { Dialog } from "./dialog.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Step } from "./types.js" */
 
 /** @typedef {{title: string, path: string, method?: string, body?: object, then?: (answer: any) => void}} Request */
-/** @typedef {{title: string, tone: "busy" | "good" | "bad", steps: Step[], result: string, code: string, dialog?: Dialog}} Order */
+/**
+ * @typedef {{title: string, tone: "busy" | "good" | "bad", steps: Step[], result: string, code: string, dialog?: Dialog}} Order
+ */
 
 const STEPS_MAX = 200;
 const DONE_SHOWN_MS = 8000;
@@ -90,8 +92,8 @@ function dismiss(order) {
   redraw();
 }
 
-/** The steps of an order, and its end. @param {Order} order */
-export function progress({ title, tone, steps, result }) {
+/** The steps of an order, and its end. @param {Order} order @param {Child} [sequel] */
+export function progress({ title, tone, steps, result }, sequel) {
   const shown = tone === "busy" && steps.length === 0 ? [{ kind: "step", text: title }] : steps;
   const items = shown.map((/** @type {Step} */ { kind, text, bytes = 0, of }, index) => {
     const isLast = index === shown.length - 1;
@@ -109,10 +111,23 @@ export function progress({ title, tone, steps, result }) {
     { key: "progress", role: "log", "aria-label": "Progress", updated: reveal },
     items.length > 0 && h("ol.steps", items),
     tone !== "busy" && callout(tone, h("span.result", prose(result))),
+    sequel,
   );
 }
 
-/** The button that submits a dialog. It keeps the focus while the order is under way. @param {string} label @param {Order | null} order @param {string} [kind] */
+/**
+ * Asks for consent once an order was refused because it drops data.
+ * @param {Order | null} order @param {{setAside: boolean}} form
+ */
+export function consent(order, form) {
+  const box = h("input", { type: "checkbox", ...bind(form, "setAside") });
+  return (form.setAside || order?.code === "leaves-data") && h("label.check", box, "Go on, and set that data aside");
+}
+
+/**
+ * The button that submits a dialog. It keeps the focus while the order is under way.
+ * @param {string} label @param {Order | null} order @param {string} [kind]
+ */
 export function submitButton(label, order, kind = "primary") {
   const isBusy = order?.tone === "busy";
   return h("button.button", { type: "submit", class: kind, "aria-disabled": isBusy ? "true" : null }, label);
@@ -120,28 +135,29 @@ export function submitButton(label, order, kind = "primary") {
 
 /**
  * Asks first, then gives the order. The dialog shows its progress, and closes when it is done.
- * @param {{title: string, label: string, body: () => Child, order: () => Request, isDangerous?: boolean}} question
+ * @param {object} question
+ * @param {string} question.title
+ * @param {string} question.label Of the button that says yes.
+ * @param {(order: Order | null) => Child} question.body
+ * @param {() => Request} question.order
+ * @param {boolean} [question.isDangerous]
+ * @param {string} [question.leadsTo] The view that replaces one whose object the order removes.
  */
-export function confirm({ title, label, body, order: describe, isDangerous }) {
+export function confirm({ title, label, body, order: describe, isDangerous, leadsTo }) {
   /** @type {Order | null} */
   let order = null;
   /** @type {Dialog} */
   const dialog = {
     title,
-    body: () => [h("fieldset.stack", { disabled: order?.tone === "busy" }, body()), order && progress(order)],
+    body: () => [h("fieldset.stack", { disabled: order?.tone === "busy" }, body(order)), order && progress(order)],
     buttons: () => [
       button(order ? "Close" : "Cancel", closeDialog),
       submitButton(label, order, isDangerous ? "destructive" : "primary"),
     ],
     submit: () => {
       if (order?.tone === "busy") return;
-      const request = describe();
-      const then = (/** @type {unknown} */ answer) => {
-        if (!isOpen(dialog)) return;
-        closeDialog();
-        request.then?.(answer);
-      };
-      order = give({ ...request, then }, dialog);
+      if (leadsTo) location.hash = leadsTo;
+      order = give({ ...describe(), then: () => isOpen(dialog) && closeDialog() }, dialog);
     },
   };
   openDialog(dialog);

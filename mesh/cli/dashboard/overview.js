@@ -16,6 +16,7 @@ import { bar, prose, section } from "./widgets.js";
 /** @import { Child } from "./dom.js" */
 /** @import { IconName } from "./icons.js" */
 /** @import { Board, Mesh } from "./model.js" */
+/** @import { Tone } from "./types.js" */
 
 const ROWS_MAX = 10;
 const EVENTS_MAX = 5;
@@ -32,9 +33,15 @@ export function overview(mesh) {
       problemList(mesh),
       totals(mesh),
     ),
+    services.length === 0 && serviceTable([]),
     picture(mesh),
-    section("Boards", h("div.actions", all(boards, "boards"), addBoardButton("small")), boardTable(first(boards))),
-    section("Services", all(services, "services"), serviceTable(first(services))),
+    section(
+      "Boards",
+      h("div.actions", all(boards, "boards"), addBoardButton("small")),
+      boardTable(urgentFirst(boards), ROWS_MAX),
+    ),
+    services.length > 0 &&
+      section("Services", all(services, "services"), serviceTable(urgentFirst(services), ROWS_MAX)),
     events.length > 0 && section("Latest events", more("#/events", "All events"), eventList(events, false)),
   ];
 }
@@ -54,7 +61,9 @@ function health(mesh) {
     const labels = [...new Set(list.map((it) => it.label))];
     const parts = labels.map((label) => ({ label, amount: list.filter((it) => it.label === label).length }));
     parts.sort((a, b) => b.amount - a.amount);
-    const texts = parts.map(({ label, amount }, index) => `${index ? amount : format.count(amount, noun)} ${label}`);
+    const texts = parts.map(
+      ({ label, amount }, index) => `${index ? amount : format.count(amount, noun)}\u00a0${label}`,
+    );
     return texts.join(", ") || `No ${noun}s yet`;
   };
   const line = `${store.broken ? "Last seen: " : ""}${tally(mesh.boards, "board")}. ${tally(mesh.services, "service")}.`;
@@ -77,7 +86,7 @@ function survival({ status, services }) {
 
 /** The sums of all boards with fresh figures. @param {Mesh} mesh */
 function totals({ boards, services }) {
-  const fresh = store.broken ? boards : boards.filter((it) => !it.stale);
+  const fresh = boards.every((it) => it.stale) ? boards : boards.filter((it) => !it.stale);
   const having = (/** @type {string} */ name) => fresh.filter((it) => it.readings?.values[name] !== undefined);
   const valueOf = (/** @type {Board} */ board, /** @type {string} */ name) => board.readings?.values[name] ?? 0;
   const sum = (/** @type {string} */ name) => fresh.reduce((total, it) => total + valueOf(it, name), 0);
@@ -96,13 +105,18 @@ function totals({ boards, services }) {
   const errors = services.reduce((all, it) => all + (it.readings?.values.errors ?? 0), 0);
   return h(
     "dl.totals",
+    { class: boards.every((it) => it.stale) && "stale" },
     having("cpu").length && cores
       ? total("CPU", format.percent(busy), `of ${format.count(cores, "core")}`, busy)
       : total("CPU", "–", ""),
     filled("Memory", "memory"),
     filled("Disk", "disk"),
     metered
-      ? total("Power", format.metric("power", sum("power")), `at ${metered} of ${format.count(boards.length, "board")}`)
+      ? total(
+          "Power",
+          format.metric("power", sum("power")),
+          metered < boards.length && `at ${metered} of ${boards.length} boards`,
+        )
       : total("Power", "–", store.telemetry && "no board has a sensor"),
     served.length
       ? total(
@@ -113,13 +127,13 @@ function totals({ boards, services }) {
           ),
           errors ? `${format.metric("errors", errors)} fail` : "no errors",
         )
-      : total("Requests", "–", store.telemetry && "no HTTP port"),
+      : total("Requests", "–", store.telemetry && "no HTTP traffic"),
   );
 }
 
-/** The rows that fit the overview. Those that need attention are among them. @template {{tone: import("./types.js").Tone}} T @param {T[]} rows */
-function first(rows) {
-  return rows.length > ROWS_MAX ? [...rows].sort(worstFirst).slice(0, ROWS_MAX) : rows;
+/** If not all rows fit, those that need attention do. @template {{tone: Tone}} T @param {T[]} rows */
+function urgentFirst(rows) {
+  return rows.length > ROWS_MAX ? [...rows].sort(worstFirst) : rows;
 }
 
 /** @param {unknown[]} rows @param {string} name */

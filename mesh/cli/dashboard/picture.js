@@ -6,8 +6,9 @@ import * as format from "./format.js";
 import { icon } from "./icons.js";
 import { pathLabel, protection } from "./model.js";
 import { redraw, store } from "./store.js";
-import { badge, section, unseen } from "./widgets.js";
+import { badge, prose, section, unseen } from "./widgets.js";
 
+/** @import { View } from "./dom.js" */
 /** @import { Board, Mesh, Placed } from "./model.js" */
 
 const WIRED_BOARDS_MAX = 5;
@@ -23,13 +24,15 @@ let pointed = "";
 /** Where each instance was drawn last. @type {Map<string, {board: string, x: number, y: number}>} */
 let places = new Map();
 let arrangement = "";
+/** The path of each board when it was up last. @type {Map<string, string>} */
+const lastPaths = new Map();
 
 /** @param {Mesh} mesh */
 export function picture(mesh) {
   const { boards, status } = mesh;
   const isDense = boards.length > NAMED_BOARDS_MAX || status.workloads.length > NAMED_INSTANCES_MAX;
   const content = boards.length <= WIRED_BOARDS_MAX ? row(boards, isDense) : tree(boards, isDense);
-  const now = status.workloads.map((it) => it.instance + it.active).join();
+  const now = status.workloads.map((it) => it.instance + it.active + it.state).join();
   const props = {
     class: isDense && "dense",
     mounted: () => {
@@ -37,15 +40,23 @@ export function picture(mesh) {
       arrangement = "";
     },
     updated: (/** @type {HTMLElement} */ root) => {
-      if (now !== arrangement) fly(root);
-      arrangement = now;
+      const layout = `${root.offsetWidth} ${now}`;
+      if (layout !== arrangement) fly(root);
+      arrangement = layout;
     },
   };
-  return section("Mesh", legend(), h("div.card.picture", props, content, caption(mesh)));
+  return section("Mesh", legend(isDense), h("div.card.picture", props, content, caption(mesh)));
 }
 
-function legend() {
+/** @param {boolean} isDense */
+function legend(isDense) {
   const items = [
+    ...(isDense
+      ? [
+          [icon("master"), "master"],
+          [icon("voter"), "voter"],
+        ]
+      : []),
     [h("i.leaf.good"), "runs"],
     [h("i.leaf.spare.good"), "stands by"],
     [h("i.stroke"), "direct"],
@@ -58,9 +69,9 @@ function legend() {
   );
 }
 
-/** @param {Board} board */
-function wireKind({ path, state }) {
-  return state === "down" ? "cut" : path === "" ? "unlinked" : path.startsWith("relay") ? "relayed" : "direct";
+/** @param {string} path */
+function kindOf(path) {
+  return path === "" ? "unlinked" : path.startsWith("relay") ? "relayed" : "direct";
 }
 
 /** @param {Board} board */
@@ -74,7 +85,8 @@ function row(boards, isDense) {
   const home = boards.findIndex((it) => it.me);
   const wires = boards.map((board, index) => {
     const vars = { from: Math.min(home, index), length: Math.abs(index - home) };
-    const props = { key: board.node, class: `${wireKind(board)} ${index < home ? "left" : "right"}`, vars };
+    const kind = board.state === "down" ? "cut" : kindOf(board.path);
+    const props = { key: board.node, class: `${kind} ${index < home ? "left" : "right"}`, vars };
     return index !== home && h("div.wire", props, h("span", pathText(board)));
   });
   const vars = { count: boards.length, levels: Math.max(home, boards.length - 1 - home) };
@@ -88,7 +100,7 @@ function row(boards, isDense) {
 /** @param {Board[]} boards @param {boolean} isDense */
 function tree(boards, isDense) {
   const rank = (/** @type {string} */ path) =>
-    path === "lan" ? 0 : path === "" ? 3 : path.startsWith("relay") ? 2 : 1;
+    path === "lan" ? -1 : ["direct", "relayed", "unlinked"].indexOf(kindOf(path));
   // A board stays in its group while it is down, so that its death does not shuffle the picture.
   for (const board of boards) if (board.state === "up") lastPaths.set(board.node, board.me ? "lan" : board.path);
   const groupOf = (/** @type {Board} */ board) => lastPaths.get(board.node) ?? "";
@@ -98,10 +110,10 @@ function tree(boards, isDense) {
     const members = boards.filter((it) => groupOf(it) === path);
     const title = { lan: `In the network of ${home}`, "": `No open link to ${home}` }[path] ?? pathLabel(path);
     const label = h("h3", format.capital(title), h("span.muted", format.count(members.length, "board")));
-    const kind = ["direct", "direct", "relayed", "unlinked"][rank(path)];
+
     return h(
       "div.branch",
-      { key: path, class: kind },
+      { key: path, class: kindOf(path) },
       label,
       h(
         "ul.tiles",
@@ -112,16 +124,19 @@ function tree(boards, isDense) {
   return h("div.tree", branches);
 }
 
-/** @type {Map<string, string>} */
-const lastPaths = new Map();
-
 /** @param {Board} board @param {boolean} isDense */
 function tile(board, isDense) {
   const role =
     board.role && h("span.role", { class: board.role, title: board.role }, icon(board.role), h("span", board.role));
   const state = board.label === "up" ? unseen("up") : badge(board);
-  const head = h("div.tile-head", h("a", { href: board.href, title: board.name }, board.name), role, state);
-  const path = h("p.tile-path", { class: board.me && "home" }, pathText(board));
+  const name = h("a", { href: board.href, title: board.name }, board.name);
+  const head = h(
+    "div.tile-head",
+    h("span.tile-name", name, board.me && !isDense && h("span.tag", "this board")),
+    role,
+    state,
+  );
+  const path = !board.me && h("p.tile-path", pathText(board));
   const isPointed = [...board.runs, ...board.standsBy].some((it) => it.instance === pointed);
   const props = { key: board.node, class: `is-${board.tone}${isPointed ? " pointed" : ""}` };
   const runs = board.runs.map((it) => chip(it, board, false, isDense));
@@ -129,11 +144,21 @@ function tile(board, isDense) {
   if (isDense) {
     const names = (/** @type {Placed[]} */ list) => list.map((it) => it.instance).join(", ") || "nothing";
     const text = unseen(`Runs ${names(board.runs)}. Stands by for ${names(board.standsBy)}.`);
-    return h("li.tile", props, head, path, text, h("div.chips", { "aria-hidden": "true" }, runs, spares));
+    return h(
+      "li.tile",
+      props,
+      head,
+      path,
+      text,
+      h("div.leaves", { "aria-hidden": "true" }, h("div.chips", runs), h("div.chips", spares)),
+    );
   }
-  const group = (/** @type {string} */ title, /** @type {import("./dom.js").View[]} */ chips) =>
-    h("div.tile-group", h("p", title), h("div.chips", chips, chips.length === 0 && h("span.muted", "nothing")));
-  return h("li.tile", props, head, path, group("Runs", runs), group("Stands by for", spares));
+  const group = (/** @type {string} */ title, /** @type {View[]} */ chips) =>
+    chips.length > 0 && h("div.tile-group", h("p", title), h("div.chips", chips));
+  const note =
+    (board.why || runs.length + spares.length === 0) &&
+    h("p.tile-note", prose(format.capital(board.why || "nothing runs here")));
+  return h("li.tile", props, head, path, note, group("Runs", runs), group("Stands by for", spares));
 }
 
 /** @param {Placed} placed @param {Board} board @param {boolean} isSpare @param {boolean} isDense */

@@ -10,7 +10,10 @@ import { prose, unseen } from "./widgets.js";
 
 const OPEN_MAX = 4;
 
-/** Problems beyond the first few are folded, and so are notes if there are many entries. @param {Mesh} mesh @param {(problem: Problem) => boolean} [isWanted] */
+/**
+ * Problems beyond the first few are folded, and so are notes if there are many entries.
+ * @param {Mesh} mesh @param {(problem: Problem) => boolean} [isWanted]
+ */
 export function problemList(mesh, isWanted = () => true) {
   const all = [
     ...mesh.problems.filter(isWanted).map((it) => entry(mesh, it, true)),

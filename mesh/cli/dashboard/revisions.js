@@ -3,15 +3,18 @@
 import { url } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { confirm, orderButton } from "./orders.js";
+import { confirm, consent, orderButton } from "./orders.js";
 import { load } from "./store.js";
 import { callout, copyButton, empty, loaded, muted, prose, section } from "./widgets.js";
 
 /** @import { Service } from "./model.js" */
 /** @import { Revision, RevisionFiles } from "./types.js" */
 
-/** A revision never changes. */
-const FOREVER_MS = Infinity;
+/** A revision changes only if its service is removed and ordered again. */
+const REVISION_MS = 60_000;
+
+/** Old boards record no time. @param {Revision} revision @param {(ms: number) => string} show */
+const timeOf = ({ at }, show) => (at ? show(at * 1000) : "at an unknown time");
 
 /** @param {Service} service @param {(newestFirst: Revision[]) => import("./dom.js").Child} view */
 function withRevisions({ name }, view) {
@@ -24,13 +27,13 @@ function withRevisions({ name }, view) {
 export function fileTab(service, number) {
   return withRevisions(service, (list) => {
     const revision = list.find((it) => (number ? String(it.number) === number : it.is_present)) ?? list[0];
-    const answer = load(url`/v1/services/${service.name}/revisions/${revision.number}`, FOREVER_MS);
+    const answer = load(url`/v1/services/${service.name}/revisions/${revision.number}`, REVISION_MS);
     const pull = (/** @type {RevisionFiles} */ { kind }) =>
       kind === "compose" && orderButton("Pull images", () => askPull(service), { icon: "pull" });
     return loaded(answer, (/** @type {RevisionFiles} */ it) => [
       h(
         "div.spread",
-        muted(`Revision ${revision.number}, ordered ${format.ago(revision.at * 1000)}. Secrets are hidden.`),
+        muted(`Revision ${revision.number}, ordered ${timeOf(revision, format.ago)}. Secrets are hidden.`),
         pull(it),
       ),
       !revision.is_present &&
@@ -67,7 +70,7 @@ export function historyTab(service, number) {
     const items = list.map((it) => {
       const props = { href: `${service.href}/history/${it.number}`, "aria-current": it === chosen ? "true" : null };
       const name = h("span", h("strong", `Revision ${it.number}`), it.is_present && h("span.tag.good", "present"));
-      const time = h("time.muted", { title: format.moment(it.at * 1000) }, format.ago(it.at * 1000));
+      const time = h("time.muted", { title: timeOf(it, format.moment) }, timeOf(it, format.ago));
       const changes = h("span.muted", prose([it.cause, it.changes].filter(Boolean).join(": ")));
       return h("li", { key: it.number }, h("a", props, h("span.spread", name, time), changes));
     });
@@ -90,7 +93,11 @@ function changesOf(service, revision, older) {
   );
   const head = h(
     "div.listing-head",
-    muted(`Ordered on ${format.moment(revision.at * 1000)} by `, h("code", revision.operator.slice(0, 24))),
+    muted(
+      `Ordered ${timeOf(revision, format.moment)}`,
+      revision.operator && [" by ", h("code", revision.operator.slice(0, 12))],
+      revision.is_revoked && h("span.tag.warn", "revoked operator"),
+    ),
   );
   const content = older
     ? diff(service, older, revision)
@@ -100,7 +107,7 @@ function changesOf(service, revision, older) {
 
 /** @param {Service} service @param {Revision} from @param {Revision} to */
 function diff({ name }, from, to) {
-  const answer = load(url`/v1/services/${name}/diff?from=${from.number}&to=${to.number}`, FOREVER_MS);
+  const answer = load(url`/v1/services/${name}/diff?from=${from.number}&to=${to.number}`, REVISION_MS);
   return loaded(answer, (/** @type {{diff: string}} */ it) => {
     if (!it.diff.trim()) return h("p.padded.muted", "The files are the same.");
     const kindOf = (/** @type {string} */ line) =>
@@ -112,15 +119,18 @@ function diff({ name }, from, to) {
 
 /** @param {Service} service @param {Revision} revision */
 function askRollback({ name }, { number }) {
+  const form = { setAside: false };
   confirm({
     title: `Roll ${name} back to revision ${number}?`,
     label: "Roll back",
-    body: () =>
+    body: (order) => [
       h("p", "The service starts again with the file and the images of that revision. Its data stays as it is."),
+      consent(order, form),
+    ],
     order: () => ({
       title: `Rolling back ${name}`,
       path: url`/v1/services/${name}/rollback`,
-      body: { revision: number },
+      body: { revision: number, set_aside: form.setAside },
     }),
   });
 }

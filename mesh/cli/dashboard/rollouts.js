@@ -1,8 +1,10 @@
 // The releases that spread over the boards, wave by wave.
 
+import { url } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
+import { confirm, orderButton } from "./orders.js";
 import { load } from "./store.js";
 import { badge, bar, callout, empty, heading, loaded, muted, prose } from "./widgets.js";
 
@@ -54,7 +56,12 @@ function card({ release, state, why, boards }) {
     "article.card.padded.stack",
     { key: `${name} ${channel} ${arch}` },
     h("div.spread", title, muted([`channel ${channel}`, arch, format.bytes(bytes)].filter(Boolean).join(" · "))),
-    h("div.amount", bar(done / (boards.length || 1), ""), `${done} of ${format.count(boards.length, "board")}`),
+    h(
+      "div.amount",
+      bar(done / (boards.length || 1), ""),
+      `${done} of ${format.count(boards.length, "board")}`,
+      state === "spreading" && orderButton("Pause", () => askPause(name), { kind: "small" }),
+    ),
     why && callout("warn", prose(why)),
     h("ol.waves", waves),
   );
@@ -72,4 +79,14 @@ function waveOf(wave, boards) {
     return h("p.muted", names.length > 3 ? format.count(names.length, "board") : names.join(", "), ": ", prose(why));
   });
   return h("li", h("h3", `Wave ${wave}`), h("div.stack.tight", h("div.chips", seats), reasons));
+}
+
+/** @param {string} name */
+function askPause(name) {
+  confirm({
+    title: `Pause the rollout of ${name}?`,
+    label: "Pause",
+    body: () => h("p", prose("No further board begins with it. Only `hedgerow update resume` lets it go on.")),
+    order: () => ({ title: `Pausing ${name}`, path: url`/v1/updates/${name}/pause` }),
+  });
 }

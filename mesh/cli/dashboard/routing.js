@@ -13,10 +13,13 @@ import { bar, bind, field, muted, options, section } from "./widgets.js";
 /** @type {Record<string, string>} */
 const POLICIES = { equal: "Equal shares", cpu: "By free CPU", latency: "By latency", manual: "By weights" };
 
+const WEIGHT_MAX = 255;
+
 /** @param {Service} service */
 export function routing(service) {
+  const hasPorts = service.instances.some((it) => it.endpoints.length > 0 || it.published);
   /** @type {Route[]} */
-  const all = load("/v1/routes", 3000).data ?? [];
+  const all = (hasPorts && load("/v1/routes", 3000).data) || [];
   const routes = all.filter((it) => it.service === service.name);
   if (routes.length === 0) return null;
   const tools =
@@ -53,13 +56,19 @@ function change({ name, instances }, route) {
     instances.map(({ instance }) => [instance, String(Math.round(shareOf(instance) * 100))]),
   );
   const weight = (/** @type {string} */ instance) =>
-    field(`Weight of ${instance}`, h("input", { type: "number", min: 0, required: true, ...bind(weights, instance) }));
+    field(
+      `Weight of ${instance}`,
+      h("input", { type: "number", min: 0, max: WEIGHT_MAX, required: true, ...bind(weights, instance) }),
+    );
   const numbers = () => Object.fromEntries(Object.entries(weights).map(([instance, text]) => [instance, Number(text)]));
   confirm({
     title: `Change the routing of ${name}`,
     label: "Apply",
     body: () => [
-      field("Policy", h("select", bind(form, "policy"), options(Object.entries(POLICIES)))),
+      field(
+        "Policy",
+        h("select", bind(form, "policy"), options([...Object.entries(POLICIES), ["auto", "As its file says"]])),
+      ),
       form.policy === "manual" && h("div.fields", Object.keys(weights).map(weight)),
     ],
     order: () => ({

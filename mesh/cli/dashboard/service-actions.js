@@ -65,7 +65,9 @@ function scale({ name, instances }) {
       field(
         "Instances",
         h("input", { type: "number", min: 1, required: true, ...bind(form, "count") }),
-        isFewer() ? "The last instances are removed, and their data is set aside." : "Each instance has its own data.",
+        isFewer()
+          ? "The last instances are removed, and their data is set aside."
+          : "A service with data needs shards for more than one.",
       ),
     order: () => ({
       title: `Scaling ${name}`,
@@ -87,6 +89,7 @@ function remove({ name, instances }) {
     );
   confirm({
     title: `Remove ${name}?`,
+    leadsTo: "#/services",
     label: "Remove",
     isDangerous: true,
     body: () => [
@@ -102,7 +105,6 @@ function remove({ name, instances }) {
       title: `Removing ${name}`,
       method: "DELETE",
       path: url`/v1/services/${name}?force=${String(form.force)}`,
-      then: () => (location.hash = "#/services"),
     }),
   });
 }

@@ -15,25 +15,13 @@ import { serviceActions } from "./service-actions.js";
 import { boardLink, standbyOf } from "./services.js";
 import { statesTab } from "./states.js";
 import { load, store } from "./store.js";
-import {
-  badge,
-  bind,
-  callout,
-  empty,
-  facts,
-  heading,
-  muted,
-  options,
-  prose,
-  reading,
-  section,
-  table,
-} from "./widgets.js";
+import { table } from "./table.js";
+import { badge, bind, callout, empty, facts, heading, muted, options, prose, reading, section } from "./widgets.js";
 
 /** @import { Chart } from "./chart.js" */
 /** @import { Mesh, Placed, Service } from "./model.js" */
 /** @import { Container, Detail, Job } from "./types.js" */
-/** @import { Column } from "./widgets.js" */
+/** @import { Column } from "./table.js" */
 
 /** @typedef {{placed: Placed, container: Container}} ContainerRow */
 
@@ -64,7 +52,12 @@ const CHARTS = [
 
 const charted = { container: "" };
 
-/** @param {Mesh} mesh @param {string} name @param {string} tab @param {string} item The container or revision that the tab shows. */
+/**
+ * @param {Mesh} mesh
+ * @param {string} name
+ * @param {string} tab
+ * @param {string} item The container or revision that the tab shows.
+ */
 export function serviceView(mesh, name, tab, item) {
   const above = h("a.crumb", { href: "#/services" }, "Services");
   const service = mesh.services.find((it) => it.name === name);
@@ -153,7 +146,7 @@ function instanceTable(mesh, { instances }, details) {
     { title: "State", cell: badge },
     { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
     { title: "Standby", cell: standbyOf },
-    { title: "Age of the copy", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
+    { title: "Copy age", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
     { title: "Up for", kind: "number", cell: (it) => uptime(details[it.instance]?.uptime_ms) },
     { title: "Restarts", kind: "number", cell: (it) => details[it.instance]?.restarts ?? muted("–") },
     { title: "CPU", kind: "number", cell: (it) => reading(measured(it), "cpu") },
@@ -203,7 +196,10 @@ function charts(service, rows) {
   const picker = names.length > 1 && h("select", { "aria-label": "Charts of", ...bind(charted, "container") }, choices);
   const chosen = rows.filter((it) => it.container.name === charted.container);
   if (chosen.length === 0) return chartSection(url`service=${service.name}`, service, CHARTS, picker);
-  /** The history of a container is the sum of all instances, so its present values are, too. @type {Record<string, number>} */
+  /**
+   * The history of a container is the sum of all instances, so its present values are, too.
+   * @type {Record<string, number>}
+   */
   const values = {};
   const parts = chosen.map((it) => measured(it.placed, charted.container).readings);
   for (const [name, value] of parts.flatMap((it) => Object.entries(it?.values ?? {})))

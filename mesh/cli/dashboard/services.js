@@ -4,10 +4,11 @@ import { h } from "./dom.js";
 import { runButton } from "./editor.js";
 import { count } from "./format.js";
 import { protection, worstFirst } from "./model.js";
-import { badge, empty, heading, matches, muted, reading, search, segments, table } from "./widgets.js";
+import { table } from "./table.js";
+import { badge, empty, heading, matches, muted, reading, search, segments } from "./widgets.js";
 
 /** @import { Board, Mesh, Placed, Service } from "./model.js" */
-/** @import { Column } from "./widgets.js" */
+/** @import { Column } from "./table.js" */
 
 const filter = { text: "", isTroubled: false };
 
@@ -17,20 +18,16 @@ const COLUMNS = [
   { title: "State", cell: badge },
   { title: "Runs on", cell: (it) => boardsOf(it.instances) },
   { title: "Standby", cell: standby },
-  { title: "CPU", kind: "number", cell: (it) => reading(it, "cpu") },
-  { title: "Memory", kind: "number", cell: (it) => reading(it, "memory") },
+  figure("CPU", "cpu"),
+  figure("Memory", "memory"),
 ];
 /** @type {Column<Service>[]} */
-const HTTP_COLUMNS = [
-  { title: "Requests", kind: "number", cell: (it) => reading(it, "requests") },
-  { title: "Latency p95", kind: "number", cell: (it) => reading(it, "latency_p95") },
-];
+const HTTP_COLUMNS = [figure("Requests", "requests"), figure("Latency p95", "latency_p95")];
 
 /** @param {Mesh} mesh */
-export function servicesView({ services, problems }) {
-  const suffering = new Set(problems.flatMap((it) => [it.subject, ...it.instances]));
+export function servicesView({ services }) {
   const isTroubled = (/** @type {Service} */ service) =>
-    service.instances.some((it) => it.tone === "bad" || suffering.has(it.instance));
+    service.instances.some((it) => it.tone === "bad" || it.suffers);
   const shown = services.filter((it) => {
     const words = [it.name, it.label, ...it.instances.map(({ active, about }) => `${active} ${about}`)];
     return matches(filter, words.join(" ")) && (!filter.isTroubled || isTroubled(it));
@@ -55,8 +52,13 @@ export function servicesView({ services, problems }) {
   ];
 }
 
-/** @param {Service[]} services */
-export function serviceTable(services) {
+/** @param {string} title @param {string} metric @returns {Column<Service>} */
+function figure(title, metric) {
+  return { title, kind: "number", cell: (it) => reading(it, metric), rank: (it) => it.readings?.values[metric] };
+}
+
+/** @param {Service[]} services @param {number} [rowsMax] */
+export function serviceTable(services, rowsMax) {
   if (services.length === 0) {
     const text = h(
       "p",
@@ -65,7 +67,7 @@ export function serviceTable(services) {
     return empty("Nothing runs yet", text, runButton("Run your first service"));
   }
   const hasHttp = services.some((it) => it.readings?.values.requests !== undefined);
-  return table("Services", hasHttp ? [...COLUMNS, ...HTTP_COLUMNS] : COLUMNS, services, (it) => it.name);
+  return table("Services", hasHttp ? [...COLUMNS, ...HTTP_COLUMNS] : COLUMNS, services, (it) => it.name, rowsMax);
 }
 
 /** @param {Board | undefined} board @param {string} name Stands in for a board that is no member. */
@@ -76,7 +78,7 @@ export function boardLink(board, name) {
 /** The standby of one instance, and its state unless it is ready. @param {Placed} placed */
 export function standbyOf(placed) {
   const state = protection(placed);
-  if (!placed.standby) return muted(state.label);
+  if (!placed.standby) return state.tone === "off" ? muted(state.label) : badge(state);
   return h("span.pair", boardLink(placed.spare, placed.standby), state.tone !== "good" && badge(state));
 }
 

@@ -5,11 +5,12 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { confirm, give, orderButton } from "./orders.js";
 import { load } from "./store.js";
-import { badge, callout, empty, loaded, muted, prose, section, table } from "./widgets.js";
+import { table } from "./table.js";
+import { badge, callout, empty, loaded, muted, prose, section } from "./widgets.js";
 
 /** @import { Mesh, Placed, Service } from "./model.js" */
 /** @import { SavedState } from "./types.js" */
-/** @import { Column } from "./widgets.js" */
+/** @import { Column } from "./table.js" */
 
 /** @param {Mesh} mesh @param {Service} service */
 export function statesTab(mesh, { instances }) {

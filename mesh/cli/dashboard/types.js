@@ -45,6 +45,7 @@
  * @property {boolean} failing
  * @property {string} why
  * @property {string} about
+ * @property {string[]} endpoints
  * @property {string[]} [published]
  * @property {string[]} [bound]
  * @property {string[]} [addresses]
@@ -83,6 +84,15 @@
  * @property {{name: string, wave: number, committed: number, phase: string, why: string}[]} boards
  */
 
+/**
+ * @typedef {object} Preview
+ * @property {string | null} program
+ * @property {{name: string, image: string}[]} containers
+ * @property {{port: number, protocol: string, address: string | null}[]} ports
+ * @property {{about: string}[]} paths
+ * @property {string[]} set_aside
+ */
+
 /** @typedef {{number: number, started: number, missed: number}} Turn */
 /** @typedef {{code: string, subject: string, text: string, next: string, instances: string[]}} Problem */
 /** @typedef {{uptime_ms: number | null, restarts: number, containers: Container[]}} Detail */
@@ -100,7 +110,17 @@
 /** @typedef {{service: string, port: string, protocol: string, published: number | null}} Port */
 /** @typedef {Port & {policy: string, targets: Target[]}} Route */
 
-/** @typedef {{number: number, at: number, operator: string, cause: string, changes: string, is_present: boolean}} Revision */
+/**
+ * @typedef {object} Revision
+ * @property {number} number
+ * @property {number} at
+ * @property {string} operator
+ * @property {string} cause
+ * @property {string} changes
+ * @property {boolean} is_present
+ * @property {boolean} is_revoked
+ */
+
 /** @typedef {{kind: string | null, files: {name: string, text: string}[], settings: string}} RevisionFiles */
 /** @typedef {{state: string, at: number | null, board: string, role: string, pinned: boolean}} SavedState */
 /** @typedef {{kind: string, text: string, bytes?: number, of?: number}} Step */

@@ -11,7 +11,6 @@ import { announce, redraw, store } from "./store.js";
 /** @import { Readings, Tone } from "./types.js" */
 
 /** @typedef {{readings?: Readings, stale: string}} Measured */
-/** @template T @typedef {{title: string, cell: (row: T) => Child, kind?: "number" | "meter" | "actions" | "text"}} Column */
 
 const SENSORS = new Set(["temperature", "power", "frequency", "throttled"]);
 const COPIED_MS = 2000;
@@ -59,7 +58,10 @@ export function loading() {
   return h("div.card.loading", { "aria-busy": "true" }, unseen("Loading"), h("i"), h("i"), h("i"));
 }
 
-/** Shows an answer, or that it is on its way, or why it failed. @template T @param {Loaded<T>} answer @param {(data: T) => Child} view */
+/**
+ * Shows an answer, or that it is on its way, or why it failed.
+ * @template T @param {Loaded<T>} answer @param {(data: T) => Child} view
+ */
 export function loaded({ data, error }, view) {
   if (data === undefined) return error ? callout("warn", "This cannot be loaded: ", prose(error)) : loading();
   const isOld = error !== "" && !store.broken;
@@ -67,7 +69,11 @@ export function loaded({ data, error }, view) {
   return h("div.stack", warning, h("div.stack", { class: isOld && "stale" }, view(data)));
 }
 
-/** @param {string} label @param {() => void} onclick @param {{icon?: IconName, kind?: string, name?: string}} [options] */
+/**
+ * @param {string} label
+ * @param {() => void} onclick
+ * @param {{icon?: IconName, kind?: string, name?: string}} [options]
+ */
 export function button(label, onclick, options = {}) {
   const props = { type: "button", class: options.kind, onclick, "aria-label": options.name };
   return h("button.button", props, options.icon && icon(options.icon), label);
@@ -97,7 +103,14 @@ export function copyButton(label, text) {
   return button(isCopied ? "Copied" : label, copy, { icon: isCopied ? "check" : "copy" });
 }
 
-/** One choice of few. @template T @param {string} label @param {[T, string][]} choices @param {T} chosen @param {(value: T) => void} choose */
+/**
+ * One choice of few.
+ * @template T
+ * @param {string} label
+ * @param {[T, string][]} choices
+ * @param {T} chosen
+ * @param {(value: T) => void} choose
+ */
 export function segments(label, choices, chosen, choose) {
   const buttons = choices.map(([value, text]) => {
     const onclick = () => {
@@ -109,7 +122,10 @@ export function segments(label, choices, chosen, choose) {
   return h("div.segments", { role: "group", "aria-label": label }, buttons);
 }
 
-/** The properties that tie an input to one field of `form`. @template {object} T @param {T} form @param {keyof T} name */
+/**
+ * The properties that tie an input to one field of `form`.
+ * @template {object} T @param {T} form @param {keyof T} name
+ */
 export function bind(form, name) {
   const property = typeof form[name] === "boolean" ? "checked" : "value";
   const oninput = (/** @type {any} */ event) => {
@@ -142,19 +158,6 @@ export function matches(filter, text) {
   return words.every((word) => text.toLowerCase().includes(word));
 }
 
-/** The first column names the row. @template T @param {string} label @param {Column<T>[]} columns @param {T[]} rows @param {(row: T) => string} keyOf */
-export function table(label, columns, rows, keyOf) {
-  const head = columns.map(({ title, kind }) =>
-    h("th", { scope: "col", class: kind }, kind === "actions" ? unseen(title) : title),
-  );
-  const cells = (/** @type {T} */ row) =>
-    columns.map(({ title, cell, kind }, index) =>
-      index ? h("td", { class: kind, "data-title": title }, cell(row)) : h("th", { scope: "row" }, cell(row)),
-    );
-  const body = rows.map((row) => h("tr", { key: keyOf(row) }, cells(row)));
-  return h("div.card.table", h("table", { "aria-label": label }, h("thead", h("tr", head)), h("tbody", body)));
-}
-
 /** @param {([string, Child] | false | undefined)[]} pairs */
 export function facts(pairs) {
   const rows = pairs.map((pair) => pair && h("div", h("dt", pair[0]), h("dd", pair[1])));
@@ -166,7 +169,10 @@ export function bar(share, tone = share >= 0.9 ? "bad" : share >= 0.8 ? "warn" :
   return h("span.bar", { class: tone, vars: { share: Math.min(share, 1).toFixed(3) } });
 }
 
-/** One metric. A missing one shows that it is missing, and an old one that it is old. @param {Measured} source @param {string} name @param {(value: number) => Child} [view] */
+/**
+ * One metric. A missing one shows that it is missing, and an old one that it is old.
+ * @param {Measured} source @param {string} name @param {(value: number) => Child} [view]
+ */
 export function reading({ readings, stale }, name, view = (value) => format.metric(name, value)) {
   const [value, reason] = [readings?.values[name], readings?.missing[name]];
   if (value !== undefined) {
