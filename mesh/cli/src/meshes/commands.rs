@@ -135,6 +135,11 @@ fn remove(context: &Context, name: String, force: bool) -> Outcome {
             .iter()
             .try_for_each(|file| remove_file(&folder.join(file)))?,
     }
+    // Its tokens must not count for the next mesh in this folder.
+    let api = folder.join(crate::web::FOLDER);
+    if api.exists() {
+        fs::remove_dir_all(&api).map_err(|error| fault("remove", &api, &error))?;
+    }
     if fs::read_to_string(meshes.default_file()).is_ok_and(|default| default == name) {
         remove_file(&meshes.default_file())?;
     }

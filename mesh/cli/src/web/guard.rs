@@ -23,7 +23,7 @@ use super::{assets, feed};
 
 /// The most streams of events and logs at once. They leave most connections to other requests.
 const STREAMS_MAX: usize = 64;
-/// The most orders at once, with their streams of progress. Each holds a connection of the control socket.
+/// The most callers of orders at once, with their bodies and their streams of progress.
 const ORDERS_MAX: usize = 16;
 /// The most questions that are put to the board at once. Further ones wait.
 const QUESTIONS_MAX: usize = 8;

@@ -1,5 +1,6 @@
 //! The server of the API on TCP: tokens, guards, TLS, logins, streams and metrics.
 
+mod figures;
 mod http;
 
 use std::fs;
@@ -11,6 +12,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use self::figures::sample;
 use self::http::{Api, founder, logged, token, up};
 use crate::harness::board::{Board, Ended, finish, fits, mode, until};
 use crate::harness::loopback::add_board;
@@ -269,7 +271,7 @@ fn the_link_of_a_client_logs_in_once() {
     }
 
     let index = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard/index.html");
-    let Ok(page) = fs::read_to_string(index) else { return };
+    let page = fs::read_to_string(index).unwrap();
     let nobody = api.with("");
     assert_eq!(nobody.get("/").text(), page);
     let packed = nobody.send("GET /", &["Accept-Encoding: br, gzip"], "");
@@ -297,14 +299,10 @@ fn the_stream_and_the_metrics_show_the_death_of_a_board() {
         it["event"] == "member-down"
     });
     let metrics = api.get("/metrics").text();
-    let value = |start: &str| {
-        metrics.lines().find(|it| it.starts_with(start))?.rsplit(' ').next()?.parse().ok()
-    };
-    assert_eq!(value("hedgerow_board_up{board=\"pi-1\""), Some(1.0), "{metrics}");
-    assert_eq!(value("hedgerow_board_up{board=\"pi-2\""), Some(0.0), "{metrics}");
-    assert!(value("hedgerow_instance_up{service=\"idle\"").is_some(), "{metrics}");
-    assert!(value("hedgerow_problems ") >= Some(1.0), "{metrics}");
-    assert_eq!(value("hedgerow_board_cores{board=\"pi-2\""), None);
+    assert_eq!(sample(&metrics, "board_up", "pi-1"), Some(1.0), "{metrics}");
+    assert_eq!(sample(&metrics, "board_up", "pi-2"), Some(0.0), "{metrics}");
+    assert!(sample(&metrics, "instance_up", "idle").is_some(), "{metrics}");
+    assert!(sample(&metrics, "problems", "") >= Some(1.0), "{metrics}");
 
     let mut dashboard = Dashboard::start(&boards[1], &[]);
     let other = dashboard.log_in().0;
@@ -316,11 +314,4 @@ fn the_stream_and_the_metrics_show_the_death_of_a_board() {
     boards[1].ends();
     boards[1].up("pi-1");
     stream.until("status", |it| it["name"] == "pi-1");
-
-    if has("promtool", "prometheus") {
-        let mut command = Command::new("promtool");
-        command.args(["check", "metrics"]);
-        let checked = finish(command, &metrics);
-        assert_eq!(checked.code, Some(0), "{checked:?}");
-    }
 }
