@@ -37,11 +37,13 @@ use crate::telemetry::{BoardTelemetry, Telemetry};
 const FRESH: Duration = Duration::from_millis(1800);
 /// An answer waits so long for a board that has died and is not suspected yet.
 const BOARD_WAIT: Duration = Duration::from_millis(900);
+/// After this time, a busy board answers with its sample before, so that the answer is in time.
+const SAMPLE_WAIT: Duration = Duration::from_millis(550);
 /// A slow board has so long for its answer. It is there for the next caller.
 const ANSWER_WAIT: Duration = Duration::from_secs(6);
-/// Values are stale at this age, if newer ones were asked for and have not come.
+/// The values of another board are stale at this age, if newer ones were asked for and have not come.
 const OVERDUE: Duration = Duration::from_secs(5);
-/// They are stale at this age in any case.
+/// All values are stale at this age.
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// The largest answer of one board.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -93,7 +95,7 @@ impl Client {
         let view = self.boards().await.ok()?.into_iter().find(|it| it.node == board)?;
         let last = Some(self.shared().own.borrow().clone());
         Some(match last.filter(|last| view.me && last.report.is_some()) {
-            Some(last) => Known { is_asking: false, ..last }.view(&view),
+            Some(last) => last.view(&view),
             None => self.known(&view).await.view(&view),
         })
     }
@@ -110,7 +112,7 @@ impl Client {
 
     /// The answer to another board.
     pub(super) async fn report_here(&self) -> Result<Report, &'static str> {
-        let (at, report) = self.shared().sampled(ANSWER_WAIT).await.report.ok_or(SILENT)?;
+        let (at, report) = self.shared().sampled(SAMPLE_WAIT).await.report.ok_or(SILENT)?;
         let age_ms = at.elapsed().as_millis().try_into().unwrap_or(u32::MAX);
         Ok(Report { age_ms, ..Report::clone(&report) })
     }
@@ -231,7 +233,7 @@ impl Known {
 
     fn view(&self, board: &NodeView) -> BoardTelemetry {
         let age = self.report.as_ref().map(|(at, _)| at.elapsed());
-        let age_max = if self.is_asking { OVERDUE } else { AGE_MAX };
+        let age_max = if self.is_asking && !board.me { OVERDUE } else { AGE_MAX };
         let stale = match board.state {
             "down" => Some("the board is down".to_owned()),
             "suspect" => Some(SILENT.to_owned()),

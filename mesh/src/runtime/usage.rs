@@ -31,6 +31,8 @@ const LEEWAY: Duration = Duration::from_secs(1);
 const DIFFERS_BY_ONE_IN: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
 const PSS_AGE_MAX: Duration = Duration::from_secs(300);
+/// The names that the processes of a shim give themselves.
+const SHIM_NAMES: [&str; 4] = ["hedgerow-shim", "hedgerow-init", "hedgerow-writer", "hedgerow-lan"];
 
 /// Measures all instances in one pass.
 pub(crate) struct Meter {
@@ -71,6 +73,8 @@ pub(crate) struct Usage {
     pub(crate) at: Instant,
     pub(crate) cpu_time: Option<Duration>,
     pub(crate) memory_bytes: u64,
+    /// The part of that memory which the processes of the shim use. They need room on the board, but are not the service.
+    pub(crate) shim_bytes: u64,
 }
 
 /// The last measurement of the processes of an instance or a container.
@@ -79,6 +83,7 @@ struct Tree {
     at: Instant,
     resident_bytes: u64,
     proportional_bytes: u64,
+    shim_bytes: u64,
 }
 
 impl Gauge {
@@ -148,15 +153,16 @@ impl Meter {
             let processes =
                 || Some(below.as_ref()?[place].iter().map(|it| it.pid).chain([shim]).collect());
             let mut measure = |container, run, group: Option<&Cgroup>, processes: Processes| {
-                let memory_bytes = group.and_then(Cgroup::memory_bytes).or_else(|| {
+                let in_group = group.and_then(Cgroup::memory_bytes).map(|bytes| (bytes, 0));
+                let (memory_bytes, shim_bytes) = in_group.or_else(|| {
                     let key = (instance.clone(), container);
                     let tree = Tree::measure(&processes()?, before.get(&key).copied());
                     self.trees.insert(key, tree);
-                    Some(tree.proportional_bytes)
+                    Some((tree.proportional_bytes, tree.shim_bytes))
                 })?;
                 let of_processes = || Some(processes()?.into_iter().filter_map(cpu_time).sum());
                 let cpu_time = group.and_then(Cgroup::cpu_time).or_else(of_processes);
-                Some(Usage { run, at: Instant::now(), cpu_time, memory_bytes })
+                Some(Usage { run, at: Instant::now(), cpu_time, memory_bytes, shim_bytes })
             };
             let run = shim.as_raw_nonzero().get().unsigned_abs().into();
             let whole = measure(None, run, group.as_ref(), &processes)?;
@@ -190,8 +196,16 @@ impl Tree {
         before.filter(still_holds).unwrap_or_else(|| {
             // A process can hide its pages from an agent that is not root.
             let bytes = |pid: &Pid| proportional(*pid).or_else(|| resident(*pid));
-            let proportional_bytes = processes.iter().filter_map(bytes).sum();
-            Self { at: Instant::now(), resident_bytes, proportional_bytes }
+            let (shim, others): (Vec<Pid>, Vec<Pid>) =
+                processes.iter().partition(|it| is_of_shim(**it));
+            let [shim_bytes, rest] =
+                [shim, others].map(|it| it.iter().filter_map(bytes).sum::<u64>());
+            Self {
+                at: Instant::now(),
+                resident_bytes,
+                proportional_bytes: shim_bytes + rest,
+                shim_bytes,
+            }
         })
     }
 }
@@ -216,6 +230,10 @@ fn cpu_time(pid: Pid) -> Option<Duration> {
     let fields = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
     let ticks: u64 = fields.filter_map(|field| field.parse::<u64>().ok()).sum();
     Some(Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()))
+}
+
+fn is_of_shim(pid: Pid) -> bool {
+    read(pid, "comm").is_some_and(|name| SHIM_NAMES.contains(&name.trim_end()))
 }
 
 fn resident(pid: Pid) -> Option<u64> {

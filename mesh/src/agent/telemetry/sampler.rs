@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two writes of the history.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// A counter that is read for the first time is read again after this time. So the first look has its rate.
-const FIRST_RATE: Duration = Duration::from_millis(400);
+const FIRST_RATE: Duration = Duration::from_millis(300);
 /// The variable that names a folder with `proc` and `sys`, in place of `/`.
 const SENSORS_ROOT: &str = "HEDGEROW_SENSORS_ROOT";
 const NOT_RUNNING: &str = "it does not run";
@@ -132,7 +132,7 @@ impl Sampler {
             let (now, mut readings) = (usage.get(&key).ok_or(why_not), Readings::default());
             readings
                 .put("cpu", now.and_then(|now| cores(now, self.usage.get(&key)).ok_or(TOO_EARLY)));
-            readings.put("memory", now.map(|now| now.memory_bytes as f64));
+            readings.put("memory", now.map(|now| (now.memory_bytes - now.shim_bytes) as f64));
             readings
         };
         let container = |it: &ContainerView| {
@@ -155,7 +155,8 @@ impl Sampler {
             let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();
             readings.put("restarts", Ok((detail.restarts + inner) as f64));
         }
-        if !view.is_everywhere() {
+        // A standby that is ready without a copy has no state to keep.
+        if !view.is_everywhere() && (view.copy_age_ms.is_some() || !view.ready) {
             let age = view.copy_age_ms.map(|ms| ms as f64 / 1e3);
             readings.put(COPY_AGE, age.ok_or("no other board holds a copy"));
         }
