@@ -18,6 +18,7 @@ mod problems;
 mod recorder;
 pub(crate) mod remote;
 mod restart;
+mod routes;
 #[cfg_attr(not(feature = "net"), path = "agent/no_services.rs")]
 pub(crate) mod services;
 #[cfg(feature = "net")]
@@ -226,6 +227,8 @@ impl Node {
         };
         #[cfg(feature = "net")]
         services.connect(client.clone());
+        #[cfg(feature = "net")]
+        tokio::spawn(client.clone().supply_free_cpu());
         #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
         let driver = Driver {

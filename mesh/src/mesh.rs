@@ -40,6 +40,7 @@ pub use hedgerow_core::service::order::Action;
 pub use hedgerow_core::trust::record::Class;
 pub use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
+pub use hedgerow_network::publish::{RouteTarget, RouteView};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -54,7 +55,6 @@ pub use self::guard::{Connection, Guarded};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
 use self::places::Moves;
-use self::places::Pickers;
 pub use self::places::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
@@ -96,7 +96,6 @@ pub struct Mesh {
     hosts: Hosts,
     members: watch::Receiver<Members>,
     streams: Streams,
-    pickers: Pickers,
 }
 
 /// Everything that ends with its board.
@@ -168,7 +167,6 @@ impl Mesh {
             hosts: self.hosts.clone(),
             members: self.members.clone(),
             streams: self.streams.clone(),
-            pickers: self.pickers.clone(),
         }
     }
 
@@ -420,7 +418,6 @@ impl Mesh {
             hosts: alive.node.hosts(),
             alive: Some(alive),
             streams: Streams::start(client.clone(), Moves::new(&client, members.clone())),
-            pickers: Pickers::default(),
             client,
             name: builder.name,
             home,

@@ -35,6 +35,7 @@ mod placing;
 mod preview;
 mod revisions;
 mod rollback;
+mod routing;
 mod run;
 mod secrets;
 mod states;
@@ -73,6 +74,7 @@ pub use self::preview::{
 };
 pub use self::revisions::{FileKind, Hider, Revision, Written, WrittenFile};
 pub use self::rollback::Pulled;
+pub use self::routing::weights_by_hand;
 pub use self::run::{ImageService, Run, Source, Started};
 #[doc(hidden)]
 pub use self::states::{GivenState, OpenPart, Part, Restored, StateAt, StateReader};
@@ -83,6 +85,7 @@ pub use crate::board::tickets::TicketEntry;
 pub use crate::runtime::data::Leftover;
 pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_core::service::order::Pace;
+pub use hedgerow_core::service::routing::{Policy, Steering};
 pub use hedgerow_images::Registries;
 
 /// The time between two questions about an instance.

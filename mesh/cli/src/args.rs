@@ -205,6 +205,11 @@ pub(crate) enum Command {
         #[arg(allow_negative_numbers = true)]
         count: Option<String>,
     },
+    /// Show or set how clients are spread over the instances of a service.
+    ///
+    /// A policy or weights count on all boards, and nothing restarts. They last until `auto`, or until the service is removed.
+    /// Instances that are not named keep their weight by hand, or get 1. Weight 0 drains an instance.
+    Route(crate::service::route::RouteArgs),
     /// Spread the services better over the boards, one move after the other.
     ///
     /// Each move is a `failover --to`, so it closes the connections of that instance. After a move that fails, the others are

@@ -23,6 +23,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "rollback",
             "pull",
             "scale",
+            "route",
             "failover",
             "rebalance",
             "resolve",

@@ -143,6 +143,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Scale { name, count } => {
             client(service::placement::scale(context, &name, count.as_deref()))
         }
+        Command::Route(args) => client(service::route::route(context, args)),
         Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),
         Command::Checkpoint { name } => say(context, upkeep::checkpoint(context, &name)),
         Command::States { name } => client(states::states(context, &name)),

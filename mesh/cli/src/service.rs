@@ -12,6 +12,7 @@ pub(crate) mod placement;
 pub(crate) mod preview;
 pub(crate) mod progress;
 mod question;
+pub(crate) mod route;
 pub(crate) mod see;
 
 use hedgerow::control::schema::InstanceView;

@@ -28,6 +28,7 @@ mod warnings;
 mod words;
 mod yaml;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use budget::Budget;
@@ -58,6 +59,8 @@ pub struct Compose {
     pub containers: Containers,
     /// The ports of the service.
     pub ports: Vec<Port>,
+    /// The names of those whose `app_protocol` is HTTP.
+    pub http_ports: BTreeSet<String>,
     /// What the volumes contain before the first start.
     pub imports: Vec<Import>,
     /// What happens to each mounted path.
@@ -170,7 +173,7 @@ pub fn read_files(
         containers.push(container);
     }
     networks::connect(&file, &services, &mut containers, &mut warnings)?;
-    let ports = ports::read(&services, &mut containers, &mut warnings)?;
+    let (ports, http_ports) = ports::read(&services, &mut containers, &mut warnings)?;
     let containers = Containers { containers, files: volumes.texts(), ..Containers::default() };
     check_order(&services, &containers)?;
     let placement = placement::read(&services, &containers, &mut warnings)?;
@@ -181,6 +184,7 @@ pub fn read_files(
         is_named,
         containers,
         ports,
+        http_ports,
         imports,
         paths: volumes.decisions(),
         placement,

@@ -1,6 +1,6 @@
 //! The ports of the services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
@@ -24,6 +24,7 @@ struct Entry {
     numbers: Range,
     published: Option<Range>,
     protocol: Protocol,
+    is_http: bool,
 }
 
 /// The ports of all containers.
@@ -31,17 +32,20 @@ struct Entry {
 struct Ports {
     /// Those that every board answers on.
     open: Vec<Port>,
+    /// The names of those that speak HTTP.
+    http: BTreeSet<String>,
     /// The name of each port, with its container.
     names: BTreeMap<String, String>,
     bindings: Vec<Binding>,
 }
 
-/// Gives each container its ports, and returns those that every board answers on. `containers` are those of `services`.
+/// Gives each container its ports, and returns those that every board answers on, and the names of those that speak HTTP.
+/// `containers` are those of `services`.
 pub(crate) fn read(
     services: &[(Key, Node)],
     containers: &mut [Container],
     warnings: &mut Warnings,
-) -> Result<Vec<Port>, ComposeError> {
+) -> Result<(Vec<Port>, BTreeSet<String>), ComposeError> {
     let mut all = Ports::default();
     for ((_, service), container) in services.iter().zip(containers) {
         let list = service.get("ports").filter(|_| !container.networks("").is_empty());
@@ -71,7 +75,7 @@ pub(crate) fn read(
             }
         }
     }
-    Ok(all.open)
+    Ok((all.open, all.http))
 }
 
 impl Ports {
@@ -99,6 +103,7 @@ impl Ports {
             container.ports.push(port);
             self.open.push(Port { name: name.clone(), published: Vec::new() });
         }
+        self.http.extend(entry.is_http.then(|| name.clone()));
         if let Some(published) = published {
             self.bind(container, Binding::new(&name, published, entry.protocol, entry.host))?;
         }
@@ -159,6 +164,7 @@ fn short(item: &Node) -> Result<Entry, ComposeError> {
         numbers: range(item, numbers)?,
         published: given(item, published)?,
         host: host(item, address)?,
+        is_http: false,
     })
 }
 
@@ -167,12 +173,22 @@ fn long(item: &Node, warnings: &mut Warnings) -> Result<Entry, ComposeError> {
     let target = item.get("target").ok_or_else(|| {
         item.error("`target` is missing: the port on which the program in the container listens")
     })?;
-    Ok(Entry {
+    let spoken = item.get("app_protocol").map(Node::text).transpose()?;
+    let mut entry = Entry {
+        is_http: spoken.is_some_and(|it| it.eq_ignore_ascii_case("http")),
         protocol: item.get("protocol").map_or(Ok(Protocol::Tcp), |it| protocol(it, it.text()?))?,
         numbers: range(target, target.text()?)?,
         published: item.get("published").map_or(Ok(None), |it| given(it, it.text()?))?,
         host: item.get("host_ip").map_or(Ok(None), |it| host(it, it.text()?))?,
-    })
+    };
+    if entry.is_http && (entry.host.is_some() || entry.protocol != Protocol::Tcp) {
+        warnings.add(
+            &item.at,
+            "`app_protocol: http` has no effect on a port with `host_ip`, or for UDP",
+        );
+        entry.is_http = false;
+    }
+    Ok(entry)
 }
 
 fn protocol(at: &Node, name: &str) -> Result<Protocol, ComposeError> {

@@ -14,6 +14,7 @@ mod front;
 mod local;
 mod neighbours;
 mod pick;
+mod routes;
 mod tcp;
 mod traffic;
 mod tunnel;
@@ -36,7 +37,8 @@ use tokio::task::JoinHandle;
 
 use self::front::Front;
 pub use self::local::{Folders, Router};
-pub use self::pick::{Choice, Picker, Place};
+pub use self::pick::{Choice, FreeCpu, Picker, Place};
+pub use self::routes::{RouteTarget, RouteView};
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
 pub use self::tunnel::Tunnels;
 use self::way::{Destination, Way, takes};

@@ -100,6 +100,12 @@ impl Client {
         })
     }
 
+    /// As [`Client::telemetry_of`], but this board measures, too. So the values of all boards have about the same age.
+    pub(super) async fn fresh_telemetry_of(&self, board: NodeId) -> Option<BoardTelemetry> {
+        let view = self.boards().await.ok()?.into_iter().find(|it| it.node == board)?;
+        Some(self.known(&view).await.view(&view))
+    }
+
     /// The newest values of the whole mesh. Stale values are no part of the sums for services.
     pub(crate) async fn telemetry(&self) -> Result<Telemetry, AskError> {
         let views = self.boards().await?;

@@ -17,6 +17,7 @@
 //! | GET | `/v1/resolve/{service}` | where a service can be reached |
 //! | GET | `/v1/states/{service}` | the states that boards keep |
 //! | GET | `/v1/moves` | the moves that would spread the services better |
+//! | GET | `/v1/routes` | each port of each service, and how this board spreads its clients |
 //! | POST | `/v1/order` | gives an order: the body is an encoded `SignedOrder` |
 //! | POST | `/v1/image` | takes in the container image in an archive or folder of this board: the body is its path |
 //! | POST | `/v1/files` | packs a file or folder of this board for a volume: the body is its path |
@@ -126,6 +127,7 @@ pub(super) fn router(
         .route("/v1/resolve/{service}", get(resolve))
         .route("/v1/states/{service}", get(states))
         .route("/v1/moves", get(moves))
+        .route("/v1/routes", get(routes))
         .route(ORDER, post(order).layer(DefaultBodyLimit::max(SIGNED_ORDER_BYTES_MAX)))
         .route(IMAGE, post(images::image).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
         .route(FILES, post(images::files).layer(DefaultBodyLimit::max(PATH_BYTES_MAX)))
@@ -211,6 +213,10 @@ async fn moves(State(board): State<Board>) -> Result<Response, Problem> {
         Reply::Moves(moves) => answer(&moves),
         _ => Err(Problem::bug()),
     }
+}
+
+async fn routes(State(board): State<Board>) -> Result<Response, Problem> {
+    answer(&board.node.routes().await?)
 }
 
 fn service_name(text: &str) -> Result<Name, Problem> {

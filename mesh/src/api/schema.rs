@@ -15,7 +15,7 @@ pub use crate::agent::{Detail, EventLine, MeshProblem, Status};
 pub use crate::telemetry::{
     BoardTelemetry, InstanceTelemetry, Readings, Telemetry, TelemetryHistory,
 };
-pub use hedgerow_network::publish::{LATENCY_BOUNDS_US, PortTraffic};
+pub use hedgerow_network::publish::{LATENCY_BOUNDS_US, PortTraffic, RouteTarget, RouteView};
 
 /// The secret by which a job with `reads_all` proves itself to its board: `Authorization: Job NAME SECRET`.
 pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;

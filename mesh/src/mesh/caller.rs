@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::admission::unless_refused;
-use super::places::{Pickers, instances};
+use super::places::instances;
 use super::streams::Streams;
 use super::{Mesh, MeshError, RefusalCode};
 use crate::agent::{AskError, Client};
@@ -23,7 +23,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct Caller {
     client: Client,
     streams: Streams,
-    pickers: Pickers,
     service: Name,
     port: Option<String>,
     patience: Duration,
@@ -32,7 +31,7 @@ pub struct Caller {
 impl Mesh {
     /// A client of a service. It finds the board that runs the service, and the next one after a takeover.
     ///
-    /// Replicas and shards take turns. If one refuses or stays silent, the connection goes to another one. A name such as
+    /// Replicas and shards take turns by their weights. If one refuses or stays silent, the connection goes to another one. A name such as
     /// `web.2` means one of them, and `web.0` the first.
     ///
     /// ```no_run
@@ -45,9 +44,8 @@ impl Mesh {
     /// ```
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
-        let (client, streams, pickers) =
-            (self.client.clone(), self.streams.clone(), self.pickers.clone());
-        Caller { client, streams, pickers, service, port: None, patience: PATIENCE }
+        let (client, streams) = (self.client.clone(), self.streams.clone());
+        Caller { client, streams, service, port: None, patience: PATIENCE }
     }
 }
 
@@ -93,7 +91,8 @@ impl Caller {
 
     async fn try_connect(&self) -> Result<TcpStream, MeshError> {
         let serving = instances(&self.client, self.service.clone()).await?;
-        let picker = self.pickers.of(&self.service, Some(self.port_name()));
+        let port = serving.first().and_then(|it| self.port_of(it)).unwrap_or_default();
+        let picker = self.client.tunnels().picker(&self.service, port);
         match picker.connect(serving, |instance| self.open(instance)).await {
             Ok((stream, _)) => Ok(stream),
             Err(error) => Err(error.unwrap_or_else(|| AskError::bug().into())),
@@ -104,11 +103,16 @@ impl Caller {
         self.port.as_deref().unwrap_or("http")
     }
 
+    /// The name of the port to use. None: the instance lacks it.
+    fn port_of<'a>(&self, instance: &'a ResolvedView) -> Option<&'a str> {
+        let any = || instance.endpoints.first_key_value().filter(|_| self.port.is_none());
+        instance.endpoints.get_key_value(self.port_name()).or_else(any).map(|(name, _)| &**name)
+    }
+
     async fn open(&self, instance: ResolvedView) -> Result<TcpStream, MeshError> {
         let ResolvedView { service, name: board, endpoints, .. } = &instance;
         let name = self.port_name();
-        let any = || endpoints.first_key_value().filter(|_| self.port.is_none());
-        let Some((port, _)) = endpoints.get_key_value(name).or_else(any) else {
+        let Some(port) = self.port_of(&instance) else {
             let known: Vec<&str> = endpoints.keys().map(String::as_str).collect();
             let message =
                 format!("`{service}` has no port called `{name}`; it has: {}", known.join(", "));

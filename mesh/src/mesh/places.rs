@@ -2,19 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hedgerow_core::interface::io::{Command, Reply, ResolvedView};
 use hedgerow_core::trust::record::Name;
-use hedgerow_network::publish::Picker;
+use hedgerow_network::publish::RouteView;
 use tokio::sync::watch;
 
 use super::{InstanceView, Members, Mesh, MeshError, NodeId, ServiceState};
 use crate::agent::{AskError, Client};
-
-/// The most ports of services for which a board remembers whose turn it is.
-const PICKERS_MAX: usize = 1024;
 
 /// The address of a service. `Display` writes `host:port` of its first port.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,7 +51,7 @@ impl fmt::Display for Resolved {
 
 impl Mesh {
     /// Returns the current address of a service. A takeover changes the address, so ask again when a connection
-    /// breaks. Replicas and shards take turns; a name such as `web.2` means one of them, and `web.0` the first.
+    /// breaks. Replicas and shards take turns by their weights; a name such as `web.2` means one of them, and `web.0` the first.
     ///
     /// # Errors
     /// [`MeshError::Refused`] with the code `not-found` or `not-serving`: try again in a moment. A service
@@ -63,7 +59,8 @@ impl Mesh {
     pub async fn resolve(&self, service: &str) -> Result<Resolved, MeshError> {
         let name = Name::capped(service);
         let mut serving = instances(&self.client, name.clone()).await?;
-        let view = self.pickers.of(&name, None).take(&mut serving).ok_or_else(AskError::bug)?;
+        let view =
+            self.client.tunnels().picker(&name, "").take(&mut serving).ok_or_else(AskError::bug)?;
         Ok(Resolved::of(&self.client, view).await)
     }
 
@@ -93,7 +90,8 @@ impl Mesh {
                 };
                 let followed = last.as_ref().map(|last| last.ordinal);
                 let same = serving.iter().find(|view| Some(view.ordinal) == followed).cloned();
-                let view = same.or_else(|| mesh.pickers.of(name, None).take(&mut serving))?;
+                let view =
+                    same.or_else(|| mesh.client.tunnels().picker(name, "").take(&mut serving))?;
                 let place = Resolved::of(&mesh.client, view).await;
                 if last.as_ref() != Some(&place) {
                     *last = Some(place.clone());
@@ -132,6 +130,14 @@ impl Mesh {
             Some((stream::iter(changes(&before, &now)), (client, moves, now)))
         });
         batches.flatten().boxed()
+    }
+
+    /// Each port of each service, and how this board spreads its clients: those of published ports, and those of [`Mesh::client`].
+    ///
+    /// # Errors
+    /// [`MeshError::Gone`]: this node has stopped.
+    pub async fn routes(&self) -> Result<Vec<RouteView>, MeshError> {
+        Ok(self.client.routes().await?)
     }
 
     pub(super) fn moves(&self) -> Moves {
@@ -190,23 +196,6 @@ impl Moves {
             changed = self.table.changed() => changed.ok(),
             changed = self.members.changed() => changed.ok(),
         }
-    }
-}
-
-/// Whose turn it is among the instances of each service. Cheap to clone.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Pickers(Arc<Mutex<BTreeMap<PortName, Picker>>>);
-
-/// A service and one of its ports. None: all ports.
-type PortName = (Name, Option<String>);
-
-impl Pickers {
-    pub(super) fn of(&self, service: &Name, port: Option<&str>) -> Picker {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= PICKERS_MAX {
-            all.clear();
-        }
-        all.entry((service.clone(), port.map(str::to_owned))).or_default().clone()
     }
 }
 

@@ -10,11 +10,13 @@ use hedgerow_core::service::containers::{
     COMMAND, Container, ContainerPort, Containers, Image, VOLUMES,
 };
 use hedgerow_core::service::placement::Placement;
+use hedgerow_core::service::routing::Http;
 use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec,
     Word,
 };
 use hedgerow_core::trust::record::Name;
+use hedgerow_core::wire::WIRE_ROUTES;
 
 use super::file::compose::{self, Given};
 use super::file::image::add_mount;
@@ -100,6 +102,14 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
         ));
     } else {
         spec.later.placement = file.placement.clone();
+    }
+    let http = file.http_ports.iter();
+    spec.later.routing.http = List::capped(http.map(|it| (Name::capped(it), Http::default())));
+    if !spec.later.routing.http.is_empty() && orders.board.status().await?.wire < WIRE_ROUTES {
+        orders.report(Progress::Warning(
+            "`app_protocol: http` has no effect while the mesh has boards of an older release: update them, and run this file again",
+        ));
+        spec.later.routing.http = List::new();
     }
     let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
     let Given { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();

@@ -9,8 +9,10 @@ mod health;
 pub(super) mod image;
 mod job;
 mod placement;
+mod routing;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 use std::ops::Range;
 use std::path::Path;
 
@@ -78,6 +80,7 @@ struct File {
     #[serde(default)]
     heavy: bool,
     spare: Option<Spanned<u64>>,
+    route: Option<Spanned<routing::RouteTable>>,
     networks: Option<Spanned<List<Network, NETWORKS_MAX>>>,
     uses: Option<Spanned<List<Used, USES_MAX>>>,
     schedule: Option<Spanned<String>>,
@@ -156,6 +159,9 @@ struct PortEntry {
     loopback: bool,
     #[serde(default)]
     proxy_protocol: bool,
+    #[serde(default)]
+    protocol: routing::Protocol,
+    concurrency: Option<NonZeroU16>,
 }
 
 #[derive(Deserialize, Debug)]
@@ -253,7 +259,8 @@ impl ServiceFile {
 fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
     let at = |span: Range<usize>, told: String| Mistake::at(text, span.start, told);
-    if let Some((span, told)) = wrong_port(&file).or_else(|| wrong_env(&file)) {
+    let wrong = wrong_port(&file).or_else(|| wrong_env(&file));
+    if let Some((span, told)) = wrong.or_else(|| routing::wrong(&file, false)) {
         return Err(at(span, told));
     }
     let command = file.command.as_ref().map(Spanned::span).unwrap_or_default();
@@ -357,7 +364,7 @@ impl Spans {
 }
 
 fn specification(file: File) -> Result<ServiceSpec, TooMany> {
-    let access = access::of(&file);
+    let (access, routing) = (access::of(&file), routing::of(&file));
     let replicate = file.replicate.map(Spanned::into_inner);
     let labels: Vec<_> = file.place.labels.into_iter().collect();
     let env: Vec<_> = file.env.map(Spanned::into_inner).unwrap_or_default().into_iter().collect();
@@ -419,7 +426,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             placement: Default::default(),
             access,
             job: None,
-            routing: Default::default(),
+            routing,
             drill_ms: file.drill.map(|every| every.0),
         },
     })

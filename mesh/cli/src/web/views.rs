@@ -15,8 +15,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use hedgerow::control::schema::{
-    Detail, EventLine, InstanceView, MoveView, NodeView, ResolvedView, Status, Telemetry,
-    TelemetryHistory, Version, WhyView,
+    Detail, EventLine, InstanceView, MoveView, NodeView, ResolvedView, RouteView, Status,
+    Telemetry, TelemetryHistory, Version, WhyView,
 };
 use hedgerow_core::interface::io::StatesView;
 use schemars::JsonSchema;
@@ -99,10 +99,7 @@ pub(super) fn routes() -> ApiRouter<Context> {
         plain::<hedgerow_updates::Status>("/v1/updates", "The rollouts"),
         plain::<Version>("/v1/version", "The version of the board"),
         plain::<Telemetry>("/v1/telemetry", "The newest figures of all boards and services"),
-        plain::<Vec<serde_json::Value>>(
-            "/v1/routes",
-            "The targets of each port, with their shares",
-        ),
+        plain::<Vec<RouteView>>("/v1/routes", "The targets of each port, with their shares"),
     ]
     .into_iter()
     .fold(ApiRouter::new(), ApiRouter::merge)

@@ -57,6 +57,7 @@ mod replicas;
 mod revisions;
 mod rolling;
 mod rollout;
+mod routing;
 mod scheduled_backup;
 mod secrets;
 mod services;

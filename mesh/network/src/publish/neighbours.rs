@@ -34,6 +34,11 @@ pub(super) struct Neighbours {
 
 impl Neighbours {
     pub(super) fn set(&self, all: Vec<Neighbour>, up: impl IntoIterator<Item = NodeId>) {
+        let scope = |it: &Neighbour| {
+            let mut scope = Scope::default();
+            scope.weighing = it.weighing;
+            scope
+        };
         let place = |it: &Neighbour| PublishedView {
             service: it.instance.clone(),
             ordinal: it.ordinal,
@@ -41,7 +46,7 @@ impl Neighbours {
             port: 0,
             target: it.target.clone(),
             addresses: Vec::new(),
-            scope: Scope::default(),
+            scope: scope(it),
         };
         replace(&self.places, Places::new(all.iter().map(place).collect(), up));
         replace(&self.all, all.into());

@@ -1,8 +1,10 @@
 //! The choice among the instances of a service. Published ports and the library's callers use the same one.
 //!
-//! Instances take turns. A board without power refuses nothing, so an attempt that gets no answer soon has the next one beside
+//! Instances take turns by their [`weights`]. A board without power refuses nothing, so an attempt that gets no answer soon has the next one beside
 //! it, as in Happy Eyeballs ([RFC 8305, section 5](https://www.rfc-editor.org/rfc/rfc8305#section-5)). An attempt only connects.
 //! The client's bytes go to the winner alone.
+
+mod weights;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +13,11 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ResolvedView;
+use hedgerow_core::service::routing::Weighing;
 use tokio::time::{Instant, sleep};
+
+pub use self::weights::FreeCpu;
+use self::weights::Weights;
 
 /// An instance that has failed gets no clients for this time, unless no other one takes them.
 const SKIP_FOR: Duration = Duration::from_secs(5);
@@ -25,6 +31,14 @@ pub trait Choice: Clone {
 
     /// Whether its port may accept clients that nobody answers. It is then the last choice.
     fn is_unsteady(&self) -> bool;
+
+    /// Where its weight comes from.
+    fn weighing(&self) -> Weighing;
+
+    /// Whether it gets new clients only while no other instance serves.
+    fn is_drained(&self) -> bool {
+        self.weighing() == Weighing::Manual(0)
+    }
 }
 
 /// The ordinal of an instance, its board and its epoch.
@@ -38,6 +52,10 @@ impl Choice for ResolvedView {
     fn is_unsteady(&self) -> bool {
         self.is_unsteady
     }
+
+    fn weighing(&self) -> Weighing {
+        self.weighing
+    }
 }
 
 /// Spreads the clients of one port of one service. Cheap to clone.
@@ -46,31 +64,80 @@ pub struct Picker(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
+    /// For instances with equal weights.
     turn: usize,
     /// Until when each instance is skipped. Old entries are removed, so the number of instances bounds it.
     skipped: BTreeMap<Place, Instant>,
+    weights: Weights,
+    cpu: Option<Arc<FreeCpu>>,
+}
+
+impl State {
+    /// The indices of the instances that get the next clients, with their weights.
+    fn best(&self, choices: &[impl Choice], now: Instant) -> Vec<(usize, u32)> {
+        let is_skipped = |place| self.skipped.get(&place).is_some_and(|until| now < *until);
+        let doubts = |at: usize| {
+            let choice = &choices[at];
+            (choice.is_drained(), choice.is_unsteady(), is_skipped(choice.place()))
+        };
+        let least = (0..choices.len()).map(doubts).min();
+        let best = (0..choices.len()).filter(|at| Some(doubts(*at)) == least);
+        best.map(|at| (at, self.weights.of(&choices[at], now))).collect()
+    }
 }
 
 impl Default for Picker {
     fn default() -> Self {
         // Programs that connect only once must not all choose the first instance.
         let turn = getrandom::u32().unwrap_or_default() as usize;
-        Self(Arc::new(Mutex::new(State { turn, skipped: BTreeMap::new() })))
+        let (skipped, weights) = Default::default();
+        Self(Arc::new(Mutex::new(State { turn, skipped, weights, cpu: None })))
     }
 }
 
 impl Picker {
+    /// A picker that knows the free CPU of boards.
+    pub(super) fn with(cpu: Arc<FreeCpu>) -> Self {
+        let picker = Self::default();
+        picker.state().cpu = Some(cpu);
+        picker
+    }
+
     /// Removes the instance whose turn it is from `choices`, and returns it. None if there is none.
     pub fn take<C: Choice>(&self, choices: &mut Vec<C>) -> Option<C> {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (state, now) = (&mut *self.state(), Instant::now());
         state.skipped.retain(|_, until| now < *until);
-        let doubts =
-            |choice: &C| (choice.is_unsteady(), state.skipped.contains_key(&choice.place()));
-        let least = choices.iter().map(doubts).min()?;
-        let best: Vec<usize> =
-            (0..choices.len()).filter(|at| doubts(&choices[*at]) == least).collect();
-        state.turn = state.turn.wrapping_add(1);
-        Some(choices.remove(best[state.turn % best.len()]))
+        state.weights.offer(choices, state.cpu.as_deref(), now);
+        let best = state.best(choices, now);
+        let (_, first) = *best.first()?;
+        let chosen = if best.iter().all(|(_, weight)| *weight == first) {
+            state.turn = state.turn.wrapping_add(1);
+            state.turn % best.len()
+        } else {
+            state.weights.turn(best.iter().map(|(at, weight)| (choices[*at].place(), *weight)))
+        };
+        Some(choices.remove(best[chosen].0))
+    }
+
+    /// Notes how long an instance has needed to answer a request.
+    pub fn observe(&self, place: Place, latency: Duration) {
+        self.state().weights.answered(place, latency, Instant::now());
+    }
+
+    /// The part of the next clients that each instance gets. This is no client, so it changes nothing.
+    pub(super) fn shares(&self, choices: &[impl Choice]) -> Vec<f64> {
+        let best = self.state().best(choices, Instant::now());
+        let total: u32 = best.iter().map(|(_, weight)| weight).sum();
+        let mut shares = vec![0.0; choices.len()];
+        for (at, weight) in best {
+            shares[at] = f64::from(weight) / f64::from(total);
+        }
+        shares
+    }
+
+    /// Whether a clone of this picker exists.
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
     }
 
     /// Opens a connection to one of `choices`, and tries each of them once at most. The other attempts are dropped.
@@ -82,21 +149,26 @@ impl Picker {
         mut choices: Vec<C>,
         open: impl Fn(C) -> F,
     ) -> Result<(T, C), Option<E>> {
+        if !choices.iter().all(Choice::is_drained) {
+            choices.retain(|choice| !choice.is_drained());
+        }
         let (mut attempts, mut last_error) = (FuturesUnordered::new(), None);
         loop {
             let newest = self.take(&mut choices);
             if let Some(choice) = newest.clone() {
-                let opened = open(choice.clone());
-                attempts.push(async move { (opened.await, choice) });
+                let (begun, opened) = (Instant::now(), open(choice.clone()));
+                attempts.push(async move { (opened.await, choice, begun) });
             }
             tokio::select! {
                 biased;
                 ended = attempts.next() => match ended {
-                    Some((Ok(connection), choice)) => {
-                        self.state().skipped.remove(&choice.place());
+                    Some((Ok(connection), choice, begun)) => {
+                        let (mut state, now) = (self.state(), Instant::now());
+                        state.skipped.remove(&choice.place());
+                        state.weights.connected(choice.place(), now - begun, now);
                         return Ok((connection, choice));
                     }
-                    Some((Err(error), choice)) => {
+                    Some((Err(error), choice, _)) => {
                         self.skip(&choice);
                         last_error = Some(error);
                     }

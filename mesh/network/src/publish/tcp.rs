@@ -40,7 +40,7 @@ pub(super) enum Server {
 
 /// Forwards connections. Those for which there is no `room` wait in the kernel.
 pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>) {
-    let (mut connections, picker) = (JoinSet::new(), Picker::default());
+    let (mut connections, picker) = (JoinSet::new(), way.picker());
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else { return };
         match listener.accept().await {

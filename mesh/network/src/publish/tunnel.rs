@@ -31,6 +31,7 @@ use self::session::Session;
 use super::door::{Call, Client, Descriptions, Visit};
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
+use super::routes::Pickers;
 use super::way::Route;
 use super::{Front, Places, Room, clients_max, udp};
 use crate::swarm::{Path, Swarm};
@@ -55,9 +56,10 @@ const DESCRIPTIONS_BYTES_MAX: usize = 256 * 1024;
 /// Both ends of the tunnels of a board.
 pub struct Tunnels {
     swarm: watch::Receiver<Swarm>,
-    published: watch::Receiver<Places>,
+    pub(super) published: watch::Receiver<Places>,
     /// Every named port of every service that runs.
-    endpoints: watch::Receiver<Places>,
+    pub(super) endpoints: watch::Receiver<Places>,
+    pub(super) pickers: Pickers,
     pub(super) neighbours: Neighbours,
     pub(super) local: Local,
     sessions: Mutex<BTreeMap<NodeId, Session>>,
@@ -110,6 +112,7 @@ impl Tunnels {
             swarm,
             published,
             endpoints,
+            pickers: Pickers::default(),
             neighbours: Neighbours::default(),
             sessions: Mutex::default(),
             entrances: Mutex::default(),

@@ -97,7 +97,7 @@ impl Front {
 /// Forwards datagrams. If there is no `room`, a new client ends the session that was silent longest.
 pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
-    let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], Picker::default());
+    let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], way.picker());
     loop {
         // An error is about an earlier datagram.
         let Ok((length, client, here)) = front.next(&mut datagram).await else { continue };

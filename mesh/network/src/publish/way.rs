@@ -9,6 +9,7 @@ use std::sync::Arc;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_core::service::networks::Protocol;
+use hedgerow_core::service::routing::Weighing;
 use tokio::sync::watch;
 
 use super::Tunnels;
@@ -108,7 +109,8 @@ impl Destination {
 pub(super) struct Route {
     pub(super) port: Port,
     pub(super) target: Target,
-    ordinal: u16,
+    pub(super) ordinal: u16,
+    pub(super) weighing: Weighing,
 }
 
 impl Choice for Route {
@@ -119,9 +121,20 @@ impl Choice for Route {
     fn is_unsteady(&self) -> bool {
         self.target.is_unsteady
     }
+
+    fn weighing(&self) -> Weighing {
+        self.weighing
+    }
 }
 
 impl Route {
+    /// None while the instance does not serve.
+    pub(super) fn to(place: &PublishedView) -> Option<Self> {
+        let target = place.target.clone()?;
+        let port = Port { instance: place.service.clone(), name: place.name.clone() };
+        Some(Self { port, target, ordinal: place.ordinal, weighing: place.scope.weighing })
+    }
+
     fn takes_clients(&self, places: &Places) -> bool {
         // A board may get further addresses while clients are connected.
         let Target { node, epoch, address, .. } = &self.target;
@@ -201,13 +214,8 @@ impl Way {
 
     /// The instances that take clients now.
     pub(super) fn routes(&mut self) -> Vec<Route> {
-        let route = |place: &PublishedView| {
-            let target = place.target.clone()?;
-            let port = Port { instance: place.service.clone(), name: place.name.clone() };
-            Some(Route { port, target, ordinal: place.ordinal })
-        };
         let places = self.places.borrow_and_update();
-        places.iter().filter(|place| self.to.includes(place)).filter_map(route).collect()
+        places.iter().filter(|place| self.to.includes(place)).filter_map(Route::to).collect()
     }
 
     /// Waits until the instance takes no new clients at this place.

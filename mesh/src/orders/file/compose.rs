@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use hedgerow_compose::{ComposeError, Settings};
-use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::health::{Check, LocalPort};
 use hedgerow_core::service::networks::OWN;
@@ -54,7 +54,10 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     let (keys, mut containers) = (Keys::of(&file), spec.containers().unwrap_or_default());
     let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref());
     let unfit = everywhere.and_then(|key| Some((key.span(), needs_master(spec, &containers)?)));
-    if let Some(wrong) = wrong_everywhere(&file, &keys).or(unfit).or_else(|| wrong_health(&file)) {
+    let wrong = wrong_everywhere(&file, &keys).or(unfit).or_else(|| wrong_health(&file));
+    let (mut routing, http) = (super::routing::of(&file), &spec.later.routing.http);
+    routing.http = List::capped(http.iter().map(|(name, _)| (name.clone(), file.http(None))));
+    if let Some(wrong) = wrong.or_else(|| super::routing::wrong(&file, !http.is_empty())) {
         return Err(at(wrong));
     }
     let given = Given {
@@ -73,6 +76,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
         containers: Text::capped(&json),
         placement,
         job,
+        routing,
         ..own.later
     };
     *spec = ServiceSpec { name, command, state, ports, later, ..own };

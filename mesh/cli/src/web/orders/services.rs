@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{delete_with, post_with};
-use hedgerow::control::schema::InstanceView;
+use hedgerow::control::schema::{InstanceView, RouteView};
+use hedgerow::orders::weights_by_hand;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ use crate::context::Context;
 use crate::exit::{Exit, Failure};
 use crate::names::ShortName;
 use crate::output::Said;
-use crate::service::{self, lifecycle, placement};
+use crate::service::{self, lifecycle, placement, route};
 use crate::web::problem::{Body, Path, Query};
 use crate::{revisions, states, upkeep};
 
@@ -54,6 +55,16 @@ struct ScaleOrder {
     count: u16,
 }
 
+/// Give one of the two.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RouteOrder {
+    /// `equal`, `cpu`, `latency`, or `auto` for the policy of the file.
+    policy: Option<String>,
+    /// The weight of each instance, such as `{"web.0": 1, "web.1": 4}`. 0 drains it.
+    weights: Option<BTreeMap<String, u8>>,
+}
+
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct RollbackOrder {
@@ -80,6 +91,12 @@ struct Moved {
 struct Scaled {
     /// The instances, with the shards that are stopped.
     instances: Vec<InstanceView>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Routed {
+    /// The ports of the service.
+    routes: Vec<RouteView>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -110,6 +127,7 @@ pub(super) fn routes() -> ApiRouter<Context> {
         ("/restart", post_with(restart, about("restart", "Restart a service or one container"))),
         ("/move", post_with(move_to, about("move", "Move a service to another board"))),
         ("/scale", post_with(scale, about("scale", "Change the number of instances"))),
+        ("/route", post_with(steer, about("route", "Set the policy or the weights of instances"))),
         ("/rollback", post_with(rollback, about("rollback", "Run an earlier revision again"))),
         ("/pull", post_with(pull, about("pull", "Give a service the newest images for its tags"))),
         ("/restore", post_with(restore, about("restore", "Start again from an older state"))),
@@ -175,6 +193,32 @@ async fn scale(
         Ok(said.map(|it| Scaled { instances: it.instances }))
     };
     order.give(scale).await
+}
+
+async fn steer(
+    order: Order,
+    Path(path): Path<Service>,
+    Body(how): Body<RouteOrder>,
+) -> Ordered<Routed> {
+    let steer = async move |context: &Context| {
+        let steering = match (how.policy, how.weights) {
+            (Some(policy), None) => route::policy(&policy)?,
+            (None, Some(weights)) => {
+                let weights: Vec<_> = weights.iter().map(|(name, it)| (&**name, *it)).collect();
+                weights_by_hand(&path.service.to_name(), weights)?
+            }
+            _ => {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    "usage",
+                    "give either `policy` or `weights`",
+                ));
+            }
+        };
+        let said = route::steer(context, &path.service, steering).await?;
+        Ok(said.map(|it| Routed { routes: it.routes }))
+    };
+    order.give(steer).await
 }
 
 async fn rollback(

@@ -1,6 +1,8 @@
 use std::cell::RefCell;
 
+use futures::FutureExt as _;
 use hedgerow_core::base::id::PublicKey;
+use hedgerow_core::service::routing::Policy;
 
 use super::*;
 
@@ -23,6 +25,10 @@ impl Choice for Fake {
 
     fn is_unsteady(&self) -> bool {
         matches!(self, Unsteady(_))
+    }
+
+    fn weighing(&self) -> Weighing {
+        Weighing::default()
     }
 }
 
@@ -103,4 +109,101 @@ async fn a_skipped_instance_gets_the_clients_that_no_other_one_takes() {
 async fn an_unsteady_instance_is_the_last_choice() {
     assert_eq!(tries(&picker(), &[Unsteady(0), Answers(1)], 4).await, [0, 4]);
     assert_eq!(client(&picker(), &[Unsteady(0), Refuses(1)]).await.0, Ok(Unsteady(0)));
+}
+
+/// An instance on a board of its own.
+#[derive(Clone, Copy, Debug)]
+struct Weighed(u8, Weighing);
+
+impl Choice for Weighed {
+    fn place(&self) -> Place {
+        (self.0.into(), PublicKey([self.0; 32]), 1)
+    }
+
+    fn is_unsteady(&self) -> bool {
+        false
+    }
+
+    fn weighing(&self) -> Weighing {
+        self.1
+    }
+}
+
+fn by_hand<const N: usize>(weights: [u8; N]) -> Vec<Weighed> {
+    (0..).zip(weights).map(|(at, weight)| Weighed(at, Weighing::Manual(weight))).collect()
+}
+
+fn by(policy: Policy) -> [Weighed; 2] {
+    [0, 1].map(|at| Weighed(at, Weighing::By(policy)))
+}
+
+fn turns(picker: &Picker, all: &[Weighed], clients: usize) -> Vec<u8> {
+    (0..clients).map(|_| picker.take(&mut all.to_vec()).unwrap().0).collect()
+}
+
+fn pass(picker: &Picker, time: Duration) {
+    let state = &mut *picker.state();
+    state.weights.age(state.cpu.as_deref(), time);
+}
+
+/// Lets so many steps pass, each with one client. Returns the share of the second instance.
+fn share_after(steps: u32, picker: &Picker, all: &[Weighed], measure: impl Fn()) -> f64 {
+    for _ in 0..steps {
+        measure();
+        pass(picker, weights::STEP);
+        turns(picker, all, 1);
+    }
+    picker.shares(all)[1]
+}
+
+#[test]
+fn weights_by_hand_give_smooth_turns_and_count_at_once() {
+    let picker = picker();
+    turns(&picker, &by_hand([255, 1, 100]), 5);
+    assert_eq!(turns(&picker, &by_hand([1, 2, 4]), 14), [2, 1, 2, 0, 2, 1, 2].repeat(2));
+    assert_eq!(picker.shares(&by_hand([1, 0, 3])), [0.25, 0.0, 0.75]);
+}
+
+#[tokio::test]
+async fn a_drained_instance_gets_clients_only_while_no_other_one_serves() {
+    let (picker, all) = (picker(), by_hand([0, 1]));
+    let tried = RefCell::new(Vec::new());
+    let refuse = async |it: Weighed| {
+        tried.borrow_mut().push(it.0);
+        Err::<(), ()>(())
+    };
+    assert!(picker.connect(all.clone(), refuse).await.is_err());
+    assert_eq!((tried.take(), turns(&picker, &all, 3)), (vec![1], vec![1; 3]));
+    assert_eq!(turns(&picker, &all[..1], 1), [0]);
+}
+
+#[test]
+fn a_slow_instance_gets_less_until_the_figures_are_stale() {
+    let (picker, all) = (picker(), by(Policy::Latency));
+    let measure = || {
+        picker.observe(all[0].place(), Duration::from_millis(5));
+        picker.observe(all[1].place(), Duration::from_secs(5));
+    };
+    assert_eq!(share_after(20, &picker, &all, measure), 10.0 / 110.0);
+    assert_eq!(turns(&picker, &all, 110).iter().filter(|it| **it == 1).count(), 10);
+    assert_eq!(share_after(11, &picker, &all, || ()), 0.5);
+}
+
+#[test]
+fn free_cpu_is_asked_for_only_while_instances_on_several_boards_have_clients() {
+    let (cpu, all) = (Arc::new(FreeCpu::default()), by(Policy::Cpu));
+    let (picker, wanted) = (Picker::with(cpu.clone()), || cpu.wanted().now_or_never());
+    share_after(1, &picker, &by(Policy::Equal), || ());
+    pass(&picker, weights::STEP);
+    turns(&picker, &all[..1], 1);
+    assert_eq!((picker.shares(&all), wanted()), (vec![0.5; 2], None));
+    let measure = || {
+        cpu.set(all[0].place().1, Some((3750, Duration::ZERO)));
+        cpu.set(all[1].place().1, Some((750, Duration::ZERO)));
+    };
+    assert_eq!(share_after(30, &picker, &all, measure), 33.0 / 133.0);
+    assert_eq!(wanted().map(|boards| boards.len()), Some(2));
+    pass(&picker, weights::FRESH);
+    assert_eq!((picker.shares(&all), wanted()), (vec![0.5; 2], None));
+    assert_eq!(share_after(1, &picker, &all, || ()), 0.5);
 }
