@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! places (from the node) ──▶ one front for each port ──▶ tcp: a connection waits until the service can be reached
+//!                                                   ├──▶ http: each request goes to an instance of its own
 //!                                                   └──▶ udp: a session for each client
 //! ```
 //!
@@ -11,6 +12,8 @@
 
 pub mod door;
 mod front;
+#[cfg(feature = "services")]
+mod http;
 mod local;
 mod neighbours;
 mod pick;
@@ -39,6 +42,7 @@ use self::front::Front;
 pub use self::local::{Folders, Router};
 pub use self::pick::{Choice, FreeCpu, Picker, Place};
 pub use self::routes::{RouteTarget, RouteView};
+use self::traffic::Traffic;
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
 pub use self::tunnel::Tunnels;
 use self::way::{Destination, Way, takes};
@@ -70,12 +74,21 @@ impl Drop for Task {
 struct Room {
     connections: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
+    traffic: Traffic,
+    #[cfg(feature = "services")]
+    balancer: http::Balancer,
 }
 
 impl Room {
     fn new(clients: usize) -> Self {
         let [connections, sessions] = [(); 2].map(|()| Arc::new(Semaphore::new(clients)));
-        Self { connections, sessions }
+        Self {
+            connections,
+            sessions,
+            traffic: Traffic::default(),
+            #[cfg(feature = "services")]
+            balancer: http::Balancer::default(),
+        }
     }
 }
 
@@ -119,8 +132,11 @@ pub fn start(
 ) -> Task {
     Task::spawn(async move {
         let _neighbours = neighbours::start(tunnels.clone());
-        answer(&hosts, places, faults, |to, places| Way::new(to, places, Some(tunnels.clone())))
-            .await;
+        let room = Room { traffic: tunnels.traffic.clone(), ..Room::new(clients_max()) };
+        answer(&hosts, places, faults, room, |to, places| {
+            Way::new(to, places, Some(tunnels.clone()))
+        })
+        .await;
     })
 }
 
@@ -128,7 +144,8 @@ pub fn start(
 pub fn start_for_containers(places: watch::Receiver<Places>, router: Router) -> Task {
     Task::spawn(async move {
         let way = |to, places| Way { router: Some(router.clone()), ..Way::new(to, places, None) };
-        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), way).await;
+        let room = Room::new(clients_max());
+        answer(&[Ipv6Addr::UNSPECIFIED.into()], places, Faults::default(), room, way).await;
     })
 }
 
@@ -136,9 +153,10 @@ async fn answer(
     hosts: &[IpAddr],
     mut places: watch::Receiver<Places>,
     faults: Faults,
+    room: Room,
     way: impl Fn(Destination, watch::Receiver<Places>) -> Way,
 ) {
-    let (mut fronts, room) = (BTreeMap::<Socket, Front>::new(), Room::new(clients_max()));
+    let mut fronts = BTreeMap::<Socket, Front>::new();
     loop {
         let wanted = wanted(hosts, &places.borrow_and_update());
         fronts.retain(|at, front| wanted.get(at) == Some(&front.to));

@@ -9,6 +9,7 @@
 mod harness;
 
 mod backup;
+mod balancer;
 mod client;
 mod floating;
 mod forwarding;
@@ -22,8 +23,9 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 14] = [
+const MEASUREMENTS: [(&str, fn()); 15] = [
     ("backup", backup::beside_restic),
+    ("balancer", balancer::beside_haproxy),
     ("floating", floating::beside_keepalived),
     ("forwarding", forwarding::beside_docker),
     ("rolling", rolling::agents),

@@ -32,6 +32,7 @@ mod flow;
 mod folders;
 mod forget;
 mod health;
+mod http;
 mod images;
 mod isolation;
 mod jobs;

@@ -42,13 +42,13 @@ impl Front {
         let (to, told, room) = (way.to.clone(), faults.clone(), room.clone());
         let task = Task::spawn(async move {
             match (socket.2, listener) {
-                (_, Some(listener)) => tcp::serve(listener, way, room.connections).await,
+                (_, Some(listener)) => tcp::serve(listener, way, room).await,
                 (Protocol::Udp, _) => match bind(socket, &way, &told, udp::Front::bind).await {
-                    Some(front) => udp::serve(front, way, room.sessions).await,
+                    Some(front) => udp::serve(front, way, room).await,
                     None => each_address(socket, way, told, room).await,
                 },
                 _ => match bind(socket, &way, &told, listen).await {
-                    Some(listener) => tcp::serve(listener, way, room.connections).await,
+                    Some(listener) => tcp::serve(listener, way, room).await,
                     None => each_address(socket, way, told, room).await,
                 },
             }

@@ -22,7 +22,7 @@ use self::weights::Weights;
 /// An instance that has failed gets no clients for this time, unless no other one takes them.
 const SKIP_FOR: Duration = Duration::from_secs(5);
 /// An attempt without an answer counts as failed after this time, and the next one begins. RFC 8305 recommends this value.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+pub(super) const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// An instance that serves.
 pub trait Choice: Clone {

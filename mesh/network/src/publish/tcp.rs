@@ -10,23 +10,23 @@ use hedgerow_core::service::networks::Protocol;
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::door::Client;
+use super::traffic::{Counted, Counters, Traffic};
 use super::tunnel::{pieces, session};
 use super::way::{Route, Way};
-use super::{Picker, addresses};
+use super::{Picker, Room, addresses};
 
 /// How long a client waits while another board takes over.
-const HOLD: Duration = Duration::from_secs(10);
+pub(super) const HOLD: Duration = Duration::from_secs(10);
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The pause after the first failed connection to a service. Each further pause is twice as long.
-const TRY_SOON: Duration = Duration::from_millis(20);
+pub(super) const TRY_SOON: Duration = Duration::from_millis(20);
 /// The longest pause: many clients may wait for a service that is starting.
-const TRY_LATE: Duration = Duration::from_millis(250);
+pub(super) const TRY_LATE: Duration = Duration::from_millis(250);
 /// A client that says nothing for so long is asked whether it is still there.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// The buffer of each direction, bytes.
@@ -39,15 +39,19 @@ pub(super) enum Server {
 }
 
 /// Forwards connections. Those for which there is no `room` wait in the kernel.
-pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>) {
+pub(super) async fn serve(listener: TcpListener, way: Way, room: Room) {
     let (mut connections, picker) = (JoinSet::new(), way.picker());
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = room.connections.clone().acquire_owned().await else { return };
         match listener.accept().await {
+            #[cfg(feature = "services")]
+            Ok((client, _)) if super::http::is_spoken(&way) => {
+                room.balancer.take(client, &way, &room.traffic, permit).await;
+            }
             Ok((client, _)) => {
-                let (way, picker) = (way.clone(), picker.clone());
+                let (way, picker, traffic) = (way.clone(), picker.clone(), room.traffic.clone());
                 connections.spawn(async move {
-                    forward(client, way, &picker).await;
+                    forward(client, way, &picker, &traffic).await;
                     drop(permit);
                 });
             }
@@ -58,13 +62,15 @@ pub(super) async fn serve(listener: TcpListener, way: Way, room: Arc<Semaphore>)
     }
 }
 
-pub(super) async fn forward(client: TcpStream, mut way: Way, picker: &Picker) {
+pub(super) async fn forward(client: TcpStream, mut way: Way, picker: &Picker, traffic: &Traffic) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    if let Ok(Some((server, route))) =
-        timeout(HOLD, reach(&mut way, picker, Client { from, at })).await
-    {
-        carry(client, server, &way, &route).await;
-    }
+    let reached = timeout(HOLD, reach(&mut way, picker, Client { from, at })).await;
+    let Ok(Some((server, route))) = reached else {
+        return traffic.counters(&way, None).add_failed_client();
+    };
+    let counters = traffic.counters(&way, Some(&route));
+    counters.connections.add(1);
+    carry(client, server, &way, &route, counters).await;
 }
 
 /// Lets the kernel deliver the last bytes. A supervisor gives out sockets that would close with a reset.
@@ -74,16 +80,25 @@ pub(super) fn close_in_order(stream: &TcpStream) {
 }
 
 /// Passes bytes on until both sides have ended, or the instance is lost.
-pub(super) async fn carry(mut client: TcpStream, mut server: Server, way: &Way, route: &Route) {
+pub(super) async fn carry(
+    mut client: TcpStream,
+    mut server: Server,
+    way: &Way,
+    route: &Route,
+    counters: Arc<Counters>,
+) {
     tune(&client);
     let copy = async {
         match &mut server {
             Server::Direct(server) => {
+                let mut counted = Counted(&mut *server, counters);
                 let copied =
-                    copy_bidirectional_with_sizes(&mut client, server, BUFFER, BUFFER).await;
+                    copy_bidirectional_with_sizes(&mut client, &mut counted, BUFFER, BUFFER).await;
                 copied.inspect(|_| [&client, &*server].into_iter().for_each(close_in_order)).is_ok()
             }
-            Server::Tunnel(tunnel) => pieces::carry(&mut client, &mut tunnel.bytes).await.is_ok(),
+            Server::Tunnel(tunnel) => {
+                pieces::carry(&mut client, &mut tunnel.bytes, &counters).await.is_ok()
+            }
         }
     };
     let is_whole = tokio::select! {
@@ -135,7 +150,7 @@ pub(super) async fn open(way: &Way, route: Route, client: Option<Client>) -> io:
     }
 }
 
-fn tune(stream: &TcpStream) {
+pub(super) fn tune(stream: &TcpStream) {
     // An error means that the connection is over.
     let _ = stream.set_nodelay(true);
     keep_alive(stream);

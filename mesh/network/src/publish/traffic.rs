@@ -1,6 +1,18 @@
 //! What the clients of published ports have asked, counted on the board at which they arrive.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use hedgerow_core::interface::io::PublishedView;
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+
+use super::way::{Places, Route, Way, service_of};
 
 /// The upper bounds of the buckets of latency, microseconds. They are the same on all boards, so histograms can be added.
 pub const LATENCY_BOUNDS_US: [u64; 24] = [
@@ -25,7 +37,7 @@ pub struct PortTraffic {
     pub is_http: bool,
     /// TCP connections and UDP sessions.
     pub connections: u64,
-    /// Connections that did not reach the instance.
+    /// Connections that did not reach an instance. For HTTP: failed attempts to connect to this one.
     pub failures: u64,
     /// HTTP requests by the class of their status, from 1xx to 5xx.
     pub requests: [u64; 5],
@@ -36,9 +48,185 @@ pub struct PortTraffic {
     /// Bytes to clients.
     pub bytes_out: u64,
     /// Requests by their time to the head of the answer: a count for each bound, not cumulative, and one for all that took longer.
+    /// Empty unless the port speaks HTTP.
     pub latency: Vec<u64>,
     /// The sum of those times, microseconds.
     pub latency_sum_us: u64,
     /// The part of that sum in which requests waited in the queue.
     pub queue_sum_us: u64,
+}
+
+/// The counters of all published ports. The default counts nothing. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Traffic {
+    places: Option<watch::Receiver<Places>>,
+    /// Each new entry removes those of ports that are gone, so the published ports bound it.
+    entries: Arc<Mutex<Entries>>,
+}
+
+type Entries = BTreeMap<Key, Arc<Counters>>;
+
+/// The service, the instance (empty: none) and the name of the port.
+type Key = (String, String, String);
+
+impl Traffic {
+    pub(super) fn of_ports(places: watch::Receiver<Places>) -> Self {
+        Self { places: Some(places), entries: Arc::default() }
+    }
+
+    /// The counters for the clients of an instance. Without a route: for those that got none.
+    pub(super) fn counters(&self, way: &Way, route: Option<&Route>) -> Arc<Counters> {
+        let (mut entries, places) = self.lock();
+        let place = places.iter().find(|it| route.map_or(way.to.includes(it), |to| to.port.is(it)));
+        let Some(place) = place else { return Arc::default() };
+        let key = key(place, route.is_some());
+        if !entries.contains_key(&key) {
+            prune(&mut entries, &places);
+        }
+        entries.entry(key).or_default().clone()
+    }
+
+    /// An entry for each port, and one for each instance that has had clients or could have had requests.
+    pub(super) fn read(&self) -> Vec<PortTraffic> {
+        let (mut entries, places) = self.lock();
+        prune(&mut entries, &places);
+        let mut http = BTreeSet::new();
+        for place in places.iter() {
+            entries.entry(key(place, false)).or_default();
+            if place.scope.http.is_some() {
+                http.extend([key(place, false), key(place, true)]);
+            }
+        }
+        entries.iter().map(|(key, counters)| counters.read(key, http.contains(key))).collect()
+    }
+
+    /// The places are read under the lock: older ones would remove the entry of a new port.
+    fn lock(&self) -> (MutexGuard<'_, Entries>, Places) {
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        (entries, self.places.as_ref().map(|it| it.borrow().clone()).unwrap_or_default())
+    }
+}
+
+fn key(place: &PublishedView, has_instance: bool) -> Key {
+    let instance = if has_instance { place.service.clone() } else { String::new() };
+    (service_of(&place.service, place.ordinal).to_owned(), instance, place.name.clone())
+}
+
+fn prune(entries: &mut Entries, places: &Places) {
+    let present: BTreeSet<Key> =
+        places.iter().flat_map(|it| [key(it, false), key(it, true)]).collect();
+    entries.retain(|key, _| present.contains(key));
+}
+
+/// A number that only grows.
+#[derive(Default)]
+pub(super) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(super) fn add(&self, count: usize) {
+        self.0.fetch_add(count as u64, Relaxed);
+    }
+
+    #[cfg(feature = "services")]
+    fn add_time(&self, time: std::time::Duration) {
+        self.0.fetch_add(u64::try_from(time.as_micros()).unwrap_or_default(), Relaxed);
+    }
+
+    fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+}
+
+/// The live form of a [`PortTraffic`].
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) connections: Counter,
+    pub(super) failures: Counter,
+    pub(super) rejected: Counter,
+    pub(super) bytes_in: Counter,
+    pub(super) bytes_out: Counter,
+    requests: [Counter; 5],
+    latency: [Counter; LATENCY_BOUNDS_US.len() + 1],
+    latency_sum_us: Counter,
+    queue_sum_us: Counter,
+}
+
+impl Counters {
+    /// Counts a client that got no instance.
+    pub(super) fn add_failed_client(&self) {
+        self.connections.add(1);
+        self.failures.add(1);
+    }
+
+    /// Counts an answer. A status above 599 counts as 5xx.
+    #[cfg(feature = "services")]
+    pub(super) fn add_request(
+        &self,
+        status: u16,
+        latency: std::time::Duration,
+        queued: std::time::Duration,
+    ) {
+        self.requests[usize::from(status / 100).clamp(1, 5) - 1].add(1);
+        let micros = latency.as_micros();
+        self.latency[LATENCY_BOUNDS_US.partition_point(|it| u128::from(*it) < micros)].add(1);
+        self.latency_sum_us.add_time(latency);
+        if !queued.is_zero() {
+            self.queue_sum_us.add_time(queued);
+        }
+    }
+
+    fn read(&self, key: &Key, is_http: bool) -> PortTraffic {
+        let (service, instance, port) = key.clone();
+        PortTraffic {
+            service,
+            instance,
+            port,
+            is_http,
+            connections: self.connections.get(),
+            failures: self.failures.get(),
+            requests: self.requests.each_ref().map(Counter::get),
+            rejected: self.rejected.get(),
+            bytes_in: self.bytes_in.get(),
+            bytes_out: self.bytes_out.get(),
+            latency: self.latency.iter().filter(|_| is_http).map(Counter::get).collect(),
+            latency_sum_us: self.latency_sum_us.get(),
+            queue_sum_us: self.queue_sum_us.get(),
+        }
+    }
+}
+
+/// A connection to an instance whose bytes are counted.
+pub(super) struct Counted<T>(pub(super) T, pub(super) Arc<Counters>);
+
+impl<T: AsyncRead + Unpin> AsyncRead for Counted<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = bytes.filled().len();
+        ready!(Pin::new(&mut self.0).poll_read(cx, bytes))?;
+        self.1.bytes_out.add(bytes.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Counted<T> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.0).poll_write(cx, bytes))?;
+        self.1.bytes_in.add(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
 }

@@ -32,6 +32,7 @@ use super::door::{Call, Client, Descriptions, Visit};
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
 use super::routes::Pickers;
+use super::traffic::Traffic;
 use super::way::Route;
 use super::{Front, Places, Room, clients_max, udp};
 use crate::swarm::{Path, Swarm};
@@ -62,6 +63,7 @@ pub struct Tunnels {
     pub(super) pickers: Pickers,
     pub(super) neighbours: Neighbours,
     pub(super) local: Local,
+    pub(super) traffic: Traffic,
     sessions: Mutex<BTreeMap<NodeId, Session>>,
     /// The loopback ports that `resolve` has given out, the most recent one last.
     entrances: Mutex<Vec<(u16, [Front; 2])>>,
@@ -97,7 +99,7 @@ struct Request {
 impl Tunnels {
     /// The counters of all published ports.
     pub fn traffic(&self) -> Vec<super::PortTraffic> {
-        Vec::new()
+        self.traffic.read()
     }
 
     /// The tunnels of a board. They follow the swarm, the published ports and the endpoints of services.
@@ -109,6 +111,7 @@ impl Tunnels {
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Local::new(folders, swarm.clone()),
+            traffic: Traffic::of_ports(published.clone()),
             swarm,
             published,
             endpoints,

@@ -24,9 +24,10 @@ use tokio::task::{consume_budget, yield_now};
 use tokio::time::sleep;
 
 use super::door::Client;
+use super::traffic::Counters;
 use super::tunnel::pieces;
 use super::way::{Route, Way};
-use super::{Picker, Task, addresses, allow_absent};
+use super::{Picker, Room, Task, addresses, allow_absent};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -48,6 +49,7 @@ pub(super) struct Front {
 /// The way of one client to the service.
 struct Session {
     server: Arc<Server>,
+    counters: Arc<Counters>,
     task: Task,
     room: Option<OwnedSemaphorePermit>,
 }
@@ -95,7 +97,7 @@ impl Front {
 }
 
 /// Forwards datagrams. If there is no `room`, a new client ends the session that was silent longest.
-pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
+pub(super) async fn serve(front: Front, mut way: Way, room: Room) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
     let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], way.picker());
     loop {
@@ -109,17 +111,29 @@ pub(super) async fn serve(front: Front, mut way: Way, room: Arc<Semaphore>) {
         let pair = (client, here);
         if sessions.get(&pair).is_none_or(|session| session.task.0.is_finished()) {
             sessions.remove(&pair);
-            let Some(route) = picker.take(&mut way.routes()) else { continue };
-            let Some(place) = make_room(&mut sessions, &room) else { continue };
-            let caller = Client { from: client, at: here };
-            let Ok((server, lasts)) = open(way.clone(), picker.clone(), route, caller).await else {
-                continue;
+            let route = picker.take(&mut way.routes());
+            let counters = room.traffic.counters(&way, route.as_ref());
+            let begin = async {
+                let (route, place) = (route?, make_room(&mut sessions, &room.sessions)?);
+                let caller = Client { from: client, at: here };
+                let (server, lasts) =
+                    open(way.clone(), picker.clone(), route, caller).await.ok()?;
+                let (near, far, its) =
+                    (front.connected(pair).ok()?, server.clone(), counters.clone());
+                let task =
+                    Task::spawn(async move { exchange((&near, client), &far, lasts, &its).await });
+                Some(Session { server, counters: counters.clone(), task, room: Some(place) })
             };
-            let (Ok(near), far) = (front.connected(pair), server.clone()) else { continue };
-            let task = Task::spawn(async move { exchange((&near, client), &far, lasts).await });
-            sessions.insert(pair, Session { server, task, room: Some(place) });
+            match begin.await {
+                Some(session) => {
+                    counters.connections.add(1);
+                    sessions.insert(pair, session);
+                }
+                None => counters.add_failed_client(),
+            }
         }
         if let Some(session) = sessions.get(&pair) {
+            session.counters.bytes_in.add(length);
             session.server.send(&datagram[..length]).await;
         }
         consume_budget().await;
@@ -147,7 +161,7 @@ pub(super) async fn forward(client: UdpSocket, first: &[Vec<u8>], mut way: Way) 
     for datagram in first {
         server.send(datagram).await;
     }
-    exchange((&client, caller.from), &server, lasts).await;
+    exchange((&client, caller.from), &server, lasts, &Counters::default()).await;
     Ok(())
 }
 
@@ -205,13 +219,14 @@ async fn exchange(
     client: (&UdpSocket, SocketAddr),
     server: &Server,
     lasts: impl Future<Output = ()>,
+    counters: &Counters,
 ) {
     let mut lasts = std::pin::pin!(lasts);
     loop {
         // Errors are about earlier datagrams.
         tokio::select! {
-            _ = client.0.readable() => ask(client, server),
-            _ = server.socket.readable() => answer(client.0, server),
+            _ = client.0.readable() => ask(client, server, counters),
+            _ = server.socket.readable() => answer(client.0, server, counters),
             () = sleep(IDLE_MAX) => return,
             () = &mut lasts => return,
         }
@@ -221,22 +236,24 @@ async fn exchange(
 }
 
 /// Passes on what the client has sent. The buffer is on the stack, because there may be thousands of sessions.
-fn ask((client, its): (&UdpSocket, SocketAddr), server: &Server) {
+fn ask((client, its): (&UdpSocket, SocketAddr), server: &Server, counters: &Counters) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = client.try_recv_from(&mut datagram) else { return };
         // Datagrams of others can arrive between `bind` and `connect`.
         if (sender.ip(), sender.port()) == (its.ip(), its.port()) {
+            counters.bytes_in.add(length);
             let _ = server.socket.try_send_to(&datagram[..length], server.address);
         }
     }
 }
 
-fn answer(client: &UdpSocket, server: &Server) {
+fn answer(client: &UdpSocket, server: &Server, counters: &Counters) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = server.socket.try_recv_from(&mut datagram) else { return };
         if server.may_be(sender) {
+            counters.bytes_out.add(length);
             let _ = client.try_send(&datagram[..length]);
         }
     }

@@ -145,7 +145,7 @@ async fn carry(tunnels: &Arc<Tunnels>, door: &Door) -> io::Result<()> {
             } else {
                 let client = TcpStream::from_std(socket.into())?;
                 let _place = tunnels.calls.try_acquire().map_err(io::Error::other)?;
-                tcp::forward(client, way, &Picker::default()).await;
+                tcp::forward(client, way, &Picker::default(), &Default::default()).await;
             }
             io::Result::Ok(())
         });

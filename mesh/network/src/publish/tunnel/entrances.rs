@@ -53,7 +53,7 @@ impl Tunnels {
         let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
         let server = timeout(OPEN_MAX, tcp::open(&way, route.clone(), None)).await??;
         let (stream, client) = loopback_pair().await?;
-        tokio::spawn(async move { tcp::carry(client, server, &way, &route).await });
+        tokio::spawn(async move { tcp::carry(client, server, &way, &route, Arc::default()).await });
         Ok(stream)
     }
 

@@ -57,7 +57,8 @@ impl Tunnels {
         let _memory = timeout(Duration::ZERO, self.memory_for(is_neighbour)).await??;
         let mut server = self.local.connect(&arrival).await?;
         pieces::write(&mut guest, &[]).await?;
-        pieces::carry(&mut server, &mut guest).await
+        // The board at which the client has arrived counts its bytes.
+        pieces::carry(&mut server, &mut guest, &Default::default()).await
     }
 
     /// The call of a client to a named port, if its instance runs on this board.

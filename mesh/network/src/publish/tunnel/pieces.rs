@@ -9,10 +9,11 @@ use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use crate::publish::traffic::Counters;
 use crate::publish::{tcp, udp};
 
 /// The bytes that are read from a TCP connection at once. With its length, such a piece fills one Yamux frame.
-const PIECE_BYTES: usize = 16 * 1024 - 2;
+pub(in crate::publish) const PIECE_BYTES: usize = 16 * 1024 - 2;
 
 pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), piece: &[u8]) -> io::Result<()> {
     let length = u16::try_from(piece.len()).map_err(io::Error::other)?;
@@ -58,6 +59,7 @@ pub(super) async fn read_all(
 pub(in crate::publish) async fn carry(
     socket: &mut TcpStream,
     tunnel: &mut yamux::Stream,
+    counters: &Counters,
 ) -> io::Result<()> {
     let ((mut from_socket, mut to_socket), (mut from_tunnel, mut to_tunnel)) =
         (socket.split(), tunnel.split());
@@ -66,6 +68,7 @@ pub(in crate::publish) async fn carry(
         loop {
             let length = from_socket.read(&mut piece).await?;
             write(&mut to_tunnel, &piece[..length]).await?;
+            counters.bytes_in.add(length);
             if length == 0 {
                 return Ok(());
             }
@@ -78,6 +81,7 @@ pub(in crate::publish) async fn carry(
             if piece.is_empty() {
                 return to_socket.shutdown().await;
             }
+            counters.bytes_out.add(piece.len());
             to_socket.write_all(&piece).await?;
         }
     };

@@ -1,0 +1,110 @@
+//! The balancer for ports with `protocol = "http"`: each request goes to an instance of its own.
+//!
+//! ```text
+//! tcp accepts ──▶ client: reads requests ──▶ port: a slot at an instance, or the queue ──▶ instance: a connection of its pool
+//! ```
+//!
+//! The balancer has one thread and one runtime of its own. So the tasks that keep the leases never stand in line behind
+//! requests, and the ports need no locks. The thread starts with the first client.
+
+mod body;
+mod client;
+mod headers;
+mod instance;
+mod port;
+mod request;
+mod wire;
+
+use std::rc::{Rc, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{io, thread};
+
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::spawn_local;
+
+use self::instance::PoolRoom;
+use self::port::Port;
+use super::traffic::Traffic;
+use super::way::Way;
+
+/// The longest head of a request or of an answer, bytes.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// The buffer of each connection and direction grows to this size, bytes.
+const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
+/// The most clients on their way to the thread. Further ones wait in the kernel.
+const ARRIVALS_MAX: usize = 256;
+
+/// The way to the thread, which ends when the last clone is dropped.
+#[derive(Clone, Default)]
+pub(super) struct Balancer(Arc<Mutex<Option<mpsc::Sender<Arrival>>>>);
+
+struct Arrival {
+    client: std::net::TcpStream,
+    way: Way,
+    traffic: Traffic,
+    room: OwnedSemaphorePermit,
+}
+
+/// Whether all instances of a port speak HTTP. During an update that changes this, connections are passed on as they are.
+pub(super) fn is_spoken(way: &Way) -> bool {
+    let places = way.places.borrow();
+    let mut own = places.iter().filter(|it| way.to.includes(it)).peekable();
+    own.peek().is_some() && own.all(|it| it.scope.http.is_some())
+}
+
+impl Balancer {
+    /// Takes over the connection of a client.
+    pub(super) async fn take(
+        &self,
+        client: TcpStream,
+        way: &Way,
+        traffic: &Traffic,
+        room: OwnedSemaphorePermit,
+    ) {
+        let (Ok(client), Ok(thread)) = (client.into_std(), self.thread()) else {
+            return traffic.counters(way, None).add_failed_client();
+        };
+        let arrival = Arrival { client, way: way.clone(), traffic: traffic.clone(), room };
+        // If the thread has ended, the next client starts another one.
+        let _ = thread.send(arrival).await;
+    }
+
+    fn thread(&self) -> io::Result<mpsc::Sender<Arrival>> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(thread) = known.as_ref().filter(|it| !it.is_closed()) {
+            return Ok(thread.clone());
+        }
+        let (thread, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        thread::Builder::new().name("balancer".to_owned()).spawn(move || {
+            match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
+                Ok(runtime) => runtime.block_on(serve(arrivals)),
+                Err(error) => tracing::warn!(%error, "cannot start the HTTP balancer"),
+            }
+        })?;
+        Ok(known.insert(thread).clone())
+    }
+}
+
+/// All addresses of a port share one [`Port`], and so its limits.
+async fn serve(mut arrivals: mpsc::Receiver<Arrival>) {
+    let (mut ports, pools) = (Vec::<Weak<Port>>::new(), PoolRoom::new());
+    while let Some(Arrival { client, way, traffic, room }) = arrivals.recv().await {
+        let known = ports.iter().filter_map(Weak::upgrade).find(|it| it.way.to == way.to);
+        let port = known.unwrap_or_else(|| {
+            let port = Port::open(way, traffic, pools.clone());
+            ports.retain(|it| it.strong_count() > 0);
+            ports.push(Rc::downgrade(&port));
+            port
+        });
+        spawn_local(async move {
+            // An error means that the client has gone.
+            let _ = client::serve(client, port).await;
+            drop(room);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,102 @@
+//! The bodies of requests and answers. They pass frame by frame.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use hyper::body::{Body as _, Bytes, Frame, Incoming, SizeHint};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, timeout};
+
+use super::client::{Caller, SILENT_MAX};
+use super::instance::Link;
+use super::port::Slot;
+
+pub(super) enum Body {
+    /// A text of the balancer, or nothing.
+    Text(Option<Bytes>),
+    Passed(Passed),
+}
+
+/// A body on its way from one side to the other.
+pub(super) struct Passed {
+    frames: Incoming,
+    caller: Rc<Caller>,
+    has_ended: bool,
+    /// For an answer: what its request holds until the end.
+    held: Option<(Link, Slot)>,
+}
+
+impl Body {
+    pub(super) fn of_request(frames: Incoming, caller: &Rc<Caller>) -> Self {
+        match frames.is_end_stream() {
+            true => Self::Text(None),
+            false => Self::Passed(Passed {
+                frames,
+                caller: caller.clone(),
+                has_ended: false,
+                held: None,
+            }),
+        }
+    }
+
+    pub(super) fn of_answer(frames: Incoming, caller: Rc<Caller>, link: Link, slot: Slot) -> Self {
+        Self::Passed(Passed { frames, caller, has_ended: false, held: Some((link, slot)) })
+    }
+}
+
+impl hyper::body::Body for Body {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        Poll::Ready(match self.get_mut() {
+            Self::Text(text) => text.take().map(|it| Ok(Frame::data(it))),
+            Self::Passed(body) => {
+                let frame = ready!(Pin::new(&mut body.frames).poll_frame(cx));
+                body.has_ended =
+                    frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
+                body.caller.silence.end();
+                frame
+            }
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Text(text) => text.is_none(),
+            Self::Passed(body) => body.frames.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Passed(body) => body.frames.size_hint(),
+        }
+    }
+}
+
+impl Drop for Passed {
+    fn drop(&mut self) {
+        let Some((mut link, slot)) = self.held.take() else { return };
+        self.caller.silence.set_busy(false);
+        if !self.has_ended && !self.frames.is_end_stream() {
+            return;
+        }
+        if link.sender.is_ready() {
+            slot.instance.keep(link, Instant::now());
+        } else if !link.sender.is_closed() {
+            // The instance has answered before it had the whole request.
+            spawn_local(async move {
+                if let Ok(Ok(())) = timeout(SILENT_MAX, link.sender.ready()).await {
+                    slot.instance.keep(link, Instant::now());
+                }
+                drop(slot);
+            });
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! What a proxy changes in the heads that it passes on ([RFC 9110, section 7.6](https://www.rfc-editor.org/rfc/rfc9110#section-7.6)).
+
+use hyper::header::{
+    CONNECTION, CONTENT_LENGTH, EXPECT, Entry, HOST, HeaderMap, HeaderName, HeaderValue,
+    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+};
+use hyper::http::request::Parts;
+use hyper::{Method, Uri, Version};
+
+use super::client::Caller;
+use super::request::Refusal;
+
+pub(super) const SHARD: HeaderName = HeaderName::from_static("hedgerow-shard");
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// These concern one connection. hyper needs `Transfer-Encoding` to frame the body again, and answers `Expect` itself.
+static HOP_BY_HOP: [HeaderName; 8] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION,
+    TE,
+    UPGRADE,
+    EXPECT,
+];
+
+/// What a request asks of the balancer.
+pub(super) struct Asked {
+    pub(super) shard: Option<u16>,
+    pub(super) is_upgrade: bool,
+}
+
+/// Makes the head of a client's request the one for an instance.
+pub(super) fn pass_request(head: &mut Parts, caller: &Caller) -> Result<Asked, Refusal> {
+    if head.method == Method::CONNECT {
+        return Err(Refusal::Connect);
+    }
+    name_host(head, caller)?;
+    let headers = &mut head.headers;
+    let shard = headers.get(SHARD).map(|it| it.to_str().ok()?.parse().ok());
+    let shard = shard.map(|it| it.ok_or(Refusal::BadShard)).transpose()?;
+    // After an upgrade to HTTP/2, further requests would pass uncounted and with any `X-Forwarded-For`.
+    let upgrade = remove_hop_by_hop(headers).filter(|it| {
+        head.version == Version::HTTP_11 && !tokens(it).any(|it| it.eq_ignore_ascii_case(b"h2c"))
+    });
+    let is_upgrade = upgrade.is_some();
+    offer(headers, upgrade);
+    match headers.entry(FORWARDED_FOR) {
+        Entry::Vacant(entry) => drop(entry.insert(caller.address.clone())),
+        Entry::Occupied(mut entry) => {
+            let all = entry.iter().chain([&caller.address]).map(HeaderValue::as_bytes);
+            let all = HeaderValue::from_bytes(&Vec::from_iter(all).join(&b", "[..]));
+            entry.insert(all.unwrap_or_else(|_| caller.address.clone()));
+        }
+    }
+    // A proxy in front of this port may have ended TLS.
+    headers.entry(FORWARDED_PROTO).or_insert(const { HeaderValue::from_static("http") });
+    head.version = Version::HTTP_11;
+    Ok(Asked { shard, is_upgrade })
+}
+
+/// Makes the headers of an instance's answer those for the client.
+pub(super) fn pass_answer(headers: &mut HeaderMap, shard: &HeaderValue, is_upgrade: bool) {
+    let upgrade = remove_hop_by_hop(headers);
+    offer(headers, upgrade.filter(|_| is_upgrade));
+    headers.insert(SHARD, shard.clone());
+}
+
+/// Leaves exactly one `Host`, and a target without one (RFC 9112, section 3.2).
+fn name_host(head: &mut Parts, caller: &Caller) -> Result<(), Refusal> {
+    let host = match (head.uri.authority(), head.headers.get_all(HOST).iter().count()) {
+        (None, 1) => return Ok(()),
+        (None, 0) if head.version == Version::HTTP_10 => caller.host(),
+        (Some(authority), 0 | 1) => {
+            let host = authority.as_str().rsplit('@').next().unwrap_or_default().to_owned();
+            head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+            host
+        }
+        _ => return Err(Refusal::BadHost),
+    };
+    head.headers.insert(HOST, host.try_into().map_err(|_| Refusal::BadHost)?);
+    Ok(())
+}
+
+/// Returns the value of `Upgrade`, if `Connection` names it.
+fn remove_hop_by_hop(headers: &mut HeaderMap) -> Option<HeaderValue> {
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
+    let (mut upgrade, mut named) = (None, Vec::new());
+    for token in headers.get_all(CONNECTION).iter().flat_map(tokens) {
+        if token.eq_ignore_ascii_case(b"upgrade") {
+            upgrade = headers.get(UPGRADE).cloned();
+        } else if !token.eq_ignore_ascii_case(b"keep-alive") {
+            // A message must keep its frame and its host.
+            let is_needed =
+                |it: &HeaderName| [HOST, CONTENT_LENGTH, TRANSFER_ENCODING].contains(it);
+            let name = HeaderName::from_bytes(token).ok();
+            named.extend(name.filter(|it| headers.contains_key(it) && !is_needed(it)));
+        }
+    }
+    for name in named {
+        headers.remove(name);
+    }
+    // Most heads have one of them at most, and comparing is cheaper than hashing.
+    while let Some(name) = headers.keys().find_map(|name| HOP_BY_HOP.iter().find(|it| *it == name))
+    {
+        headers.remove(name);
+    }
+    upgrade
+}
+
+fn offer(headers: &mut HeaderMap, upgrade: Option<HeaderValue>) {
+    if let Some(protocol) = upgrade {
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, protocol);
+    }
+}
+
+fn tokens(list: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+    list.as_bytes().split(|it| *it == b',').map(<[u8]>::trim_ascii)
+}

@@ -1,0 +1,219 @@
+//! An instance behind a port, and its pool of connections.
+//!
+//! A connection tells the instance who its client is: by its source address, or by the PROXY protocol. So it is only used
+//! again for clients with the same address.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::interface::views::NO_EPOCH;
+use hedgerow_core::service::routing::Weighing;
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::header::HeaderValue;
+use hyper_util::rt::TokioIo;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::{AbortHandle, JoinSet, spawn_local};
+use tokio::time::Instant;
+
+use super::body::Body;
+use super::wire::Wire;
+use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
+use crate::publish::door::Client;
+use crate::publish::traffic::{Counted, Counters};
+use crate::publish::way::{Route, Way};
+use crate::publish::{Choice, Place, Task, clients_max, tcp};
+
+/// An unused connection is closed after this time. Many servers close theirs after 5 s, which could meet a new request.
+const IDLE_MAX: Duration = Duration::from_secs(3);
+/// The most direct connections of all pools.
+const DIRECT_MAX: usize = 1024;
+/// The most connections of all pools through tunnels: half of what the smallest board has for clients.
+const TUNNELLED_MAX: usize = 192;
+
+/// The room in all pools. A connection without room serves one request. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct PoolRoom {
+    direct: Arc<Semaphore>,
+    tunnelled: Arc<Semaphore>,
+}
+
+impl PoolRoom {
+    pub(super) fn new() -> Self {
+        let [direct, tunnelled] =
+            [DIRECT_MAX.min(clients_max()), TUNNELLED_MAX].map(|it| Arc::new(Semaphore::new(it)));
+        Self { direct, tunnelled }
+    }
+}
+
+/// An instance at one place.
+pub(super) struct Instance {
+    pub(super) route: RefCell<Route>,
+    /// Its ordinal, as the value of a header.
+    pub(super) shard: HeaderValue,
+    pub(super) counters: RefCell<Arc<Counters>>,
+    pub(super) concurrency: Cell<usize>,
+    /// The requests that it has now.
+    pub(super) requests: Cell<usize>,
+    /// Whether it gets no requests for a moment, because a connection has failed.
+    pub(super) is_resting: Cell<bool>,
+    /// Whether it has the weight 0 beside others. It then gets only the requests that name it, even if the others are full.
+    pub(super) is_spared: Cell<bool>,
+    /// The length of its next rest.
+    pub(super) rest: Cell<Duration>,
+    /// The unused connections and the ends of their last requests, the newest one last.
+    idle: RefCell<VecDeque<(Link, Instant)>>,
+    /// A task for each connection.
+    links: RefCell<JoinSet<()>>,
+    /// Once it has withdrawn: the task that ends its connections when it is lost.
+    withdrawal: RefCell<Option<Task>>,
+}
+
+/// A connection to an instance. It is closed when this is dropped.
+pub(super) struct Link {
+    pub(super) sender: SendRequest<Body>,
+    /// Whether it has had an answer.
+    pub(super) is_used: bool,
+    hosts: (IpAddr, IpAddr),
+    task: AbortHandle,
+    room: Option<OwnedSemaphorePermit>,
+}
+
+impl Instance {
+    pub(super) fn new(route: Route) -> Self {
+        Self {
+            shard: route.place().0.into(),
+            route: route.into(),
+            counters: RefCell::default(),
+            concurrency: Cell::new(0),
+            requests: Cell::new(0),
+            is_resting: Cell::new(false),
+            is_spared: Cell::new(false),
+            rest: Cell::new(tcp::TRY_SOON),
+            idle: RefCell::default(),
+            links: RefCell::default(),
+            withdrawal: RefCell::default(),
+        }
+    }
+
+    /// Whether it takes a further request now.
+    pub(super) fn is_free(&self) -> bool {
+        self.requests.get() < self.concurrency.get() && !self.is_resting.get()
+    }
+
+    /// The connection that was used last for the address of this client.
+    pub(super) fn pooled(&self, client: &Client) -> Option<Link> {
+        let (mut idle, hosts) = (self.idle.borrow_mut(), (client.from.ip(), client.at.ip()));
+        loop {
+            let newest = idle.iter().rposition(|(link, _)| link.hosts == hosts)?;
+            let (link, _) = idle.remove(newest)?;
+            if link.sender.is_ready() {
+                return Some(link);
+            }
+        }
+    }
+
+    /// Opens a connection for a request that has a slot.
+    pub(super) async fn connect(
+        &self,
+        way: &Way,
+        client: Client,
+        room: &PoolRoom,
+    ) -> io::Result<Link> {
+        // A server with a thread for each connection would let the new one wait behind those of other clients.
+        let spare = self.concurrency.get().saturating_sub(self.requests.get());
+        let surplus = self.idle.borrow().len().saturating_sub(spare);
+        self.idle.borrow_mut().drain(..surplus);
+        let route = self.route.borrow().clone();
+        let wire = Wire::from(tcp::open(way, route, Some(client)).await?);
+        let room = if matches!(wire, Wire::Direct(_)) { &room.direct } else { &room.tunnelled };
+        let wire = TokioIo::new(Counted(wire, self.counters.borrow().clone()));
+        let (sender, connection) = Builder::new()
+            .title_case_headers(true)
+            .max_header_size(HEAD_BYTES_MAX)
+            .max_buf_size(BUFFER_BYTES_MAX)
+            .handshake(wire)
+            .await
+            .map_err(io::Error::other)?;
+        let mut links = self.links.borrow_mut();
+        while links.try_join_next().is_some() {}
+        // The request or its answer gets the error.
+        let task = links.spawn_local(async move { drop(connection.with_upgrades().await) });
+        self.rest.set(tcp::TRY_SOON);
+        let (hosts, room) = ((client.from.ip(), client.at.ip()), room.clone().try_acquire_owned());
+        Ok(Link { sender, is_used: false, hosts, task, room: room.ok() })
+    }
+
+    /// Keeps a connection that is ready for the next request, if there is room.
+    pub(super) fn keep(&self, mut link: Link, now: Instant) {
+        if link.room.is_some() && self.withdrawal.borrow().is_none() {
+            link.is_used = true;
+            self.idle.borrow_mut().push_back((link, now));
+        }
+    }
+
+    pub(super) fn close_old_links(&self, now: Instant) {
+        self.idle.borrow_mut().retain(|(link, at)| now < *at + IDLE_MAX && link.sender.is_ready());
+    }
+
+    pub(super) fn close_idle_links(&self) {
+        self.idle.borrow_mut().clear();
+    }
+
+    /// Lets it finish its requests. It waits for its last connection to close before it stops.
+    pub(super) fn withdraw(self: &Rc<Self>, way: &Way) {
+        self.concurrency.set(0);
+        self.close_idle_links();
+        let (this, lost) = (Rc::downgrade(self), self.lost(way));
+        self.withdrawal.replace(Some(Task(spawn_local(async move {
+            lost.await;
+            this.upgrade().inspect(|it| it.links.borrow_mut().abort_all());
+        }))));
+    }
+
+    /// Waits until its requests cannot expect an answer. A board that lost power closes nothing.
+    pub(super) fn lost(&self, way: &Way) -> impl Future<Output = ()> + use<> {
+        let (way, route) = (way.clone(), self.route.borrow().clone());
+        async move {
+            match route.target.epoch {
+                // The old version of a service that runs everywhere finishes its answers.
+                NO_EPOCH => std::future::pending().await,
+                _ => way.lost(&route).await,
+            }
+        }
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        // Unused connections close in order.
+        self.links.get_mut().detach_all();
+    }
+}
+
+impl Choice for Rc<Instance> {
+    fn place(&self) -> Place {
+        self.route.borrow().place()
+    }
+
+    fn is_unsteady(&self) -> bool {
+        self.route.borrow().is_unsteady()
+    }
+
+    fn weighing(&self) -> Weighing {
+        self.route.borrow().weighing()
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        // In the middle of a request, hyper would wait until the instance has read all that is buffered.
+        if !self.sender.is_ready() {
+            self.task.abort();
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The instances of one port, and the requests that wait for them.
+//!
+//! Each instance has `concurrency` slots. A slot that becomes free goes to the oldest request that can use it. So no waiting
+//! request can use any free slot, and a new request that finds one overtakes nobody.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::interface::io::{PublishedView, Target};
+use tokio::sync::oneshot;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::instance::{Instance, PoolRoom};
+use crate::publish::traffic::{Counters, Traffic};
+use crate::publish::way::{Route, Way};
+use crate::publish::{Choice as _, Picker, Place, tcp};
+
+/// The requests that an instance gets at once from one board, unless its port says otherwise.
+const CONCURRENCY: usize = 256;
+/// So many requests may wait for each slot, within the two limits below.
+const QUEUE_PER_SLOT: usize = 8;
+const QUEUE_MIN: usize = 32;
+/// Also the length of the queue while no instance serves.
+const QUEUE_MAX: usize = 1024;
+/// The time between two looks at the pools.
+const SWEEP: Duration = Duration::from_secs(1);
+/// A port without clients is forgotten after this time, so that an idle board does no work for it.
+const UNUSED_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Port {
+    pub(super) way: Way,
+    pub(super) picker: Picker,
+    pub(super) pools: PoolRoom,
+    /// For the requests that got no instance.
+    pub(super) counters: RefCell<Arc<Counters>>,
+    /// False if the port is gone or does not speak HTTP.
+    pub(super) is_open: Cell<bool>,
+    /// Those that take requests.
+    instances: RefCell<Vec<Rc<Instance>>>,
+    /// The ordinals of all instances, also of those that another board is taking over.
+    ordinals: RefCell<Vec<u16>>,
+    /// The list for the picker. It is kept to save an allocation for each request.
+    choices: RefCell<Vec<Rc<Instance>>>,
+    queue: RefCell<BTreeMap<Turn, (Wish, oneshot::Sender<Slot>)>>,
+    turns: Cell<u64>,
+}
+
+/// When a request has arrived, and a number that tells it from others.
+type Turn = (Instant, u64);
+
+/// The instances that a request can use.
+#[derive(Clone)]
+pub(super) struct Wish {
+    pub(super) shard: Option<u16>,
+    /// Those to which it is connecting already.
+    pub(super) except: Vec<Place>,
+}
+
+/// The right to send one request to an instance.
+pub(super) struct Slot {
+    pub(super) port: Rc<Port>,
+    pub(super) instance: Rc<Instance>,
+}
+
+/// A place in the queue. It is given up when this is dropped.
+struct Waiting<'a> {
+    port: &'a Port,
+    turn: Turn,
+    since: Instant,
+    queued: &'a Cell<Duration>,
+}
+
+impl Wish {
+    fn allows(&self, instance: &Rc<Instance>) -> bool {
+        let place = instance.place();
+        self.shard.map_or(!instance.is_spared.get(), |it| it == place.0)
+            && !self.except.contains(&place)
+    }
+}
+
+impl Port {
+    pub(super) fn open(way: Way, traffic: Traffic, pools: PoolRoom) -> Rc<Self> {
+        let port = Rc::new(Self {
+            way: way.clone(),
+            picker: way.picker(),
+            pools,
+            counters: RefCell::default(),
+            is_open: Cell::new(true),
+            instances: RefCell::default(),
+            ordinals: RefCell::default(),
+            choices: RefCell::default(),
+            queue: RefCell::default(),
+            turns: Cell::new(0),
+        });
+        let mut way = way;
+        port.update(&mut way, &traffic);
+        spawn_local(port.clone().follow(way, traffic));
+        port
+    }
+
+    async fn follow(self: Rc<Self>, mut way: Way, traffic: Traffic) {
+        let (mut sweep, mut used, mut turns) = (interval(SWEEP), Instant::now(), 0);
+        sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                changed = way.places.changed() => match changed {
+                    Ok(()) => self.update(&mut way, &traffic),
+                    Err(_board_ends) => return,
+                },
+                now = sweep.tick() => {
+                    self.instances.borrow().iter().for_each(|it| it.close_old_links(now));
+                    if Rc::strong_count(&self) > 1 || turns != self.turns.get() {
+                        (used, turns) = (now, self.turns.get());
+                    } else if now > used + UNUSED_MAX {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Takes the present places.
+    fn update(self: &Rc<Self>, way: &mut Way, traffic: &Traffic) {
+        let (routes, mut old) = (way.routes(), self.instances.take());
+        let places = way.places.borrow().clone();
+        let own: Vec<&PublishedView> = places.iter().filter(|it| way.to.includes(it)).collect();
+        let has_weights = routes.iter().any(|it| !it.is_drained());
+        let instances = routes.into_iter().map(|route| {
+            let known = old.iter().position(|it| is_same(&it.route.borrow(), &route));
+            let new = || Rc::new(Instance::new(route.clone()));
+            let instance = known.map_or_else(new, |at| old.swap_remove(at));
+            let http =
+                own.iter().find(|it| route.port.is(it)).and_then(|it| it.scope.http.as_ref());
+            let concurrency = http.map(|it| usize::from(it.concurrency)).filter(|it| *it > 0);
+            instance.concurrency.set(concurrency.unwrap_or(CONCURRENCY));
+            instance.counters.replace(traffic.counters(way, Some(&route)));
+            instance.is_spared.set(has_weights && route.is_drained());
+            instance.route.replace(route);
+            instance
+        });
+        self.instances.replace(instances.collect());
+        old.iter().for_each(|it| it.withdraw(way));
+        self.ordinals.replace(own.iter().map(|it| it.ordinal).collect());
+        self.counters.replace(traffic.counters(way, None));
+        self.is_open.set(super::is_spoken(way));
+        self.serve_queue();
+    }
+
+    /// Whether the port has this shard, or any instance at all. It need not serve at the moment.
+    pub(super) fn has(&self, shard: Option<u16>) -> bool {
+        self.ordinals.borrow().iter().any(|it| shard.is_none_or(|shard| shard == *it))
+    }
+
+    /// Whether a request waits because of other requests, and not because no instance serves.
+    pub(super) fn is_overloaded(&self, wish: &Wish) -> bool {
+        let is_full = |it: &Rc<Instance>| it.requests.get() >= it.concurrency.get();
+        self.instances.borrow().iter().any(|it| wish.allows(it) && is_full(it))
+    }
+
+    /// A number for a new request.
+    pub(super) fn next_turn(&self) -> u64 {
+        self.turns.replace(self.turns.get() + 1)
+    }
+
+    /// A free slot at the instance whose turn it is.
+    pub(super) fn free_slot(self: &Rc<Self>, wish: &Wish) -> Option<Slot> {
+        let (instances, mut choices) = (self.instances.borrow(), self.choices.borrow_mut());
+        choices.extend(instances.iter().filter(|it| it.is_free() && wish.allows(it)).cloned());
+        let chosen = if choices.len() > 1 { self.picker.take(&mut choices) } else { choices.pop() };
+        choices.clear();
+        chosen.map(|instance| Slot::new(self, instance))
+    }
+
+    /// Waits for a slot, and adds the time to `queued`. None: the queue is full.
+    pub(super) async fn slot(
+        self: &Rc<Self>,
+        wish: &Wish,
+        turn: Turn,
+        queued: &Cell<Duration>,
+    ) -> Option<Slot> {
+        if let Some(slot) = self.free_slot(wish) {
+            return Some(slot);
+        }
+        if self.queue.borrow().len() >= self.queue_max(wish) {
+            return None;
+        }
+        let (give, slot) = oneshot::channel();
+        self.queue.borrow_mut().insert(turn, (wish.clone(), give));
+        let _waiting = Waiting { port: self, turn, since: Instant::now(), queued };
+        slot.await.ok()
+    }
+
+    fn queue_max(&self, wish: &Wish) -> usize {
+        if !self.is_overloaded(wish) {
+            return QUEUE_MAX;
+        }
+        let slots: usize = self.instances.borrow().iter().map(|it| it.concurrency.get()).sum();
+        (slots * QUEUE_PER_SLOT).clamp(QUEUE_MIN, QUEUE_MAX)
+    }
+
+    /// Gives all free slots to waiting requests.
+    fn serve_queue(self: &Rc<Self>) {
+        while let Some((turn, slot)) = self.next_in_queue() {
+            let waiting = self.queue.borrow_mut().remove(&turn);
+            // A request leaves the queue before it stops listening.
+            let _ = waiting.map(|(_, give)| give.send(slot));
+        }
+    }
+
+    fn next_in_queue(self: &Rc<Self>) -> Option<(Turn, Slot)> {
+        let queue = self.queue.borrow();
+        if queue.is_empty() || !self.instances.borrow().iter().any(|it| it.is_free()) {
+            return None;
+        }
+        queue.iter().find_map(|(turn, (wish, _))| Some((*turn, self.free_slot(wish)?)))
+    }
+
+    /// Notes that an instance has not taken a connection. Waiting requests try it again after a pause.
+    pub(super) fn rest(self: &Rc<Self>, instance: &Rc<Instance>) {
+        self.picker.skip(instance);
+        instance.counters.borrow().failures.add(1);
+        if instance.is_resting.replace(true) {
+            return;
+        }
+        let pause = instance.rest.replace((instance.rest.get() * 2).min(tcp::TRY_LATE));
+        let (port, instance) = (self.clone(), instance.clone());
+        spawn_local(async move {
+            sleep(pause).await;
+            instance.is_resting.set(false);
+            port.serve_queue();
+        });
+    }
+}
+
+fn is_same(one: &Route, other: &Route) -> bool {
+    let Target { node, epoch, address, dial, .. } = &one.target;
+    let now = &other.target;
+    one.port == other.port
+        && (node, epoch, address, dial) == (&now.node, &now.epoch, &now.address, &now.dial)
+}
+
+impl Slot {
+    fn new(port: &Rc<Port>, instance: Rc<Instance>) -> Self {
+        instance.requests.set(instance.requests.get() + 1);
+        Self { port: port.clone(), instance }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.instance.requests.set(self.instance.requests.get() - 1);
+        self.port.serve_queue();
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.port.queue.borrow_mut().remove(&self.turn);
+        self.queued.set(self.queued.get() + self.since.elapsed());
+    }
+}

@@ -1,0 +1,267 @@
+//! One request: its way to an instance, when it is repeated, and the answers that the balancer gives itself.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use hyper::body::{Body as _, Bytes, Incoming};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use hyper::{Method, Request, Response, StatusCode, Version};
+use tokio::time::{Instant, sleep_until};
+
+use super::body::Body;
+use super::client::Caller;
+use super::headers;
+use super::instance::{Instance, Link};
+use super::port::{Slot, Wish};
+use crate::publish::Choice as _;
+use crate::publish::pick::NEXT_AFTER;
+use crate::publish::tcp::HOLD;
+
+/// A GET or HEAD is sent so often at most. It may be the request that kills the instances.
+const SENDS_MAX: u32 = 3;
+
+/// Why the balancer answers itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Refusal {
+    BadHost,
+    BadShard,
+    BadBody,
+    NoSuchShard,
+    Connect,
+    Broken,
+    Overloaded,
+    NoInstance,
+    Silent,
+}
+
+struct Exchange<'a> {
+    caller: &'a Rc<Caller>,
+    begun: Instant,
+    number: u64,
+    queued: Cell<Duration>,
+    /// The instance that got the request last.
+    instance: Cell<Option<Rc<Instance>>>,
+}
+
+/// Answers a request, and counts it.
+pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Response<Body> {
+    caller.silence.set_busy(true);
+    let port = &caller.port;
+    let exchange = Exchange {
+        caller: &caller,
+        begun: Instant::now(),
+        number: port.next_turn(),
+        queued: Cell::default(),
+        instance: Cell::default(),
+    };
+    let passed = {
+        let mut pass = pin!(exchange.pass(request));
+        // The look at the silence wakes this task.
+        poll_fn(|cx| match caller.silence.is_overdue() {
+            true => Poll::Ready(Err(Refusal::Silent)),
+            false => pass.as_mut().poll(cx),
+        })
+        .await
+    };
+    let instance = exchange.instance.take();
+    let counters = instance.as_ref().map_or(&port.counters, |it| &it.counters).borrow();
+    let mut answer = passed.unwrap_or_else(|refusal| {
+        counters.rejected.add((refusal == Refusal::Overloaded).into());
+        caller.silence.set_busy(false);
+        refusal.answer()
+    });
+    if !caller.is_counted.replace(true) {
+        counters.connections.add(1);
+    }
+    counters.add_request(answer.status().as_u16(), exchange.begun.elapsed(), exchange.queued.get());
+    if !port.is_open.get() && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    answer
+}
+
+impl Exchange<'_> {
+    async fn pass(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
+        let (port, (mut head, body)) = (&self.caller.port, request.into_parts());
+        let asked = headers::pass_request(&mut head, self.caller)?;
+        if !port.has(asked.shard) {
+            return Err(asked.shard.map_or(Refusal::NoInstance, |_| Refusal::NoSuchShard));
+        }
+        let may_repeat = matches!(head.method, Method::GET | Method::HEAD) && body.is_end_stream();
+        head.extensions.clear();
+        let mut request = Request::from_parts(head, Body::of_request(body, self.caller));
+        let (mut sends, mut deadline) = (0, self.begun + HOLD);
+        loop {
+            let (mut link, slot) = self.reach(asked.shard, deadline).await?;
+            let copy = (may_repeat && sends + 1 < SENDS_MAX).then(|| copy_of(&request));
+            self.instance.set(Some(slot.instance.clone()));
+            let sent = Instant::now();
+            let mut failure = match link.sender.try_send_request(request).await {
+                Ok(answer) => {
+                    port.picker.observe(slot.instance.place(), sent.elapsed());
+                    return self.pass_answer(answer, link, slot, asked.is_upgrade).await;
+                }
+                Err(failure) => failure,
+            };
+            if is_clients_fault(failure.error()) {
+                return Err(Refusal::BadBody);
+            } else if failure.error().is_parse() {
+                return Err(Refusal::Broken);
+            }
+            // The instance may have died with all its connections. But it may also close one that was idle.
+            slot.instance.close_idle_links();
+            request = match failure.take_message() {
+                Some(unsent) if link.is_used => unsent,
+                Some(unsent) => {
+                    port.rest(&slot.instance);
+                    unsent
+                }
+                None => {
+                    if !link.is_used {
+                        port.picker.skip(&slot.instance);
+                    }
+                    (sends, deadline) = (sends + 1, Instant::now() + HOLD);
+                    copy.ok_or(Refusal::Broken)?
+                }
+            };
+            self.instance.set(None);
+        }
+    }
+
+    async fn pass_answer(
+        &self,
+        mut answer: Response<Incoming>,
+        link: Link,
+        slot: Slot,
+        may_upgrade: bool,
+    ) -> Result<Response<Body>, Refusal> {
+        let is_upgrade = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+        headers::pass_answer(answer.headers_mut(), &slot.instance.shard, is_upgrade);
+        *answer.version_mut() = Version::HTTP_11;
+        self.caller.silence.end();
+        if !is_upgrade {
+            return Ok(answer.map(|it| Body::of_answer(it, self.caller.clone(), link, slot)));
+        } else if !may_upgrade {
+            return Err(Refusal::Broken);
+        }
+        let stream = hyper::upgrade::on(&mut answer).await.map_err(|_| Refusal::Broken)?;
+        self.caller.upgraded.replace(Some((stream, slot.instance.clone())));
+        Ok(answer.map(|_| Body::Text(None)))
+    }
+
+    /// A connection to an instance, and a slot there.
+    async fn reach(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
+        let wish = Wish { shard, except: Vec::new() };
+        let slot = self.caller.port.free_slot(&wish);
+        let link = slot.as_ref().and_then(|it| it.instance.pooled(&self.caller.client));
+        match (link, slot) {
+            (Some(link), Some(slot)) => Ok((link, slot)),
+            // The box keeps the future of the usual case small.
+            (_, slot) => Box::pin(self.wait(wish, slot, deadline)).await,
+        }
+    }
+
+    /// Waits for a slot and connects. As in [`Picker::connect`](crate::publish::Picker::connect), an attempt that gets no answer
+    /// soon has the next one beside it, but each needs a slot.
+    async fn wait(
+        &self,
+        mut wish: Wish,
+        mut slot: Option<Slot>,
+        deadline: Instant,
+    ) -> Result<(Link, Slot), Refusal> {
+        let (port, client) = (&self.caller.port, self.caller.client);
+        let (mut attempts, mut newest, mut next_at) = (FuturesUnordered::new(), None, None);
+        let refusal = |wish: &Wish| match port.is_overloaded(wish) {
+            true => Refusal::Overloaded,
+            false => Refusal::NoInstance,
+        };
+        loop {
+            if let Some(slot) = slot.take() {
+                if let Some(link) = slot.instance.pooled(&client) {
+                    return Ok((link, slot));
+                }
+                wish.except.push(slot.instance.place());
+                (newest, next_at) =
+                    (Some(slot.instance.clone()), Some(Instant::now() + NEXT_AFTER));
+                attempts.push(async move {
+                    (slot.instance.connect(&port.way, client, &port.pools).await, slot)
+                });
+            }
+            let (is_connecting, others) = (!attempts.is_empty(), wish.clone());
+            let next = async {
+                if let Some(at) = next_at {
+                    sleep_until(at).await;
+                    newest.take().inspect(|slow| port.picker.skip(slow));
+                }
+                port.slot(&others, (self.begun, self.number), &self.queued).await
+            };
+            tokio::select! {
+                biased;
+                Some((link, slot)) = attempts.next() => {
+                    if let Ok(link) = link {
+                        return Ok((link, slot));
+                    }
+                    port.rest(&slot.instance);
+                    wish.except.retain(|it| *it != slot.instance.place());
+                    next_at = None;
+                }
+                () = sleep_until(deadline) => return Err(refusal(&wish)),
+                next = next => match next {
+                    Some(_) => slot = next,
+                    None if is_connecting => next_at = Some(Instant::now() + NEXT_AFTER),
+                    None => return Err(refusal(&wish)),
+                },
+            }
+        }
+    }
+}
+
+/// Whether the body of the request was malformed or has broken off.
+fn is_clients_fault(error: &hyper::Error) -> bool {
+    error.is_user() && std::error::Error::source(error).is_some_and(|it| it.is::<hyper::Error>())
+}
+
+fn copy_of(request: &Request<Body>) -> Request<Body> {
+    let mut copy = Request::new(Body::Text(None));
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}
+
+impl Refusal {
+    fn answer(self) -> Response<Body> {
+        let (status, text) = match self {
+            Self::BadHost => {
+                (StatusCode::BAD_REQUEST, "A request needs exactly one Host header.\n")
+            }
+            Self::BadShard => (StatusCode::BAD_REQUEST, "Hedgerow-Shard must be a number.\n"),
+            Self::BadBody => (StatusCode::BAD_REQUEST, "The body is malformed or incomplete.\n"),
+            Self::NoSuchShard => (StatusCode::NOT_FOUND, "The service has no such shard.\n"),
+            Self::Connect => (StatusCode::NOT_IMPLEMENTED, "This port does not take CONNECT.\n"),
+            Self::Broken => (
+                StatusCode::BAD_GATEWAY,
+                "The service gave no valid answer. It may have carried out the request.\n",
+            ),
+            Self::Overloaded => {
+                (StatusCode::SERVICE_UNAVAILABLE, "The service is overloaded. Try again.\n")
+            }
+            Self::NoInstance => {
+                (StatusCode::SERVICE_UNAVAILABLE, "The service cannot be reached. Try again.\n")
+            }
+            Self::Silent => (StatusCode::GATEWAY_TIMEOUT, "The service did not answer in time.\n"),
+        };
+        let mut answer = Response::new(Body::Text(Some(Bytes::from_static(text.as_bytes()))));
+        *answer.status_mut() = status;
+        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        if status == StatusCode::SERVICE_UNAVAILABLE {
+            answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        answer
+    }
+}
