@@ -56,12 +56,12 @@ pub(crate) use self::observe::Published;
 pub use self::observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, TOPIC_LAG_MAX};
 use self::planner::Planner;
 #[cfg(feature = "net")]
-pub use self::problems::MeshProblem;
+pub use self::problems::{MeshProblem, Threshold, Thresholds};
 pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
 use self::restart::Restart;
 #[cfg(feature = "net")]
-pub use self::services::Detail;
+pub use self::services::{ALERTS_TOPIC, AlertCall, Detail};
 use self::services::{Options, Services};
 use crate::agent::error::{RunError, StartError};
 use crate::board::home::{Home, HomeError, HomeLock};

@@ -108,6 +108,14 @@ pub(crate) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Write one archive for support, without keys, tickets, passwords or webhooks.
+    ///
+    /// It has the versions, the status, the events, the settings and the files of the services. It also works while the board
+    /// is down. Read it before you pass it on.
+    Bundle(crate::bundle::BundleArgs),
+    /// Tell a webhook or a command when something is wrong, and when it is well again.
+    #[command(subcommand)]
+    Alert(crate::alerts::AlertCommand),
     /// Show everything that is known about one board or one service.
     Why {
         /// The name of a service or a board, or the beginning of a board's id.

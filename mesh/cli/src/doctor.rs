@@ -82,7 +82,7 @@ enum Grade {
 
 /// One line of the answer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-struct Line {
+pub(crate) struct Line {
     /// The name of the check.
     check: &'static str,
     #[serde(flatten)]
@@ -118,10 +118,8 @@ impl Found {
 /// # Errors
 /// Something that Hedgerow needs is missing.
 pub(crate) async fn doctor(context: &Context) -> Outcome {
-    let (lines, what): (Vec<Line>, _) = match &context.gateway {
-        Some(gateway) => (client::look(context, gateway).await?, "client"),
-        None => (Board::read(context).await.look(), "board"),
-    };
+    let (lines, what) =
+        (look(context).await?, if context.is_client() { "client" } else { "board" });
     context.show(&lines, |lines| for_people(lines))?;
     let missing = lines.iter().filter(|line| line.found.result == Grade::Missing);
     match missing.map(|line| line.check).collect::<Vec<_>>() {
@@ -130,6 +128,17 @@ pub(crate) async fn doctor(context: &Context) -> Outcome {
             let message = format!("this {what} lacks something needed: {}", missing.join(", "));
             Err(Failure::new(Exit::Unfit, "unfit", message))
         }
+    }
+}
+
+/// The results of all checks.
+///
+/// # Errors
+/// The folder of a client cannot be read.
+pub(crate) async fn look(context: &Context) -> Outcome<Vec<Line>> {
+    match &context.gateway {
+        Some(gateway) => client::look(context, gateway).await,
+        None => Ok(Board::read(context).await.look()),
     }
 }
 

@@ -30,11 +30,14 @@ const GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Data", &["backup", "restore", "states", "checkpoint", "export", "prune"]),
-    ("Setting up", &["init", "ticket", "join", "mesh", "up", "doctor", "demo", "completion"]),
+    (
+        "Setting up",
+        &["init", "ticket", "join", "mesh", "up", "alert", "doctor", "demo", "completion"],
+    ),
     ("Boards", &["nodes", "ping", "drain", "undrain", "leave", "forget", "recover"]),
     ("Dashboard and API", &["dashboard", "token"]),
     ("Releases", &["update", "delta"]),
-    (OTHERS, &["version"]),
+    (OTHERS, &["bundle", "version"]),
 ];
 const OTHERS: &str = "Other commands";
 /// The column of the descriptions.

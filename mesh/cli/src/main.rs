@@ -12,8 +12,10 @@
 //!
 //! The rules of the protocol are in the library, not here.
 
+mod alerts;
 mod args;
 mod backup;
+mod bundle;
 mod client;
 mod completion;
 mod context;
@@ -117,6 +119,8 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Dashboard(args) => client(web::dashboard::dashboard(context, args)),
         Command::Nodes => client(see::nodes(context)),
         Command::Doctor { .. } => client(doctor::doctor(context)),
+        Command::Bundle(args) => client(bundle::bundle(context, args)),
+        Command::Alert(command) => client(alerts::run(context, command)),
         Command::Why { object } => client(see::why(context, &object)),
         Command::Ping { node, count, interval } => {
             client(see::ping(context, &node, count, interval.0))

@@ -278,6 +278,12 @@ impl Listed {
     }
 }
 
+/// A revision as `show` prints it, with its files and with its settings.
+pub(crate) fn without_secrets(revision: &Revision) -> String {
+    let shown = Shown::of(revision, false);
+    format!("{}\n\n{}\n", shown.for_people(false), shown.for_people(true))
+}
+
 impl Shown {
     /// A revision, with or without its `secrets`.
     pub(crate) fn of(revision: &Revision, secrets: bool) -> Self {

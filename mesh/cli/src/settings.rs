@@ -18,13 +18,14 @@ use hedgerow_core::trust::record::LABELS_MAX;
 use hedgerow_core::trust::ticket::Ticket;
 use serde::Deserialize;
 
+use crate::alerts::{Limits, Targets};
 use crate::args::UpArgs;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::names::{ClassName, PresetName, ShortName};
 
 /// The file's name in the data folder.
-const FILE: &str = "hedgerow.toml";
+pub(crate) const FILE: &str = "hedgerow.toml";
 /// The default addresses to listen on.
 const LISTEN: [&str; 4] = [
     "/ip4/0.0.0.0/udp/4711/quic-v1",
@@ -101,6 +102,26 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 #https_proxy = "http://proxy.lan:3128"
 #http_proxy = "http://proxy.lan:3128"
 #no_proxy = "nas.lan,192.168.1.0/24"
+
+# The values from which on this board has a problem, or "off". A change needs no
+# restart. Without a setting, a disk with 2 GiB of free space is not full, and
+# memory and temperature count only after five minutes.
+#[thresholds]
+#disk = "90%"
+#memory = "95%"
+#temperature = 80
+#copy_age = "15m"
+
+# Who is told when something is wrong. Give two boards or more the same entry.
+# `hedgerow alert add URL` writes one. A change needs no restart.
+#[[alert]]
+#url = "https://example.org/hook"
+# "json", "ntfy" or "slack".
+#format = "json"
+#header = "Authorization: Bearer TOKEN"
+# For how long a problem must last.
+#after = "30s"
+# Instead of url, format and header: command = ["/usr/local/bin/notify"]
 "#;
 
 /// `hedgerow.toml`.
@@ -124,6 +145,10 @@ struct File {
     class: Option<ClassName>,
     memory: Option<Bytes>,
     cores: Option<NonZeroU16>,
+    #[serde(default)]
+    alert: Targets,
+    #[serde(default)]
+    thresholds: Limits,
     /// The library reads this table at each download. A mistake in it shall show at the start.
     #[serde(rename = "registries")]
     _registries: Option<Registries>,
@@ -218,6 +243,14 @@ pub(crate) fn web(
     let board = flags.and_then(|it| it.name.clone()).or(file.name).unwrap_or_else(host_name);
     let settings = crate::web::Settings { board: board.to_string(), hosts, certificate };
     Ok((flags.and_then(|it| it.api).or(file.api), settings))
+}
+
+/// The targets of alerts, and the thresholds. Only the file has them.
+///
+/// # Errors
+/// As for [`resolve`].
+pub(crate) fn alerts(home: &Home) -> Outcome<(Targets, Limits)> {
+    read(&home.path().join(FILE)).map(|file| (file.alert, file.thresholds))
 }
 
 /// Writes the file with all settings as comments, unless it exists.

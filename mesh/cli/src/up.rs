@@ -98,7 +98,9 @@ async fn serve(
     })?;
     let served = api.as_ref().map(|server| server.served.clone());
     let _api = api.map(|server| server.spawn(context.clone())).transpose()?;
+    let alerts = crate::alerts::start(&home, node.client());
     let end = run(context, &home, &mut node, signals, files, served).await;
+    drop(alerts);
     if !matches!(end, Ok(End::Again | End::Left { waits: true })) {
         systemd::stopping();
     }

@@ -8,6 +8,7 @@
 mod services;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,8 @@ use hedgerow_core::words::{Explain as _, Terms};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::services::{Record, is_under_way};
+pub(super) use self::thresholds::{Gauges, LastCopy};
+pub use self::thresholds::{Threshold, Thresholds};
 
 /// Something that is wrong, or worth knowing. `code` and `subject` together identify it for as long as it lasts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,6 +41,9 @@ pub struct MeshProblem {
     /// The instances that suffer from it.
     #[serde(default)]
     pub instances: Vec<String>,
+    /// The other board that has reported it. None: the board that answers has found it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub board: Option<String>,
 }
 
 /// A remark of this board about itself or about an instance, which its node does not have.
@@ -65,6 +71,8 @@ pub(super) struct Facts<'a> {
     pub(super) records: &'a BTreeMap<String, Record>,
     /// The faults of this board.
     pub(super) own: &'a [Remark],
+    /// The thresholds that are passed on this board.
+    pub(super) passed: &'a [MeshProblem],
     /// The packages whose rollout does not go on, and why.
     pub(super) halted: &'a BTreeMap<String, String>,
     pub(super) terms: &'a Terms,
@@ -78,9 +86,10 @@ pub(super) struct Verdict {
 }
 
 impl MeshProblem {
-    fn new(code: &str, subject: &str, text: impl ToString) -> Self {
+    /// An entry without advice and without instances.
+    pub fn new(code: &str, subject: &str, text: impl ToString) -> Self {
         let (code, subject, text) = (code.to_owned(), subject.to_owned(), text.to_string());
-        Self { code, subject, text, next: String::new(), instances: Vec::new() }
+        Self { code, subject, text, next: String::new(), instances: Vec::new(), board: None }
     }
 
     fn with_next(self, next: String) -> Self {
@@ -128,6 +137,7 @@ impl Facts<'_> {
             verdict.add(*is_wrong, MeshProblem::new(code, &self.status.name, text));
         }
         verdict.problems.extend(services.problems);
+        self.passed.iter().for_each(|it| verdict.add(true, it.clone()));
         for (package, why) in self.halted {
             let problem = MeshProblem::new("update-halted", package, why);
             verdict.add(true, problem.with_next(self.command("update status")));

@@ -2,6 +2,7 @@
 //!
 //! A program without the feature `net` has `no_services.rs` in the place of this module.
 
+mod alerts;
 mod chronicle;
 mod client;
 mod data;
@@ -29,6 +30,7 @@ use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use tokio::sync::{mpsc, watch};
 
+pub use self::alerts::{ALERTS_TOPIC, AlertCall};
 pub(super) use self::client::Handle;
 use self::data::{Look, board_names};
 pub use self::here::Detail;
@@ -165,6 +167,7 @@ impl Services {
             telemetry: self.telemetry.clone(),
             wishes: Wishes::default(),
             waiting: given::Waiting::default(),
+            alerts: alerts::Alerts::default(),
             chronicle: chronicle::Chronicle::default(),
             name_conflicts: self.name_conflicts.clone(),
         }

@@ -27,11 +27,13 @@
 //! | POST | `/v1/leave`, `?force=true` | leaves the mesh when the others can do without this board, or at
 //! once; the daemon stops |
 //! | POST | `/v1/remote/{node}` | upgrades the connection to a stream for one remote command |
+//! | GET, POST | `/v1/alerts`, `/v1/alerts/test?all=true` | the targets of alerts; the same after a test message to each |
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
 //! | POST | `/v1/publish/{topic}` | publishes the body to every member |
 //!
 //! [`clients`] has the differences for clients. Errors are `{"code", "message"}` as `application/problem+json`.
 
+mod alerts;
 pub(super) mod clients;
 mod events;
 mod images;
@@ -73,7 +75,7 @@ const BODY_BYTES_MAX: usize = PUBLICATION_BYTES_MAX;
 const SIGNED_ORDER_BYTES_MAX: usize = ORDER_BYTES_MAX + 8 * 1024;
 /// The longest time from the header of a request to the start of its answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// The same for `remote`, which may dial the other board first.
+/// The same for `remote`, which may dial the other board first, and for a test of the alerts.
 const REACHED_WAIT: Duration = Duration::from_secs(40);
 /// The same for orders and `leave`, which wait while a service stops or gets an image. The node gives up earlier.
 const ORDERED_WAIT: Duration = ORDER_TIME_MAX.saturating_add(ANSWER_WAIT);
@@ -136,6 +138,8 @@ pub(super) fn router(
         .route(DATA, post(data).layer(DefaultBodyLimit::max(CONTAINERS_BYTES_MAX)))
         .route(LEAVE, post(leave))
         .route("/v1/remote/{node}", post(remote))
+        .route("/v1/alerts", get(alerts::list))
+        .route(alerts::TEST, post(alerts::test))
         .route("/v1/revoke", post(revoke))
         .route("/v1/publish/{topic}", post(publish))
         .fallback(no_such_path)
@@ -147,7 +151,7 @@ pub(super) fn router(
 
 async fn within(request: Request, next: Next) -> Response {
     let wait = match request.uri().path() {
-        path if path.starts_with("/v1/remote/") => REACHED_WAIT,
+        path if path.starts_with("/v1/remote/") || path == alerts::TEST => REACHED_WAIT,
         ORDER | LEAVE => ORDERED_WAIT,
         IMAGE | FILES | DATA | UPDATES => IMPORTED_WAIT,
         _ => ANSWER_WAIT,
@@ -348,6 +352,9 @@ async fn publish(
     Path(topic): Path<String>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
+    if board.for_services && topic == crate::agent::ALERTS_TOPIC {
+        return Err(alerts::not_for_services());
+    }
     let too_long = |over| Problem::bad_request("topic-too-long", format!("the topic: {over}"));
     let topic = Text::try_from(topic.as_str()).map_err(too_long)?;
     let body = Blob::try_from(whole(body, BODY_BYTES_MAX)?.to_vec()).map_err(|over| {

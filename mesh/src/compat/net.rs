@@ -4,12 +4,12 @@ pub use hedgerow_network::swarm::NatSettings;
 pub use hedgerow_sys::files::write_durably;
 pub use hedgerow_sys::random_seed;
 
+#[cfg(feature = "net")]
+pub use crate::agent::{ALERTS_TOPIC, AlertCall, Detail, MeshProblem, Threshold, Thresholds};
 pub use crate::agent::{
     AskError, Client, EVENTS_KEPT, EVENTS_LAG_MAX, Events, ListenError, Network, Node, Observed,
     PathView, Pings, RECORDING_BYTES_MAX, Settings, Stamped, Status, TOPIC_LAG_MAX,
 };
-#[cfg(feature = "net")]
-pub use crate::agent::{Detail, MeshProblem};
 pub use crate::board::facts::{Hardware, outlives_power_cut};
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;

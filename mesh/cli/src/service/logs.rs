@@ -146,6 +146,29 @@ pub(crate) async fn read(
     }
 }
 
+/// The last lines of each instance of a service, as they are stored.
+///
+/// # Errors
+/// As for [`logs`].
+pub(crate) async fn last_lines(
+    context: &Context,
+    target: &Target,
+    count: usize,
+) -> Outcome<Vec<String>> {
+    let (all, mut query) = (choose(context, target, None, Form::Stored).await?, Query::default());
+    query.tail = Some(count);
+    let mut places: Vec<_> =
+        all.iter().map(|it| Place::new(&it.origin, it.board.clone(), &query)).collect();
+    let table = Table::new(context);
+    let (lines, mut failures) =
+        merged(join_all(places.iter_mut().map(|it| table.read_all(it))).await);
+    let named = |(origin, line): &(usize, String)| format!("{} {line}", all[*origin].origin);
+    match failures.pop() {
+        Some(failure) if lines.is_empty() => Err(failure),
+        _ => Ok(lines.iter().map(named).collect()),
+    }
+}
+
 impl LogsArgs {
     /// Scripts read what release 0.3.0 printed for its command lines.
     fn form(&self, context: &Context, has_container: bool) -> Form {

@@ -9,11 +9,13 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod alerts;
 mod api;
 mod attacks;
 mod backup;
 mod balancing;
 mod blackout;
+mod bundle;
 mod clients;
 mod clock;
 mod containers;

@@ -72,7 +72,8 @@ impl Scene {
     fn problems(&self) -> Vec<String> {
         let Self { status, instances, drained, records } = self;
         let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
-        let facts = Facts { status, instances, drained, records, own: &[], halted, terms };
+        let facts =
+            Facts { status, instances, drained, records, own: &[], passed: &[], halted, terms };
         let told = |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
         facts.judge().problems.into_iter().map(told).collect()
     }

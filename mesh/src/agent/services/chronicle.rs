@@ -158,7 +158,7 @@ impl Client {
             changes.of_updates(&status, &mut told);
         }
         told.into_iter().for_each(|line| self.watcher.history().add(line));
-        Ok(())
+        self.measure_thresholds(&instances).await
     }
 }
 

@@ -28,6 +28,7 @@ pub(in crate::agent) struct Handle {
     pub(in crate::agent) telemetry: Arc<crate::agent::telemetry::Shared>,
     pub(super) wishes: super::Wishes,
     pub(super) waiting: super::given::Waiting,
+    pub(super) alerts: super::alerts::Alerts,
     pub(super) chronicle: super::chronicle::Chronicle,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }

@@ -99,10 +99,13 @@ impl Client {
             drained: &drained,
             records: &records,
             own: &own,
+            passed: &self.services.alerts.passed(&status.name),
             halted: &halted,
             terms: self.terms,
         };
-        Ok((views, facts.judge()))
+        let mut verdict = facts.judge();
+        self.services.alerts.complete(&mut verdict);
+        Ok((views, verdict))
     }
 
     /// The writable paths of the board in each instance whose order this board has.

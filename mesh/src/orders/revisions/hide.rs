@@ -34,7 +34,8 @@ const VALUE_CHARS_MIN: usize = 4;
 /// A word of so many letters and digits counts as a key.
 const RANDOM_CHARS_MIN: usize = 20;
 
-/// Hides the secrets of one revision.
+/// Hides the secrets of one revision. The default one knows no secret, and goes by names and forms alone.
+#[derive(Default)]
 pub struct Hider {
     /// The names of the declared secrets.
     names: BTreeSet<String>,
@@ -82,6 +83,11 @@ impl Hider {
         let mut values: Vec<String> = lines.map(str::to_owned).collect();
         values.sort_by_key(|value| usize::MAX - value.len());
         Self { values, ..hider }
+    }
+
+    /// The secrets that were found, line by line.
+    pub fn secrets(&self) -> &[String] {
+        &self.values
     }
 
     /// The text of a file.

@@ -1,0 +1,267 @@
+//! Alerts and thresholds: real boards, and a receiver on loopback.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::harness::board::{Board, Place, fits, mode, until};
+use crate::harness::loopback::{mesh_of, up_with};
+use crate::health::file;
+
+/// A webhook. Requests to `/hangs` get no answer.
+struct Receiver {
+    url: String,
+    /// The status of its answers.
+    status: Arc<AtomicU16>,
+    requests: Arc<Mutex<Vec<Request>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Request {
+    /// In lower case.
+    head: String,
+    body: String,
+    status: u16,
+}
+
+impl Receiver {
+    fn new() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let this = Self { url, status: Arc::new(200.into()), requests: Arc::default() };
+        let (status, requests) = (this.status.clone(), this.requests.clone());
+        thread::spawn(move || {
+            let mut unanswered = Vec::new();
+            for mut stream in listener.incoming().flatten() {
+                let status = status.load(Ordering::SeqCst);
+                let Some(request) = Request::read(&stream, status) else { continue };
+                let hangs = request.head.starts_with("post /hangs");
+                requests.lock().unwrap().push(request);
+                match hangs {
+                    true => unanswered.push(stream),
+                    false => {
+                        drop(write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n"))
+                    }
+                }
+            }
+        });
+        this
+    }
+
+    fn at(&self, path: &str) -> Vec<Request> {
+        let mut all = self.requests.lock().unwrap().clone();
+        all.retain(|it| it.head.starts_with(&format!("post {path} ")));
+        all
+    }
+
+    /// The messages to `/json` that it has accepted.
+    fn messages(&self) -> Vec<Value> {
+        let accepted = self.at("/json").into_iter().filter(|it| it.status == 200);
+        accepted.map(|it| serde_json::from_str(&it.body).unwrap()).collect()
+    }
+
+    /// What it was told about each problem: `+` for its beginning, `-` for its end.
+    fn told(&self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::<String, String>::new();
+        for message in self.messages() {
+            for (list, sign) in [("wrong", '+'), ("well", '-')] {
+                message[list]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .for_each(|it| all.entry(key(it)).or_default().push(sign));
+            }
+        }
+        all
+    }
+
+    /// Waits until it takes exactly these problems for present.
+    #[track_caller]
+    fn knows(&self, problems: &[&str]) {
+        until(&format!("the receiver knows {problems:?}"), || {
+            self.told().iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).eq(problems)
+        });
+    }
+}
+
+impl Request {
+    fn read(stream: &TcpStream, status: u16) -> Option<Self> {
+        let (mut reader, mut head) = (BufReader::new(stream), String::new());
+        while !head.ends_with("\r\n\r\n") {
+            (reader.read_line(&mut head).ok()? > 0).then_some(())?;
+        }
+        let head = head.to_lowercase();
+        let length = head.lines().find_map(|it| it.strip_prefix("content-length: "))?;
+        let mut body = vec![0; length.parse().ok()?];
+        reader.read_exact(&mut body).ok()?;
+        Some(Self { head, body: String::from_utf8(body).unwrap(), status })
+    }
+}
+
+fn key(problem: &Value) -> String {
+    format!("{} {}", problem["code"].as_str().unwrap(), problem["subject"].as_str().unwrap())
+}
+
+fn has_problem(board: &Board, wanted: &str) -> bool {
+    board.status().unwrap()["problems"].as_array().unwrap().iter().any(|it| key(it) == wanted)
+}
+
+/// Replaces the settings of a running board. The question lets it read them at once.
+fn set(board: &Board, text: &str) {
+    fs::write(board.home.join("new.toml"), text).unwrap();
+    fs::rename(board.home.join("new.toml"), board.home.join("hedgerow.toml")).unwrap();
+    board.json(&["alert", "ls"]);
+}
+
+fn kill(board: &mut Board) {
+    board.signal(Signal::KILL);
+    board.ends();
+}
+
+#[test]
+fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
+    let (receiver, mut boards) = (Receiver::new(), mesh_of(3));
+    for board in &boards {
+        board.json(&["alert", "add", &format!("{}/json", receiver.url), "--after", "1s"]);
+    }
+    let senders = |board: &Board| board.json(&["alert", "ls"])[0]["boards"].clone();
+    until("all know of each other", || boards.iter().all(|it| senders(it)[2]["up"] == true));
+    let number = |name: &Value| name.as_str().unwrap()[3..].parse::<u8>().unwrap();
+    // After a restart of all boards, they find each other only at their former addresses.
+    let nodes = boards[0].nodes();
+    let up = |board: &mut Board, own: u8| {
+        let node = nodes.as_array().unwrap().iter().find(|it| number(&it["name"]) == own).unwrap();
+        up_with(board, own, &["--listen", node["addresses"][0].as_str().unwrap()]);
+    };
+    let down = |number: u8| format!("board-down pi-{number}");
+
+    let master = number(&boards[0].status().unwrap()["master"]["name"]);
+    kill(&mut boards[usize::from(master)]);
+    receiver.knows(&[&down(master)]);
+    up(&mut boards[usize::from(master)], master);
+    receiver.knows(&[]);
+    assert_eq!(receiver.told()[&down(master)], "+-");
+
+    let sender = number(&senders(&boards[0])[0]["name"]);
+    let before = receiver.told().remove(&down(sender)).unwrap_or_default();
+    kill(&mut boards[usize::from(sender)]);
+    receiver.knows(&[&down(sender)]);
+
+    // The board that has told this dies, too. The last one tells only the news.
+    let messages = receiver.messages();
+    let second = number(&messages.last().unwrap()["board"]);
+    let last = 3 - sender - second;
+    kill(&mut boards[usize::from(second)]);
+    until("the last board tells", || {
+        receiver.messages().last().unwrap()["board"] == format!("pi-{last}")
+    });
+
+    kill(&mut boards[usize::from(last)]);
+    [second, last].into_iter().for_each(|it| up(&mut boards[usize::from(it)], it));
+    receiver.knows(&[&down(sender)]);
+    up(&mut boards[usize::from(sender)], sender);
+    receiver.knows(&[]);
+    let told = receiver.told();
+    assert_eq!(told[&down(sender)], before + "+-");
+    assert!(told.values().all(|signs| *signs == "+-".repeat(signs.len() / 2)), "{told:?}");
+}
+
+#[test]
+fn a_threshold_on_a_board_without_a_target_is_told_although_the_receiver_fails_at_first() {
+    let (receiver, boards) = (Receiver::new(), mesh_of(2));
+    receiver.status.store(503, Ordering::SeqCst);
+    let target = |path| {
+        format!("[[alert]]\nname = '{path}'\nurl = '{}/{path}'\nafter = '1s'\n", receiver.url)
+    };
+    set(&boards[0], &(target("json") + &target("hangs")));
+    set(&boards[1], "[thresholds]\nmemory = 1");
+    until("each board shows the problem and the failure", || {
+        boards
+            .iter()
+            .all(|it| has_problem(it, "memory pi-1") && has_problem(it, "alert-failed json"))
+    });
+    let checked = boards[1].text(&["status", "--check"]);
+    assert!(checked.code == Some(12) && checked.prose().contains("answered 503"), "{checked:?}");
+    receiver.status.store(200, Ordering::SeqCst);
+    let told = || receiver.told().remove("memory pi-1").unwrap_or_default();
+    until("it is told", || told() == "+");
+
+    set(&boards[1], "[thresholds]\nmemory = 'plenty'");
+    until("the mistake shows", || has_problem(&boards[0], "settings pi-1"));
+    assert!(has_problem(&boards[1], "memory pi-1"), "the former settings stay");
+    set(&boards[1], "");
+    until("its end is told", || told() == "+-");
+    assert!(!has_problem(&boards[0], "alert-failed json") && !receiver.at("/hangs").is_empty());
+    let heard =
+        boards[1].events() + &fs::read_to_string(boards[1].home.join(".hedgerow-alerts")).unwrap();
+    assert!(!heard.contains(&receiver.url), "{heard}");
+}
+
+#[test]
+fn a_test_reaches_each_form_and_names_a_failure() {
+    let (receiver, board, place) = (Receiver::new(), Board::founder(), Place::new());
+    board.ask(&["alert", "test"]).failure(4, "no-target");
+    let (url, got) = (&receiver.url, place.0.join("got"));
+    let script = r#"cat > "$0"; echo "$HEDGEROW_ALERT_TITLE" >> "$0""#;
+    set(&board, &format!("[[alert]]\ncommand = {}", json!(["sh", "-c", script, got])));
+    board.json(&[
+        "alert",
+        "add",
+        &format!("{url}/json"),
+        "--header",
+        "Authorization: Bearer t0ken",
+    ]);
+    for format in ["ntfy", "slack", "slack"] {
+        board.json(&["alert", "add", &format!("{url}/{format}"), "--format", format]);
+    }
+    assert_eq!(mode(&board.home.join("hedgerow.toml")), 0o600);
+    board.ask(&["alert", "add", "example.org"]).failure(2, "usage");
+
+    let tested = board.client().text(&["alert", "test"]);
+    fits(&tested.out);
+    assert!(
+        tested.code == Some(0) && tested.prose().contains("only founder can send"),
+        "{tested:?}"
+    );
+    let [[plain], [ntfy], [slack]] = ["/json", "/ntfy", "/slack"]
+        .map(|path| <[Request; 1]>::try_from(receiver.at(path)).unwrap());
+    assert!(plain.head.contains("authorization: bearer t0ken"), "{plain:?}");
+    assert_eq!(receiver.messages()[0]["state"], "test");
+    assert!(
+        ntfy.head.contains("title: home: test") && ntfy.body.starts_with("This is"),
+        "{ntfy:?}"
+    );
+    let slack: Value = serde_json::from_str(&slack.body).unwrap();
+    assert!(slack["text"].as_str().unwrap().starts_with("home: test\nThis is"), "{slack}");
+    let got = fs::read_to_string(got).unwrap();
+    assert!(got.contains(r#""state":"test""#) && got.ends_with("}\nhome: test\n"), "{got}");
+
+    receiver.status.store(401, Ordering::SeqCst);
+    let why = board.ask(&["alert", "test", "--all"]).failure(1, "alert-failed");
+    assert!(
+        why.contains("from founder: the webhook has answered 401") && !why.contains(url),
+        "{why}"
+    );
+}
+
+#[test]
+fn a_service_can_neither_forge_nor_send_alerts() {
+    let (board, place) = (Board::founder(), Place::new());
+    let out = place.0.join("out");
+    let curl =
+        format!("curl -s -d x --unix-socket {}/api.sock http://board/v1", board.home.display());
+    let script =
+        format!("({curl}/publish/.hedgerow:alerts; {curl}/alerts/test; echo end) > $0; sleep 600");
+    let service = format!("name = 'web'\ncommand = {}", json!(["sh", "-c", script, out]));
+    board.json(&["run", &file(&board, &service)]);
+    let answers = || fs::read_to_string(&out).unwrap_or_default();
+    until("it has asked", || answers().ends_with("end\n"));
+    assert_eq!(answers().matches("not-for-services").count(), 2, "{}", answers());
+}

@@ -1,0 +1,191 @@
+//! The limits for the disk, the memory and the temperature of this board, and for the age of its copies.
+//!
+//! A value that has passed its limit is a problem until it is clearly below that limit again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::{MeshProblem, span};
+use crate::telemetry::Readings;
+
+const DISK_PERCENT: f64 = 90.0;
+/// By default, a disk with more free space is not full, whatever its size.
+const DISK_FREE_BYTES: f64 = 2.0 * GIB;
+const MEMORY_PERCENT: f64 = 95.0;
+/// A Raspberry Pi slows down from here on.
+const TEMPERATURE: f64 = 80.0;
+const COPY_AGE_SECONDS: f64 = 900.0;
+/// By default, a peak of memory or temperature that is shorter is no problem.
+const PEAK_MAX: Duration = Duration::from_secs(300);
+/// How far a value must fall below its limit: points of percent, or degrees.
+const DISK_MARGIN: f64 = 2.0;
+const MARGIN: f64 = 5.0;
+const GIB: f64 = 1_073_741_824.0;
+
+/// The table `[thresholds]` of a board.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+#[non_exhaustive]
+pub struct Thresholds {
+    /// The used part of the disk with the data folder, percent.
+    pub disk: Threshold,
+    /// The used part of the memory, percent.
+    pub memory: Threshold,
+    /// °C.
+    pub temperature: Threshold,
+    /// The seconds by which the newest copy of a service may be older than its `replicate.every`.
+    pub copy_age: Threshold,
+}
+
+/// One limit.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+#[non_exhaustive]
+pub enum Threshold {
+    /// The limit that suits most boards.
+    #[default]
+    Default,
+    /// No value is a problem.
+    Off,
+    /// This value and each higher one is a problem.
+    At(f64),
+}
+
+/// The newest confirmed copy of an instance that runs on this board.
+#[derive(Debug)]
+pub(in crate::agent) struct LastCopy {
+    pub(in crate::agent) service: String,
+    pub(in crate::agent) instance: String,
+    /// The time since the standby was last known to have the present state. So it stays small while nothing is written.
+    pub(in crate::agent) age: Duration,
+    pub(in crate::agent) every: Duration,
+}
+
+/// The limits, and the values that have passed them.
+#[derive(Default, Debug)]
+pub(in crate::agent) struct Gauges {
+    limits: Thresholds,
+    /// Since when each value is too high, by code and instance.
+    high: BTreeMap<(&'static str, String), Instant>,
+    /// The result of the last measurement. A problem of the board itself has no subject.
+    pub(in crate::agent) problems: Vec<MeshProblem>,
+}
+
+impl Threshold {
+    fn or(self, default: f64) -> Option<f64> {
+        match self {
+            Self::Default => Some(default),
+            Self::Off => None,
+            Self::At(limit) => Some(limit),
+        }
+    }
+}
+
+impl Gauges {
+    pub(in crate::agent) fn set(&mut self, limits: Thresholds) {
+        if self.limits != limits {
+            (self.limits, self.high) = (limits, BTreeMap::new());
+        }
+    }
+
+    /// Compares the values with the limits. A value that is missing is no problem.
+    pub(in crate::agent) fn measure(
+        &mut self,
+        board: &Readings,
+        copies: &[LastCopy],
+        now: Instant,
+    ) {
+        let before = std::mem::take(&mut self.high);
+        let Self { limits, high, problems } = self;
+        problems.clear();
+        // For how long the value has been too high. None: it is not.
+        let mut passed = |code, instance: &str, value: f64, limit: f64, margin: f64| {
+            let key = (code, instance.to_owned());
+            let since = before.get(&key).filter(|_| value > limit - margin).copied();
+            let since = since.or((value >= limit).then_some(now))?;
+            high.insert(key, since);
+            Some(now - since)
+        };
+        let value = |metric: &str| board.values.get(metric).copied();
+        let lasts = |limit, time: Duration| limit != Threshold::Default || time >= PEAK_MAX;
+        let mut add = |code, text: String, next: &str| {
+            problems.push(MeshProblem::new(code, "", text).with_next(next.to_owned()));
+        };
+        if let Some((used, total)) = value("disk").zip(value("disk_total"))
+            && let Some(limit) =
+                limits.disk.or(DISK_PERCENT.max(100.0 - 100.0 * DISK_FREE_BYTES / total))
+            && let margin = DISK_MARGIN.min((100.0 - limit) / 2.0)
+            && passed("disk", "", 100.0 * used / total, limit, margin).is_some()
+        {
+            let (percent, free) = (100.0 * used / total, (total - used) / GIB);
+            let text = format!("its disk is {percent:.0} % full; {free:.1} GiB are free");
+            add("disk", text, "`hedgerow prune` on that board removes unused images and data");
+        }
+        if let Some((used, total)) = value("memory").zip(value("memory_total"))
+            && let Some(limit) = limits.memory.or(MEMORY_PERCENT)
+            && let Some(time) = passed("memory", "", 100.0 * used / total, limit, MARGIN)
+            && lasts(limits.memory, time)
+        {
+            let text = format!("{:.0} % of its memory are used", 100.0 * used / total);
+            add("memory", text, "`hedgerow stats` shows which service uses it");
+        }
+        if let Some((degrees, limit)) = value("temperature").zip(limits.temperature.or(TEMPERATURE))
+            && let Some(time) = passed("temperature", "", degrees, limit, MARGIN)
+            && lasts(limits.temperature, time)
+        {
+            add("temperature", format!("its temperature is {degrees:.0} °C"), "check its cooling");
+        }
+        let Some(limit) = limits.copy_age.or(COPY_AGE_SECONDS) else { return };
+        for LastCopy { service, instance, age, every } in copies {
+            let late = age.saturating_sub(*every).as_secs_f64();
+            if passed("copy-old", instance, late, limit, limit / 2.0).is_some() {
+                let text = format!("its newest copy is {} old", span(age.as_secs()));
+                let problem = MeshProblem::new("copy-old", service, text)
+                    .with_next(format!("`hedgerow why {instance}`"));
+                problems.push(MeshProblem { instances: vec![instance.clone()], ..problem });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn codes(gauges: &mut Gauges, values: &[(&str, f64)], now: Instant) -> Vec<String> {
+        let values = values.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
+        gauges.measure(&Readings { values, ..Readings::default() }, &[], now);
+        gauges.problems.iter().map(|it| it.code.clone()).collect()
+    }
+
+    #[test]
+    fn a_value_must_fall_clearly_below_its_limit() {
+        let mut gauges = Gauges::default();
+        gauges.set(Thresholds { temperature: Threshold::At(70.0), ..Thresholds::default() });
+        let is_hot = |it| !codes(&mut gauges, &[("temperature", it)], Instant::now()).is_empty();
+        let seen = [69.0, 70.0, 66.0, 65.0, 69.0].map(is_hot);
+        assert_eq!(seen, [false, true, true, false, false]);
+    }
+
+    #[test]
+    fn the_defaults_allow_a_peak_and_a_large_disk_with_room() {
+        let (mut gauges, now) = (Gauges::default(), Instant::now());
+        let busy = |disk: f64| {
+            let of_disk = [("disk", 0.95 * disk * GIB), ("disk_total", disk * GIB)];
+            [[("memory", 99.0), ("memory_total", 100.0)], of_disk].concat()
+        };
+        assert_eq!(codes(&mut gauges, &busy(500.0), now), [""; 0]);
+        assert_eq!(codes(&mut gauges, &busy(16.0), now + PEAK_MAX), ["disk", "memory"]);
+    }
+
+    #[test]
+    fn a_copy_is_old_only_beyond_its_own_interval() {
+        let mut gauges = Gauges::default();
+        let copy = |name: &str, every| LastCopy {
+            service: name.to_owned(),
+            instance: name.to_owned(),
+            age: Duration::from_secs(3000),
+            every: Duration::from_secs(every),
+        };
+        gauges.measure(&Readings::default(), &[copy("db", 1), copy("wiki", 3600)], Instant::now());
+        assert_eq!(gauges.problems.iter().map(|it| &*it.subject).collect::<Vec<_>>(), ["db"]);
+    }
+}
