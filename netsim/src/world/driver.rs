@@ -321,12 +321,17 @@ impl World {
     /// Asks every running board for its status, and stores the answers in the boards.
     pub(super) fn ask_all(&mut self) {
         for board in 0..self.plan.boards {
-            let state = self.board(board);
-            state.status = None;
-            state.commands += 1;
-            let op = hedgerow_core::base::id::OpId(COMMAND_OPS + state.commands);
-            self.wake(board, Wake::Command(op, Command::Status));
+            self.board(board).status = None;
+            self.ask(board, Command::Status);
         }
+    }
+
+    /// Gives a command to a board, if it runs. The watcher sees the reply.
+    pub fn ask(&mut self, board: BoardIndex, command: Command) {
+        let state = self.board(board);
+        state.commands += 1;
+        let op = hedgerow_core::base::id::OpId(COMMAND_OPS + state.commands);
+        self.wake(board, Wake::Command(op, command));
     }
 }
 
