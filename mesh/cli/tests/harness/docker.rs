@@ -123,9 +123,7 @@ impl Drop for Docker {
 
 /// The folder in which `.ci/setup` has put the programs.
 fn programs() -> Option<PathBuf> {
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
-    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home)?;
-    Some(cache.join("hedgerow/docker/bin")).filter(|it| it.join("docker-compose").exists())
+    super::machine::cached("docker/bin").filter(|it| it.join("docker-compose").exists())
 }
 
 fn path_with(programs: &Path) -> String {

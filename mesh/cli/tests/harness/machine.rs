@@ -30,6 +30,31 @@ pub(crate) fn report_skip(why: &str) {
     let _ = writeln!(std::io::stderr(), "SKIPPED: {why}; nothing was tested");
 }
 
+/// A file or folder that a script in `.ci` has put into the cache of the checks. None if it is not there.
+pub(crate) fn cached(path: &str) -> Option<PathBuf> {
+    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
+    let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home)?;
+    Some(cache.join("hedgerow").join(path)).filter(|it| it.exists())
+}
+
+/// Whether all these programs are on the `PATH`. If not, with a message.
+pub(crate) fn has_programs(programs: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has = |program: &str| std::env::split_paths(&path).any(|it| it.join(program).exists());
+    let missing = programs.iter().find(|program| !has(program));
+    missing.inspect(|program| skip(&format!("{program} is not installed"))).is_none()
+}
+
+/// A process that is killed when this value is dropped.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 impl SmallDisk {
     /// Creates a disk of that size. None if this user may not mount one, with a message.
     pub(crate) fn new(kib: u32) -> Option<Self> {

@@ -1,0 +1,119 @@
+//! The API on TCP as two programs of others see it: schemathesis and Prometheus.
+//!
+//! Each test has a network namespace without a route to any other host, so its ports are fixed.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::harness::board::{Board, Place, finish_within, until};
+use crate::harness::loopback::up_with;
+use crate::harness::machine::{Running, cached, has_programs, skip};
+use crate::harness::network::Lan;
+
+const API: &str = "127.0.0.1:4712";
+const PROMETHEUS: &str = "127.0.0.1:9090";
+const SERVICE: &str = "name = \"idle\"\ncommand = [\"sleep\", \"1000\"]\nstate = \"state\"\n";
+const HOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/schemathesis_hooks.py");
+const RUN_MAX: Duration = Duration::from_secs(600);
+
+/// One board with the API and a service. This thread is in its network.
+struct Scene {
+    board: Board,
+    place: Place,
+    lan: Lan,
+}
+
+impl Scene {
+    fn new() -> Option<Self> {
+        let lan = Lan::new(1)?;
+        lan.go_to(0);
+        let (mut board, place) = (Board::new(), Place::new());
+        board.json(&["init", "home"]);
+        up_with(&mut board, 0, &["--api", API]);
+        let file = place.0.join("idle.toml");
+        fs::write(&file, SERVICE).unwrap();
+        board.json(&["run", file.to_str().unwrap()]);
+        Some(Self { board, place, lan })
+    }
+
+    fn token(&self, role: &str) -> String {
+        self.board.json(&["token", "new", "--role", role])["token"].as_str().unwrap().to_owned()
+    }
+
+    /// The samples that Prometheus has for a query. Empty while it does not answer.
+    fn samples(&self, query: &str) -> Vec<Value> {
+        let ask = format!("curl -s {PROMETHEUS}/api/v1/query --data-urlencode 'query={query}'");
+        let answer: Value =
+            serde_json::from_slice(&self.lan.output(0, &ask).stdout).unwrap_or_default();
+        answer["data"]["result"].as_array().cloned().unwrap_or_default()
+    }
+}
+
+#[test]
+fn schemathesis_finds_no_answer_that_differs_from_the_description() {
+    let Some(tools) = cached("web-tools/pypi/installed").and(cached("web-tools/pypi/bin")) else {
+        return skip("schemathesis is not installed (.ci/web-tools)");
+    };
+    let Some(scene) = Scene::new() else { return };
+    let mut run = Command::new(tools.join("schemathesis"));
+    run.current_dir(&scene.place.0).env_clear().env("HOME", &scene.place.0);
+    run.env("SCHEMATHESIS_HOOKS", HOOKS).env("PYTHONDONTWRITEBYTECODE", "1");
+    run.args(["run", &format!("http://{API}/openapi.json"), "--no-color", "--no-shrink"]);
+    run.args(["--header", &format!("Authorization: Bearer {}", scene.token("operate"))]);
+    run.args(["--seed", "1", "--max-examples", "5", "--phases", "coverage,fuzzing"]);
+    run.args(["--generation-database", "none", "--suppress-health-check", "all"]);
+    run.args(["--request-timeout", "60", "--max-redirects", "0"]);
+    // A schema cannot say which texts are compose files, or which names exist.
+    run.args(["--checks", "all", "--exclude-checks", "positive_data_acceptance"]);
+    // This answer has no end.
+    run.args(["--exclude-path", "/v1/stream"]);
+    let ended = finish_within(run, "", RUN_MAX);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
+    println!("{}", ended.out);
+
+    let instances = scene.board.ps();
+    let names: Vec<&Value> =
+        instances.as_array().unwrap().iter().map(|it| &it["instance"]).collect();
+    assert_eq!(names, ["idle"], "no generated order has made or removed a service");
+}
+
+#[test]
+fn prometheus_scrapes_the_metrics_with_a_token_and_not_without() {
+    if !has_programs(&["prometheus", "curl"]) {
+        return;
+    }
+    let Some(scene) = Scene::new() else { return };
+    let (token, target) =
+        (scene.token("read"), format!("static_configs: [{{targets: ['{API}']}}]"));
+    let settings = format!(
+        "global: {{scrape_interval: 2s}}
+scrape_configs:
+  - {{job_name: mesh, authorization: {{credentials: '{token}'}}, {target}}}
+  - {{job_name: stranger, {target}}}
+"
+    );
+    let file = scene.place.0.join("prometheus.yml");
+    fs::write(&file, settings).unwrap();
+    let words = [
+        "prometheus",
+        &format!("--config.file={}", file.display()),
+        &format!("--storage.tsdb.path={}", scene.place.0.join("samples").display()),
+        &format!("--web.listen-address={PROMETHEUS}"),
+    ];
+    let _prometheus = Running(scene.lan.spawn(0, &words));
+
+    for query in [
+        r#"up{job="mesh"} == 1"#,
+        r#"up{job="stranger"} == 0"#,
+        r#"hedgerow_board_up{board="pi-0"} == 1"#,
+        r#"hedgerow_instance_up{service="idle"} == 1"#,
+        r#"hedgerow_board_memory_used_bytes{board="pi-0"} > 0"#,
+        r#"hedgerow_instance_memory_bytes{service="idle"} > 0"#,
+    ] {
+        until(&format!("Prometheus has {query}"), || scene.samples(query).len() == 1);
+    }
+    assert_eq!(scene.samples(r#"{job="stranger", __name__=~"hedgerow.*"}"#), [Value::Null; 0]);
+}

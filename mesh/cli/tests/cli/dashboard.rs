@@ -1,0 +1,57 @@
+//! The dashboard in headless Chromium, on a laptop beside three real boards. `tests/browser/visit.mjs` clicks and checks.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::board::{Board, finish_within, until};
+use crate::harness::containers::{Home, PHONE};
+use crate::harness::machine::{Running, cached, has_programs, skip};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/visit.mjs");
+/// Each step of the script has a time limit of its own.
+const VISIT_MAX: Duration = Duration::from_secs(900);
+
+#[test]
+fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
+    if cached("web-tools/npm/installed").is_none() {
+        return skip("Playwright and axe are not installed (.ci/web-tools)");
+    }
+    if !has_programs(&["node", "chromium"]) {
+        return;
+    }
+    let Some(home) = Home::new("sd", "") else { return };
+    // Chromium drops its connections when a network interface comes or goes. So it runs where no container does.
+    home.lan.go_to(PHONE);
+    let settings = home.place.0.join("registry.yml");
+    let words = ["docker-registry", "serve", settings.to_str().unwrap()];
+    let _registry = Running(home.lan.spawn(PHONE, &words));
+    until("all three vote", || home.boards[0].status().unwrap()["master"]["voters_up"] == 3);
+
+    let laptop = home.boards[0].client();
+    let mut dashboard = laptop.command(&["dashboard", "-o", "json"]);
+    let mut dashboard =
+        Running(dashboard.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut line = String::new();
+    BufReader::new(dashboard.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    let printed: Value = serde_json::from_str(&line).unwrap();
+
+    let described = |board: &Board| {
+        let (pid, socket) = (board.daemon.as_ref().unwrap().id(), board.home.join("api.sock"));
+        json!({"name": board.status().unwrap()["name"], "pid": pid, "socket": socket})
+    };
+    let scene = json!({
+        "link": printed["url"],
+        "gateway": laptop.json(&["status"])["name"],
+        "boards": home.boards.iter().map(described).collect::<Vec<_>>(),
+        "image": "127.0.0.1:5000/mosquitto:2",
+    });
+    let mut node = std::process::Command::new("node");
+    node.arg(SCRIPT).env("TMPDIR", &home.place.0);
+    let ended = finish_within(node, &scene.to_string(), VISIT_MAX);
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
+    // The test runner would hide the figures.
+    let _ = std::io::stderr().write_all(ended.out.as_bytes());
+}
