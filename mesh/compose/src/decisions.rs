@@ -122,11 +122,17 @@ impl Decision {
 
     /// The text of an error that names the options for all these questions.
     pub fn unanswered(questions: &[Self]) -> String {
+        let is_pasted = questions.iter().any(|it| it.reason == Reason::Pasted);
         let line = |it: &Self| {
-            format!("\n  `--state {0}` or `--local {0}`: {1}", quoted(&it.path), it.reason)
+            let value = match is_pasted {
+                true => format!("={}", it.path.display()),
+                false => format!(" {}", quoted(&it.path)),
+            };
+            format!("\n  `--state{value}` or `--local{value}`: {}", it.reason)
         };
+        let add = if is_pasted { "In `options`, add" } else { "Add" };
         format!(
-            "Hedgerow cannot tell whether the standby needs a copy of these paths. Add `--state` for each one that is copied, \
+            "Hedgerow cannot tell whether the standby needs a copy of these paths. {add} `--state` for each one that is copied, \
              and `--local` for each one that every board has for itself:{}",
             questions.iter().map(line).collect::<String>()
         )

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use crate::survey;
 
-/// The folders of pasted projects are in this one. It is never opened.
-const PASTED: &str = "/<pasted>";
+/// A pasted project that was never on a computer has a made-up folder in this one.
+pub const PASTED: &str = "/<pasted>";
 
 #[derive(Clone, PartialEq, Eq, Default)]
 pub(crate) enum Disk {
@@ -22,6 +22,9 @@ pub(crate) enum Disk {
 /// All paths are absolute.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Pasted {
+    /// The name of its service.
+    pub(crate) name: String,
+    /// It is never opened.
     pub(crate) folder: PathBuf,
     pub(crate) texts: BTreeMap<PathBuf, String>,
     /// The mounted files and folders whose content the mesh has.
@@ -60,9 +63,22 @@ impl Disk {
         !self.is_pasted() && survey::is_empty(path)
     }
 
-    /// Whether a relative path has left a pasted project, which has nothing around it.
-    pub(crate) fn is_astray(&self, path: &Path) -> bool {
-        matches!(self, Self::Pasted(it) if !path.starts_with(&it.folder) && !self.has_text(path))
+    /// Whether `text` begins in a made-up folder, which has nothing around it, and leads to a `path` outside.
+    pub(crate) fn is_astray(&self, text: &str, path: &Path) -> bool {
+        let Self::Pasted(it) = self else { return false };
+        let begins_inside = !text.starts_with(['/', '~']) || text.starts_with(PASTED);
+        begins_inside
+            && it.folder.starts_with(PASTED)
+            && !path.starts_with(&it.folder)
+            && !self.has_text(path)
+    }
+
+    /// The name of the service of a pasted project.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Real => None,
+            Self::Pasted(it) => Some(&it.name),
+        }
     }
 
     /// The problem with a missing file. `advice` is for files of this computer.
@@ -89,12 +105,12 @@ pub fn not_pasted(what: impl fmt::Display) -> String {
     )
 }
 
-/// The folder of a pasted project.
+/// The made-up folder of a pasted project.
 pub(crate) fn folder_for(name: &str) -> PathBuf {
     Path::new(PASTED).join(name)
 }
 
-/// A path for people. In a pasted project, it begins in the folder.
+/// A path for people. A made-up folder is left out.
 pub(crate) fn shown(path: &Path) -> &Path {
     let Ok(below) = path.strip_prefix(PASTED) else { return path };
     let mut parts = below.components();

@@ -52,21 +52,22 @@ impl Files {
         Self { paths, start: None, warnings: Vec::new(), disk: Disk::Real }
     }
 
-    /// The same files in a folder `name` that is not on this computer. The project can read only `texts`, and only `imports` have
-    /// content to mount. Relative paths begin in that folder.
+    /// The same files for the service `name`, but not on this computer. The project can read only `texts`, and only `imports` have
+    /// content to mount. Relative paths begin in the absolute `folder`, or else in a made-up one.
     #[must_use]
     pub fn pasted(
         self,
-        name: &str,
+        (name, folder): (&str, Option<PathBuf>),
         texts: BTreeMap<PathBuf, String>,
         imports: Vec<PathBuf>,
     ) -> Self {
-        let folder = folder_for(&service_name(name));
+        let name = service_name(name);
+        let folder = folder.unwrap_or_else(|| folder_for(&name));
         let whole = |path: PathBuf| plain(&folder.join(path));
         let paths = self.paths.into_iter().map(whole).collect();
         let texts = texts.into_iter().map(|(path, text)| (whole(path), text)).collect();
         let imports = imports.into_iter().map(whole).collect();
-        let disk = Disk::Pasted(Arc::new(Pasted { folder, texts, imports }));
+        let disk = Disk::Pasted(Arc::new(Pasted { name, folder, texts, imports }));
         Self { paths, start: None, warnings: Vec::new(), disk }
     }
 

@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use budget::Budget;
 pub use builds::{Build, BuildWhen};
 pub use decisions::{Decision, Kept, Known, Reason};
-pub use disk::not_pasted;
+pub use disk::{PASTED, not_pasted};
 pub use error::{ComposeError, Place};
 pub use file::Source;
 pub use files::{Files, Outline};

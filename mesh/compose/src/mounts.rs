@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use hedgerow_core::service::containers::{Options, Propagation};
 
-use crate::disk::{Disk, not_pasted};
+use crate::disk::{Disk, not_pasted, shown};
 use crate::error::{ComposeError, Place};
 use crate::keys::MOUNT;
 use crate::project::Folders;
@@ -125,8 +125,8 @@ impl Paths<'_> {
             None => self.folders.of(at).unwrap_or(self.folder).join(text),
         };
         let path = plain(&path);
-        if !text.starts_with(['/', '~']) && self.disk().is_astray(&path) {
-            return Err(at.error(not_pasted(text)));
+        if self.disk().is_astray(text, &path) {
+            return Err(at.error(not_pasted(shown(Path::new(text)).display())));
         }
         Ok(path)
     }

@@ -12,7 +12,7 @@ use crate::mounts::plain;
 use crate::variables::{PROJECT_NAME, Variables};
 use crate::warnings::Warnings;
 use crate::yaml::{Node, Value};
-use crate::{extends, file, keys, settings, yaml};
+use crate::{extends, file, keys, service_name, settings, yaml};
 
 /// The most times that a compose file is read for one project.
 const FILES_MAX: usize = 256;
@@ -76,8 +76,9 @@ pub(crate) fn load<'a>(
     }
     let given = given_name(&documents, &variables)?;
     let is_named = given.is_some();
-    let of_folder = || folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let name = given.unwrap_or_else(of_folder);
+    let of_folder = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let of_caller = files.disk.name().filter(|name| *name != service_name(&of_folder));
+    let name = given.or(of_caller.map(str::to_owned)).unwrap_or(of_folder);
     variables.project_name = Some(docker_name(&name));
     let empty = || Place::whole(files.first()).error("this file is empty");
     let file = loader.combine(documents, &variables)?.ok_or_else(empty)?;

@@ -165,7 +165,14 @@ impl<'a> Expansion<'a> {
     }
 
     fn value(&mut self, name: &str) -> Result<String, String> {
-        Ok(self.find(name)?.unwrap_or_else(|| {
+        let found = self.find(name)?;
+        // Every shell has it, so no author expects an empty text.
+        if found.is_none() && name == "HOME" && self.budget.disk.is_pasted() {
+            return Err(
+                "a pasted file has no `HOME`: write the path, or set `HOME` in `.env`".into()
+            );
+        }
+        Ok(found.unwrap_or_else(|| {
             self.unset.push(name.to_owned());
             String::new()
         }))

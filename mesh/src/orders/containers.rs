@@ -78,7 +78,7 @@ pub(super) async fn from_compose(
     let path = files.first();
     let mut containers = Containers::parse(&spec.later.containers)?;
     match run.pasted() {
-        Some(pasted) => pasted.keep_imports((files, &compose), &mut containers)?,
+        Some(pasted) => pasted.check_paths(orders, (files, &compose), &containers).await?,
         None => imports::claim_name(orders, &compose, path).await?,
     }
     builds::find(orders, &mut containers, &compose, run.build).await?;

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use hedgerow_compose::{Compose, Files, Kept, Options, not_pasted};
+use hedgerow_compose::{Compose, Files, Kept, Options, PASTED, Reason, not_pasted};
+use hedgerow_core::base::bounded::Text;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::spec::ServiceSpec;
 
@@ -49,13 +50,29 @@ impl Orders {
             return Err(Error::Usage(not_pasted("`--import` or `--build`")));
         }
         let orders = Self { is_pasted: true, ..self.clone() };
-        if !pasted.is_compose {
+        let (mut spec, is_everywhere) = if pasted.is_compose {
+            orders.of_pasted_project(pasted, run, written).await?
+        } else {
             let path = pasted.files().first().map(|it| it.path.clone());
             let shown = path.as_deref().unwrap_or(Path::new("service.toml")).display().to_string();
             let read = ServiceFile::of_text(shown, &pasted.file)?;
             pasted.check_name(&read.spec.name)?;
-            return orders.of_service_file(read, &path.unwrap_or("-".into()), run, written).await;
+            orders.of_service_file(read, &path.unwrap_or("-".into()), run, written).await?
+        };
+        if let Some(all) = spec.containers().and_then(|it| pasted.with_imports(it)) {
+            spec.later.containers = Text::capped(&all.to_json()?);
+            let history = self.history(&spec.name, is_everywhere).await?;
+            self.find_packers(&mut spec, &history).await?;
         }
+        Ok((spec, is_everywhere))
+    }
+
+    async fn of_pasted_project(
+        &self,
+        pasted: &Pasted,
+        run: &Run,
+        written: &mut Written,
+    ) -> Result<(ServiceSpec, bool)> {
         let files = pasted.project();
         let name = files.outline(&|name| pasted.variable(name))?.name;
         if pasted.name.is_none() && name == NAMELESS {
@@ -63,17 +80,16 @@ impl Orders {
             return Err(Error::Usage(message.to_owned()));
         }
         pasted.check_name(&name)?;
-        let (mut spec, is_everywhere) =
-            containers::from_compose(&orders, &files, run, written).await?;
+        let (spec, is_everywhere) = containers::from_compose(self, &files, run, written).await?;
         let is_read = |old: &&WrittenFile| written.files.iter().any(|it| it.path == old.path);
         for dropped in pasted.files().iter().filter(|it| !is_read(it) && it.path != Path::new(ENV))
         {
             let path = dropped.path.display();
             self.report(Progress::Warning(&format!("nothing names {path}, so it has no effect")));
         }
-        if !written.imports.is_empty() {
-            let history = self.history(&name, is_everywhere).await?;
-            self.find_packers(&mut spec, &history).await?;
+        for path in pasted.withheld().iter().filter(|it| *it != Path::new(ENV)) {
+            let text = format!("the mesh has not kept {}, so it has no effect", path.display());
+            self.report(Progress::Warning(&text));
         }
         Ok((spec, is_everywhere))
     }
@@ -91,15 +107,24 @@ impl Run {
 impl Pasted {
     /// A variable that the shell had for `base`. A line of a new `.env` replaces it.
     pub(super) fn variable(&self, name: &str) -> Option<String> {
-        if self.is_compose && name == "PWD" {
-            return Some(self.project().first().parent()?.display().to_string());
-        }
-        let sets = |line: &str| {
+        let sets = |line: &&str| {
             let line = line.trim_start().trim_start_matches("export ").trim_start();
             line.strip_prefix(name).is_some_and(|rest| rest.trim_start().starts_with(['=', ':']))
         };
-        let kept = self.base.as_ref()?.written.variables.get(name)?;
-        (!self.env.iter().flat_map(|it| it.lines()).any(sets)).then(|| kept.clone())
+        let mut lines = self.env.iter().flat_map(|it| it.lines()).filter(sets);
+        let written = self.base.as_ref().map(|it| &it.written);
+        if let Some(kept) = written.and_then(|it| it.variables.get(name)) {
+            return lines.next().is_none().then(|| kept.clone());
+        }
+        if !self.is_compose {
+            return None;
+        }
+        // The shell has gone before the lines that `.env` had already.
+        if let Some(kept) = written.and_then(|it| it.computer.variables.get(name)) {
+            return lines.all(|line| self.has_line(line)).then(|| kept.clone());
+        }
+        let folder = || Some(self.project().first().parent()?.display().to_string());
+        (name == "PWD" && lines.next().is_none()).then(folder)?
     }
 
     /// A file of `base` with a secret.
@@ -115,37 +140,68 @@ impl Pasted {
         Options { state: whole(&given.state), local: whole(&given.local) }
     }
 
-    /// Gives the containers the content of their mounted files and folders, as `base` has it.
-    ///
     /// # Errors
-    /// `base` does not have it, or a path beside the file is one of the board.
-    pub(super) fn keep_imports(
+    /// `base` lacks the content of a mounted path, or the containers would use a made-up folder in the place of a real one.
+    pub(super) async fn check_paths(
         &self,
+        orders: &Orders,
         (files, compose): (&Files, &Compose),
-        containers: &mut Containers,
+        containers: &Containers,
     ) -> Result<()> {
         let folder = files.first().parent().unwrap_or(files.first());
-        let refused = |path: &Path| {
+        let shown = |path: &Path| {
             let path = path.strip_prefix(folder).map_or(path.into(), |it| Path::new(".").join(it));
-            Error::Containers(not_pasted(path.display()))
+            path.display().to_string()
         };
-        let before = self.base.as_ref().and_then(|it| it.spec.containers()).unwrap_or_default();
-        let (had, has) = (board_paths(&before), board_paths(containers));
+        let refused = |path: &Path| Err(Error::Containers(not_pasted(shown(path))));
+        let before = self.containers();
+        if let Some(it) = compose.imports.iter().find(|it| !before.seeds.contains_key(&it.volume)) {
+            return refused(&it.path);
+        }
+        if !folder.starts_with(PASTED) {
+            return Ok(());
+        }
+        let present = orders.containers_of(&compose.name).await?.unwrap_or(before);
+        let (had, has) = (board_paths(&present), board_paths(containers));
         for it in &compose.paths {
             let Ok(beside) = it.path.strip_prefix(folder) else { continue };
-            let was_local = |old: &PathBuf| old.ends_with(beside) && !has.contains(old);
-            if it.kept != Kept::State || had.iter().any(was_local) {
-                return Err(refused(&it.path));
+            if it.kept != Kept::State {
+                return refused(&it.path);
+            }
+            let was_local = |old: &&PathBuf| old.ends_with(beside) && !has.contains(old);
+            if let Some(old) = had.iter().find(was_local).filter(|_| it.reason != Reason::Given) {
+                let (new, old) = (shown(&it.path), old.display());
+                return Err(Error::Containers(format!(
+                    "{new} would be an empty volume, but {} has {old} of its board: write that path, or add `--state={new}` \
+                     to `options`",
+                    compose.name
+                )));
             }
         }
-        for import in &compose.imports {
-            let seed = before.seeds.get(&import.volume).ok_or_else(|| refused(&import.path))?;
-            containers.seeds.insert(import.volume.clone(), seed.clone());
-            let prefix = format!("{}/", import.volume);
-            let texts = before.files.iter().filter(|(name, _)| name.starts_with(&prefix));
-            containers.files.extend(texts.map(|(name, text)| (name.clone(), text.clone())));
+        if containers.to_json()?.contains(PASTED) {
+            let message = "a pasted file is in no folder, so `${PWD}` can only begin the source of a mount: write the path, \
+                           or set `PWD` in `.env`";
+            return Err(Error::Containers(message.to_owned()));
         }
         Ok(())
+    }
+
+    /// Gives each mounted volume the content with which it begins in `base`. None: there is no such volume.
+    fn with_imports(&self, mut all: Containers) -> Option<Containers> {
+        let Containers { mut seeds, files, .. } = self.containers();
+        let mounts = || all.containers.iter().flat_map(|it| &it.mounts);
+        seeds.retain(|volume, _| mounts().any(|it| it.source.volume() == Some(volume.as_str())));
+        for (name, text) in files {
+            if name.split_once('/').is_some_and(|(volume, _)| seeds.contains_key(volume)) {
+                all.files.entry(name).or_insert(text);
+            }
+        }
+        (!seeds.is_empty()).then_some(Containers { seeds, ..all })
+    }
+
+    /// The containers of `base`.
+    fn containers(&self) -> Containers {
+        self.base.as_ref().and_then(|it| it.spec.containers()).unwrap_or_default()
     }
 
     /// The files of `base`, unless they are of the other kind.
@@ -153,6 +209,16 @@ impl Pasted {
         let files = self.base.as_ref().map_or(&[][..], |it| &it.written.files);
         let fits = |first: &WrittenFile| (first.kind == FileKind::Compose) == self.is_compose;
         if files.first().is_some_and(fits) { files } else { &[] }
+    }
+
+    /// The files of variables that `base` lacks.
+    fn withheld(&self) -> &[PathBuf] {
+        self.base.as_ref().filter(|_| self.is_compose).map_or(&[][..], |it| &it.written.withheld)
+    }
+
+    /// Whether a file of `base` has this line.
+    fn has_line(&self, line: &str) -> bool {
+        self.files().iter().any(|it| it.text.lines().any(|old| old == line))
     }
 
     fn project(&self) -> Files {
@@ -168,8 +234,9 @@ impl Pasted {
         }
         let others = files.iter().skip(1).filter(|it| it.kind == FileKind::Compose);
         let imports = self.base.iter().flat_map(|it| it.written.imports.values().cloned());
+        let folder = self.base.as_ref().and_then(|it| it.written.computer.folder.clone());
         Files::listed(first, others.map(|it| it.path.clone())).pasted(
-            self.name.as_deref().unwrap_or(NAMELESS),
+            (self.name.as_deref().unwrap_or(NAMELESS), folder),
             texts,
             imports.collect(),
         )
@@ -188,9 +255,8 @@ impl Pasted {
     fn check_texts(&self) -> Result<()> {
         let env = self.env.as_deref().unwrap_or_default();
         for (what, text) in [("the file", &*self.file), (ENV, env)] {
-            let is_old =
-                |line: &str| self.files().iter().any(|it| it.text.lines().any(|l| l == line));
-            if let Some(at) = text.lines().position(|it| it.contains(HIDDEN) && !is_old(it)) {
+            if let Some(at) = text.lines().position(|it| it.contains(HIDDEN) && !self.has_line(it))
+            {
                 return Err(Error::Secrets(format!(
                     "line {} of {what} has `{HIDDEN}` in the place of a secret: edit the real text, or write the value",
                     at + 1
@@ -201,11 +267,12 @@ impl Pasted {
             let message = "a service file has no `.env`: write the values in `env` and `secrets`";
             return Err(Error::Usage(message.to_owned()));
         }
-        let is_everywhere = self.base.as_ref().is_some_and(|it| it.is_everywhere);
-        if is_everywhere && self.is_compose && env.is_empty() && self.file.contains("${") {
-            let message = "the mesh keeps no `.env` for a service that runs everywhere: send its variables again, or a \
-                           comment if it needs none";
-            return Err(Error::Usage(message.to_owned()));
+        if let Some(path) = self.withheld().first().filter(|_| env.trim().is_empty()) {
+            return Err(Error::Usage(format!(
+                "the mesh has not kept `{}`, because the service runs everywhere: send its variables again in `env`, or a \
+                 comment if it needs none",
+                path.display()
+            )));
         }
         Ok(())
     }

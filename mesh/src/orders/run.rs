@@ -227,7 +227,7 @@ impl Orders {
         written.local_images = names.filter(|name| !images::is_from_registry(self, name)).collect();
         if is_everywhere {
             // Each member keeps these revisions, and a file of variables may have more than the service uses.
-            written.files.retain(|file| file.kind != FileKind::Variables);
+            written.withhold_variables();
         }
         Ok((self.complete(spec, run).await?, is_everywhere, written))
     }

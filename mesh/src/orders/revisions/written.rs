@@ -26,6 +26,27 @@ pub struct Written {
     pub has_secrets: bool,
     /// The names of the images that came from no registry.
     pub local_images: BTreeSet<String>,
+    /// The files of variables that were read, but are not kept, because the service runs everywhere.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub withheld: Vec<PathBuf>,
+    pub(in crate::orders) computer: Computer,
+}
+
+/// Where a compose project was read. With this, an edit finds the same paths.
+#[derive(Clone, Default, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::orders) struct Computer {
+    /// The absolute path of the folder of the first file.
+    pub(in crate::orders) folder: Option<PathBuf>,
+    /// Those of [`OF_THE_COMPUTER`] that the project has asked for.
+    pub(in crate::orders) variables: BTreeMap<String, String>,
+}
+
+impl PartialEq for Computer {
+    /// The same files with the same result are no new revision, wherever they are read.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// A file of a [`Revision`](super::Revision).
@@ -90,8 +111,15 @@ impl Written {
         let imports =
             compose.imports.iter().map(|it| (it.volume.clone(), relative(&it.path, folder)));
         self.imports = imports.filter(|(_, path)| path.to_str().is_some()).collect();
-        self.variables = variables;
-        self.variables.retain(|name, _| !OF_THE_COMPUTER.contains(&&**name));
+        self.computer.folder = folder.to_str().map(PathBuf::from);
+        (self.computer.variables, self.variables) =
+            variables.into_iter().partition(|(name, _)| OF_THE_COMPUTER.contains(&&**name));
+    }
+
+    /// Keeps only the names of the files of variables.
+    pub(in crate::orders) fn withhold_variables(&mut self) {
+        let files = self.files.extract_if(.., |file| file.kind == FileKind::Variables);
+        self.withheld = files.filter(|it| !it.text.trim().is_empty()).map(|it| it.path).collect();
     }
 }
 
