@@ -116,6 +116,11 @@ impl Context {
         format!("{} {what}", self.program())
     }
 
+    /// The end of a sentence, with the command `what` in the place of `{}`. Empty for a caller of the API, who types no commands.
+    pub(crate) fn hint(&self, text: &str, what: &str) -> String {
+        if self.is_typed() { text.replace("{}", &self.command(what)) } else { String::new() }
+    }
+
     fn program(&self) -> String {
         let program = match self.suggest_home {
             true => format!("hedgerow --home {}", quoted(&self.meshes.base)),

@@ -101,11 +101,11 @@ pub(crate) fn said(context: &Context, started: &Started) -> Said<Done> {
             (&**name, format!("{name} will run on every board that fits, and this board does not."))
         }
         Started::Pending(name) => {
-            let ps = context.command("ps");
+            let ps = context.hint(": `{}` will show it", "ps");
             (
                 &**name,
                 format!(
-                    "The order for {name} was accepted, but has not reached this board yet: `{ps}` will show it."
+                    "The order for {name} was accepted, but has not reached this board yet{ps}."
                 ),
             )
         }
@@ -145,9 +145,9 @@ pub(crate) async fn failover(
     };
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
     let sentence = format!(
-        "{name} has moved to {} with all that it had written to its files; `{}` shows its new standby.",
+        "{name} has moved to {} with all that it had written to its files{}.",
         moved.to.as_deref().unwrap_or("its standby"),
-        context.command("ps")
+        context.hint("; `{}` shows its new standby", "ps")
     );
     Ok(Said { value: moved, sentence })
 }

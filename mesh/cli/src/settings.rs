@@ -241,7 +241,12 @@ pub(crate) fn web(
     };
     let hosts = file.api_hosts.iter().flatten().map(name).collect::<Outcome<_>>()?;
     let board = flags.and_then(|it| it.name.clone()).or(file.name).unwrap_or_else(host_name);
-    let settings = crate::web::Settings { board: board.to_string(), hosts, certificate };
+    let settings = crate::web::Settings {
+        board: board.to_string(),
+        hosts,
+        certificate,
+        awaits_address: flags.is_some(),
+    };
     Ok((flags.and_then(|it| it.api).or(file.api), settings))
 }
 

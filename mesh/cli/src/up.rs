@@ -124,14 +124,23 @@ async fn serve(
     Ok(again)
 }
 
-/// None: the API is off.
+/// None: the API is off, or the one of the settings file cannot start. A board that boots unattended must still join its mesh.
 fn bind_api(context: &Context, home: &Home, flags: &UpArgs) -> Outcome<Option<web::Server>> {
     let (Some(address), settings) = settings::web(home.path(), Some(flags))? else {
         return Ok(None);
     };
     let bound = web::Server::bind(context, address, &settings, "--api, or `api` in hedgerow.toml");
     // The board of this folder may be the program that has the port.
-    bound.map(Some).map_err(|failure| home.lock().err().map_or(failure, Failure::from))
+    if bound.is_err() {
+        home.lock()?;
+    }
+    match bound {
+        Err(failure) if flags.api.is_none() => {
+            tracing::error!("the board starts without the API: {}", failure.message);
+            Ok(None)
+        }
+        bound => bound.map(Some),
+    }
 }
 
 enum End {

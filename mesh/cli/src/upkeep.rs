@@ -22,10 +22,9 @@ pub(crate) async fn drain(context: &Context, object: &str, drained: bool) -> Out
     let done = Done { done: done.to_owned(), object: board.name };
     let sentence = match drained {
         true => format!(
-            "{} is being drained: its services move to other boards, and it gets no new ones. \
-                 `{}` shows when that is done.",
+            "{} is being drained: its services move to other boards, and it gets no new ones.{}",
             done.object,
-            context.command("status")
+            context.hint(" `{}` shows when that is done.", "status")
         ),
         false => format!("{} may run services and vote again.", done.object),
     };
@@ -42,9 +41,9 @@ pub(crate) async fn forget(context: &Context, object: &str) -> Outcome<Said<Done
     context.orders().order(Action::Forget { node: board.node, incarnation }).await?;
     let done = Done { done: "forgotten".to_owned(), object: board.name };
     let sentence = format!(
-        "{} is forgotten. If it ever starts again, it is a member again. To lock it out: `{}`",
+        "{} is forgotten. If it ever starts again, it is a member again.{}",
         done.object,
-        context.command(&format!("ticket revoke --node {}", board.node))
+        context.hint(" To lock it out: `{}`", &format!("ticket revoke --node {}", board.node))
     );
     Ok(Said { value: done, sentence })
 }
@@ -57,9 +56,10 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<S
     context.orders().order(Action::Checkpoint(name.to_name())).await?;
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
     let sentence = format!(
-        "The board that runs {} was asked to make a checkpoint; `{}` lists the states that boards keep.",
+        "The board that runs {} was asked to make a checkpoint{}.",
         done.object,
-        context.command(&format!("states {}", done.object))
+        context
+            .hint("; `{}` lists the states that boards keep", &format!("states {}", done.object))
     );
     Ok(Said { value: done, sentence })
 }
@@ -115,10 +115,9 @@ pub(crate) async fn recover(
     context.orders().order(action).await?;
     let done = Done { done: "recovered".to_owned(), object };
     let sentence = format!(
-        "{} is recovered by force. It may take ten seconds until everything runs again; `{}` \
-             shows it.",
+        "{} is recovered by force. It may take ten seconds until everything runs again{}.",
         done.object,
-        context.command("status")
+        context.hint("; `{}` shows it", "status")
     );
     Ok(Said { value: done, sentence })
 }

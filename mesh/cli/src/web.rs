@@ -32,6 +32,7 @@ use std::time::Duration;
 use aide::axum::ApiRouter;
 use axum::http::StatusCode;
 use axum::{Extension, Router, middleware};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -48,6 +49,8 @@ use crate::exit::{Exit, Failure, Outcome};
 pub(crate) const FOLDER: &str = ".hedgerow-api";
 /// On a busy core, the threads that renew leases come first.
 const NICENESS: i32 = 5;
+/// The most connections that wait to be accepted, as in the standard library.
+const BACKLOG: i32 = 128;
 /// How long the agent waits for the thread of the server to end.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 
@@ -60,6 +63,8 @@ pub(crate) struct Settings {
     pub(crate) hosts: Vec<String>,
     /// The user's own certificate chain and key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+    /// Whether the computer may get the address later, such as from DHCP or a VPN after a boot.
+    pub(crate) awaits_address: bool,
 }
 
 /// Where a server answers.
@@ -99,7 +104,19 @@ impl Server {
         setting: &str,
     ) -> Outcome<Self> {
         let refused = |error| cannot_listen(address, &error, setting);
-        let listener = TcpListener::bind(address).map_err(refused)?;
+        let listener = match TcpListener::bind(address) {
+            Err(error)
+                if settings.awaits_address && error.kind() == io::ErrorKind::AddrNotAvailable =>
+            {
+                tracing::warn!(
+                    "this computer lacks {}: the API answers once it has that address",
+                    address.ip()
+                );
+                bind_ahead(address)
+            }
+            bound => bound,
+        };
+        let listener = listener.map_err(refused)?;
         listener.set_nonblocking(true).map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
         let hosts = Hosts::new(settings);
@@ -196,6 +213,18 @@ fn router(context: Context, hosts: Hosts, access: Arc<Access>) -> Router {
         .layer(Extension(Arc::new(views::Health::default())))
         .layer(middleware::from_fn_with_state(guard, guard::check))
         .with_state(context)
+}
+
+/// Listens on an address that this computer does not have yet.
+fn bind_ahead(address: SocketAddr) -> io::Result<TcpListener> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    // Linux takes this option for IPv6, too.
+    sockopt::set_ip_freebind(&socket, true)?;
+    net::bind(&socket, &address)?;
+    net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
 }
 
 fn cannot_listen(address: SocketAddr, error: &io::Error, setting: &str) -> Failure {

@@ -94,8 +94,8 @@ pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Said
         Stopped::Done => ("stopped", "is stopped"),
         _ => ("stopping", "is being stopped"),
     };
-    let start = context.command(&format!("start {name}"));
-    Ok(Said::done(word, &name, format!("{name} {is}. Its state is kept; `{start}` starts it.")))
+    let start = context.hint("; `{}` starts it", &format!("start {name}"));
+    Ok(Said::done(word, &name, format!("{name} {is}. Its state is kept{start}.")))
 }
 
 /// Stops services and removes them from the mesh. Returns when they are gone.
@@ -209,8 +209,8 @@ pub(crate) async fn remove_one(
         return Ok(stops_everywhere("removed", &name));
     }
     let sentence = format!(
-        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside: `{}` lists it.",
-        context.command(&format!("prune --dry-run {name}"))
+        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside{}.",
+        context.hint(": `{}` lists it", &format!("prune --dry-run {name}"))
     );
     Ok(Said::done("removed", &name, sentence))
 }

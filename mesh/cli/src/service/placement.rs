@@ -98,7 +98,9 @@ pub(crate) async fn carry_out(
     }
     let sentence = match plan.len() {
         0 => "No move would spread the services better.".to_owned(),
-        _ if dry_run => format!("Nothing has moved: `{}` does that.", context.command("rebalance")),
+        _ if dry_run => {
+            format!("Nothing has moved{}.", context.hint(": `{}` does that", "rebalance"))
+        }
         all => format!("Moved: {} of {all}.", moves.iter().filter(|it| it.moved).count()),
     };
     Said { value: Rebalanced { dry_run, moves }, sentence }

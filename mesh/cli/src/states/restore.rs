@@ -93,10 +93,10 @@ pub(crate) async fn restore(
     };
     let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
     let sentence = format!(
-        "{0} starts again from state {1}{of}. The files that it had until now are set aside: `{2}` lists them.",
+        "{0} starts again from state {1}{of}. The files that it had until now are set aside{2}.",
         done.object,
         done.state,
-        context.command(&format!("prune --dry-run {}", done.object))
+        context.hint(": `{}` lists them", &format!("prune --dry-run {}", done.object))
     );
     Ok(Said { value: done, sentence })
 }

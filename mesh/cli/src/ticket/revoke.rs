@@ -27,16 +27,18 @@ pub(crate) async fn revoke(context: &Context, what: RevokeArgs) -> Outcome<Said<
     same_mesh(&root, &status)?;
     let operator = what.operator.as_ref().map(|key| format!("operator {}", key.trim()));
     let mut board = None;
+    let of_operator = format!(
+        "Orders of this operator are refused from now on. Services that the operator started run on{}.",
+        context.hint("; `{}` names them", "status")
+    );
     let (target, effect) = match what {
         RevokeArgs { node: Some(node), .. } => (
             Revoked::Node(*board.insert(which_node(context, node.trim()).await?)),
             "Every member disconnects it, and it cannot come back.",
         ),
-        RevokeArgs { operator: Some(key), .. } => (
-            Revoked::Node(which_operator(key.trim())?),
-            "Orders of this operator are refused from now on. Services that the operator started \
-             run on; `hedgerow status` names them.",
-        ),
+        RevokeArgs { operator: Some(key), .. } => {
+            (Revoked::Node(which_operator(key.trim())?), &*of_operator)
+        }
         RevokeArgs { delegate: Some(ticket), .. } => (
             Revoked::Ticket(which_delegate(ticket.trim())?),
             "No board can join with a ticket of this delegate any more, and orders that rest on \

@@ -22,7 +22,10 @@ const ERRORS: [(&str, &str); 8] = [
     ("404", "The object does not exist, or the board is too old for this route."),
     ("409", "The mesh refuses."),
     ("413", "The body is too large."),
-    ("503", "The board does not answer, or a limit is reached. See `Retry-After`."),
+    (
+        "503",
+        "A board does not answer, the mesh has no master, or a limit is reached. See `Retry-After`.",
+    ),
     ("default", "Another error."),
 ];
 

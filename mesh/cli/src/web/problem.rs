@@ -3,6 +3,7 @@
 use aide::generate::GenContext;
 use aide::openapi::{Operation, Response as Described};
 use aide::{OperationInput, OperationOutput};
+use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -10,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
 use crate::exit::{Exit, Failure};
 
@@ -54,6 +56,7 @@ impl From<Failure> for Problem {
                     return Self::new(StatusCode::NOT_FOUND, "update-first", message);
                 }
                 "bad-query" | "name-too-long" | "object-too-long" => StatusCode::BAD_REQUEST,
+                "no-master" | "not-master" | "unreachable" => StatusCode::SERVICE_UNAVAILABLE,
                 "timeout" => StatusCode::GATEWAY_TIMEOUT,
                 _ => StatusCode::CONFLICT,
             },
@@ -90,10 +93,23 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
-        let json = axum::Json::from_request(request, state).await;
-        json.map(|it| Self(it.0))
-            .map_err(|it| Problem::new(it.status(), "bad-body", it.body_text()))
+        let json = axum::Json::<Box<RawValue>>::from_request(request, state).await;
+        object(json.map_err(bad_body)?.0.get().as_bytes()).map(Self)
     }
+}
+
+/// Reads a JSON object. Serde alone would also take an array for a struct.
+pub(super) fn object<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    let axum::Json(value) = axum::Json::from_bytes(bytes).map_err(bad_body)?;
+    if !bytes.trim_ascii_start().starts_with(b"{") {
+        let message = "the body must be a JSON object";
+        return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "bad-body", message));
+    }
+    Ok(value)
+}
+
+fn bad_body(why: JsonRejection) -> Problem {
+    Problem::new(why.status(), "bad-body", why.body_text())
 }
 
 impl<T: JsonSchema> OperationInput for Body<T> {

@@ -13,6 +13,9 @@ def before_call(_context: Any, case: Any, _kwargs: Any) -> None:
     # A generated file must never run. With any other `dry_run`, the request is refused, as it should be.
     if isinstance(case.body, dict) and "file" in case.body and case.body.get("dry_run") in (None, False):
         case.body["dry_run"] = True
+    # Schemathesis takes names from earlier answers, and would remove the service that the questions need.
+    if case.method != "GET" and (case.path_parameters or {}).get("service") == EXISTING["service"]:
+        case.path_parameters["service"] = "absent"
     # Otherwise only the schema of errors would be checked.
     if case.method == "GET" and case.meta and case.meta.generation.mode.is_positive:
         for key in EXISTING.keys() & (case.path_parameters or {}).keys():

@@ -75,8 +75,7 @@ impl Web {
     }
 
     fn try_client(&self, board: u8) -> Option<Client> {
-        let stream =
-            TcpStream::connect((Ipv4Addr::new(127, 0, 0, FIRST + board), PORT)).ok()?;
+        let stream = TcpStream::connect((Ipv4Addr::new(127, 0, 0, FIRST + board), PORT)).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Some(Client(BufReader::new(stream)))
     }

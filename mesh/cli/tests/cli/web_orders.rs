@@ -3,8 +3,10 @@
 mod caller;
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use self::caller::Caller;
@@ -25,10 +27,11 @@ fn founder() -> Board {
     board
 }
 
+/// It writes one line. The log has no order between standard output and standard error.
 fn notes(greeting: &str) -> String {
     format!(
         r#"name = "notes"
-command = ["sh", "-c", "echo \"{greeting} <b>$(cat state/word)</b>\"; exec sleep 600"]
+command = ["sh", "-c", "echo \"{greeting} <b>$(cat state/word 2>/dev/null)</b>\"; exec sleep 600"]
 state = "state"
 replicate = {{ every = "1h" }}
 secrets = {{ WORD = "tulip" }}
@@ -89,7 +92,9 @@ fn a_service_lives_its_whole_life_through_the_api() {
     assert_eq!(log.next().unwrap().1["text"], "hello <b></b>");
     let word = |board: &Board| board.home.join("services/notes/state/word");
     fs::write(word(&founder), "first").unwrap();
-    assert_eq!(post("move", json!({"to": "guest"}))["to"], "guest");
+    let moved = post("move", json!({"to": "guest"}));
+    assert_eq!(moved["to"], "guest");
+    assert!(moved["done"].as_str().unwrap().ends_with("to its files."), "{moved}");
     assert!(log.any(|(name, it)| name == "line" && it["text"] == "hello <b>first</b>"));
 
     let states = api.get("/v1/states/notes");
@@ -135,6 +140,7 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
         compose(&format!("{app}    configs: [a]\nconfigs: {{a: {{file: ./a}}}}")),
         compose(&format!("{app}    volumes: ['./html:/html:ro']")),
         compose(&format!("{app}    volumes: ['../data:/data']")),
+        compose(&format!("{app}    volumes: ['${{PWD}}/../media:/m:ro']")),
         compose(&format!("{app}    build: {}", founder.home.display())),
         compose(&format!("services: {{app: {{image: {path}}}}}")),
         service(&format!("name = \"shop\"\nimage = \"{path}\"")),
@@ -151,6 +157,14 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
     assert!(refused(service(&format!("{process}stat = 1")), 422).starts_with("service.toml:3:"));
     assert!(refused(json!({"kind": "compose", "file": app}), 400).contains("needs a name"));
     assert!(refused(compose(&format!("name: other\n{app}")), 400).contains("same name"));
+    for (keys, says) in [
+        ("volumes: ['${HOME}/music:/music:ro']", "has no `HOME`"),
+        ("environment: ['HOST_DIR=${PWD}']", "is in no folder"),
+        ("volumes: ['/srv/media:/media']", "`--local=/srv/media`"),
+    ] {
+        let message = refused(compose(&format!("{app}    {keys}")), 422);
+        assert!(message.contains(says), "{message}");
+    }
     let mut imports = service(process);
     imports["options"] = json!([format!("--import=a={path}")]);
     assert!(refused(imports, 400).contains("--import"));
@@ -160,6 +174,7 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
     api.refused("GET /v1/services/shop/logs?container=..%2Fa", NONE, 400);
     api.refused("POST /v1/revocations", json!({"ticket": " "}), 400);
     api.refused("POST /v1/prune", json!({}), 422);
+    api.refused("POST /v1/tickets", json!([null, null]), 422);
     api.refused("POST /v1/recover", json!({"force": false}), 400);
     api.refused("POST /v1/boards/a%3Fb/drain", NONE, 404);
     api.refused("POST /v1/services/shop/stop", NONE, 404);
@@ -167,6 +182,20 @@ fn a_pasted_file_gets_nothing_from_the_computer_of_the_api() {
     api.refused("PUT /v1/services/shop", service(process), 404);
     let (name, error) = api.events("POST /v1/services/shop/rollback", NONE).last().unwrap();
     assert_eq!((&*name, &error["code"]), ("error", &json!("not-found")));
+}
+
+#[test]
+fn a_board_starts_although_the_api_of_its_settings_cannot() {
+    let (mut board, taken) = (Board::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    board.json(&["init", "home"]);
+    let (taken, absent) = (taken.local_addr().unwrap().to_string(), "203.0.113.77:0");
+    for (address, says) in [(&*taken, "starts without the API"), (absent, "the API listens")] {
+        fs::write(board.home.join("hedgerow.toml"), format!("api = \"{address}\"")).unwrap();
+        board.up("founder");
+        assert!(board.log().contains(says), "{}", board.log());
+        board.signal(Signal::TERM);
+        board.ends();
+    }
 }
 
 #[test]
@@ -204,11 +233,15 @@ fn orders_go_on_without_their_callers_and_count_until_they_end() {
     let wait = format!("until [ -e {} ]; do sleep 0.1; done", end.display());
     let file = format!("name = \"notes\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; {wait}\"]");
     api.ok("POST /v1/services", service(&file));
+    let ticket = api.ok("POST /v1/tickets", NONE);
     for _ in 0..8 {
         let mut events = api.events(&format!("POST {NOTES}/stop"), NONE);
         assert_eq!(events.next().unwrap().0, "progress");
     }
     assert!(api.refused("POST /v1/tickets", NONE, 503).contains("8 orders"));
+    api.ok("POST /v1/revocations", json!({"ticket": ticket["id"]}));
+    api.refused("POST /v1/services/other/stop", NONE, 404);
+    api.refused("DELETE /v1/services/other", NONE, 404);
     fs::write(end, "").unwrap();
     until("orders are taken again", || api.ask("POST /v1/tickets", NONE).0 == 200);
     assert_eq!(api.get("/v1/instances")[0]["state"], "stopped");
@@ -247,4 +280,48 @@ fn an_edit_keeps_the_other_files_of_a_compose_project() {
     let new = json!({"name": "new", "kind": "compose", "file": file, "env": "A=pasted"});
     api.ok("POST /v1/services", new);
     has_logged(&api, "new", "pasted");
+}
+
+#[test]
+fn an_edit_changes_no_path_import_or_password_unasked() {
+    let Some(home) = Home::new("sd", "") else { return };
+    let near = || home.lan.enter(0);
+    let api = Caller::dashboard(&home.boards[0], &near);
+    let (top, shop) = (home.place.0.display(), home.place.0.join("shop"));
+    for folder in ["shop/media", "shared", "first"] {
+        fs::create_dir_all(home.place.0.join(folder)).unwrap();
+        fs::write(home.place.0.join(folder).join("word"), folder).unwrap();
+    }
+    fs::write(shop.join("app.env"), "B=b").unwrap();
+    let app = "services:\n  app:\n    image: 127.0.0.1:5000/mosquitto:2\n    stop_grace_period: 0s\n    \
+               command: [sleep, '600']\n";
+    let file = format!(
+        "{app}    env_file: {top}/shop/app.env\n    environment: ['A=${{HOME}} ${{PWD}}']\n    \
+         volumes: ['./media:/media', '../shared:/shared', 'data:/data']\nvolumes: {{data: }}"
+    );
+    let options = [
+        format!("--local={top}/shop/media"),
+        format!("--state={top}/shared"),
+        format!("--import=data={top}/first"),
+    ];
+    home.try_run("shop/compose.yaml", &file, &options.each_ref().map(String::as_str)).json();
+    let mut edit = api.ok("POST /v1/services/shop/source", NONE);
+    edit["dry_run"] = true.into();
+    let preview = &api.ok("PUT /v1/services/shop", edit)["preview"];
+    assert_eq!(preview["change"], "unchanged", "{preview}");
+
+    let file = format!("{app}    volumes: ['./media:/media', '/srv/films:/films']");
+    let options = ["--local", "/srv/films"];
+    let new = json!({"name": "shop", "kind": "compose", "file": file, "options": options});
+    assert!(api.refused("POST /v1/services", new, 422).contains("/shop/media of its board"));
+
+    fs::write(home.place.0.join(".env"), "PASSWORD=tulip").unwrap();
+    let file = format!(
+        "name: each\n{app}    environment: [PASSWORD, HOME]\nx-hedgerow: {{everywhere: true}}"
+    );
+    home.try_run("compose.yaml", &file, &[]).json();
+    let mut edit = api.ok("POST /v1/services/each/source", NONE);
+    assert!(api.refused("PUT /v1/services/each", edit.clone(), 400).contains("not kept `.env`"));
+    (edit["env"], edit["dry_run"]) = ("PASSWORD=tulip".into(), true.into());
+    assert_eq!(api.ok("PUT /v1/services/each", edit)["preview"]["change"], "unchanged");
 }

@@ -94,7 +94,7 @@ struct Difference {
 struct EditableText {
     kind: Kind,
     file: String,
-    /// The text of `.env`. Empty: there is none.
+    /// The text of `.env`. Empty: there is none, or the service runs everywhere, so that the mesh has not kept it.
     env: String,
     options: Vec<String>,
 }
@@ -177,7 +177,8 @@ async fn source(
             return Err(Failure::new(Exit::NotFound, "no-files", message));
         };
         let mut env = String::new();
-        if kind == Kind::Compose {
+        // A part of the variables would look like all of them.
+        if kind == Kind::Compose && revision.written.withheld.is_empty() {
             env.extend(files.iter().find(|it| it.path.as_os_str() == ".env").map(|it| &*it.text));
             env += &variable_lines(revision);
         }

@@ -95,7 +95,7 @@ async fn edit(
 
 async fn run(context: &Context, given: Description, base: Option<Revision>) -> Outcome<Said<Ran>> {
     let kept = || base.as_ref().map(|it| Lasting::among(&it.written.options));
-    let options = given.options.or_else(kept).unwrap_or_default();
+    let options = given.options.map(joined).or_else(kept).unwrap_or_default();
     let mut pasted = Pasted::default();
     (pasted.name, pasted.base) = (given.name.map(|it| it.to_string()), base);
     (pasted.is_compose, pasted.file, pasted.env) =
@@ -114,6 +114,22 @@ async fn run(context: &Context, given: Description, base: Option<Revision>) -> O
     let sentence = format!("{} This was a dry run.", service::preview::head(&preview));
     let (service, preview) = (preview.service.clone(), serde_json::to_value(&preview).ok());
     Ok(Said { value: Ran { service, instance: None, preview }, sentence })
+}
+
+/// Makes `--local=/srv` of `--local /srv`, in one word or two. A revision keeps each option with its value.
+fn joined(words: Vec<String>) -> Vec<String> {
+    let is_name = |word: &str| word.starts_with("--") && !word.contains('=');
+    let mut all: Vec<String> = Vec::new();
+    for word in words {
+        match (all.last_mut(), word.split_once(' ')) {
+            (Some(last), _) if is_name(last) && !word.starts_with("--") => {
+                *last = format!("{last}={word}");
+            }
+            (_, Some((name, value))) if is_name(name) => all.push(format!("{name}={value}")),
+            _ => all.push(word),
+        }
+    }
+    all
 }
 
 pub(super) fn ran(context: &Context, started: Started) -> Said<Ran> {

@@ -140,7 +140,10 @@ pub(super) fn routes() -> ApiRouter<Context> {
 
 async fn remove(order: Order, Path(path): Path<Service>, Query(how): Query<Removal>) -> Ordered {
     let target = path.target(None);
-    order.give_plain(async move |it| lifecycle::remove_one(it, &target, how.force).await).await
+    order
+        .urgent()
+        .give_plain(async move |it| lifecycle::remove_one(it, &target, how.force).await)
+        .await
 }
 
 async fn start(order: Order, Path(path): Path<Service>) -> Ordered {
@@ -148,7 +151,10 @@ async fn start(order: Order, Path(path): Path<Service>) -> Ordered {
 }
 
 async fn stop(order: Order, Path(path): Path<Service>) -> Ordered {
-    order.give_plain(async move |it| lifecycle::stop_one(it, &path.target(None)).await).await
+    order
+        .urgent()
+        .give_plain(async move |it| lifecycle::stop_one(it, &path.target(None)).await)
+        .await
 }
 
 async fn restart(

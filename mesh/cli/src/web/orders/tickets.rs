@@ -135,7 +135,7 @@ async fn revoke(order: Order, Body(what): Body<RevokeOrder>) -> Ordered {
     if field.insert(given).trim().is_empty() {
         return Err(usage("name what is to be revoked").into());
     }
-    order.give_plain(async |context| ticket::revoke(context, args).await).await
+    order.urgent().give_plain(async |context| ticket::revoke(context, args).await).await
 }
 
 fn usage(message: &str) -> Failure {

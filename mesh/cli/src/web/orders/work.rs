@@ -12,8 +12,8 @@ use aide::{OperationInput, OperationOutput};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Request};
-use axum::http::header;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt as _, stream};
@@ -26,13 +26,15 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::context::Context;
-use crate::exit::{Failure, Outcome};
+use crate::exit::Outcome;
 use crate::output::Said;
 use crate::web::guard::{EVENT_STREAM, busy};
-use crate::web::problem::Problem;
+use crate::web::problem::{Problem, object};
 
 /// The most orders that are worked on at a time. Unlike the guard, this also counts those whose callers have left.
 const ORDERS_MAX: usize = 8;
+/// Further places for [urgent](Order::urgent) orders.
+const URGENT_MAX: usize = 4;
 /// The most questions about revisions and logs that are worked on at a time. Further ones wait.
 const QUESTIONS_MAX: usize = 4;
 const QUESTION_WAIT: Duration = Duration::from_secs(10);
@@ -44,12 +46,14 @@ const WARNINGS_MAX: usize = 100;
 const BYTES_AGAIN: Duration = Duration::from_millis(200);
 
 static ORDERS: Semaphore = Semaphore::const_new(ORDERS_MAX);
+static URGENT: Semaphore = Semaphore::const_new(URGENT_MAX);
 static QUESTIONS: Semaphore = Semaphore::const_new(QUESTIONS_MAX);
 
 /// A request that gives an order.
 pub(super) struct Order {
     context: Context,
     wants_events: bool,
+    is_urgent: bool,
 }
 
 /// A body of JSON that may be left out.
@@ -101,6 +105,11 @@ struct Heard {
 }
 
 impl Order {
+    /// An order that stops or locks out something. It must get through while others wait, perhaps for just that.
+    pub(super) fn urgent(self) -> Self {
+        Self { is_urgent: true, ..self }
+    }
+
     /// Carries out an order. It goes on if its caller leaves.
     pub(super) async fn give<T: Serialize + Send + 'static>(
         self,
@@ -108,6 +117,7 @@ impl Order {
     ) -> Ordered<T> {
         let permit = ORDERS
             .try_acquire()
+            .or_else(|full| if self.is_urgent { URGENT.try_acquire() } else { Err(full) })
             .map_err(|_| busy("too-many-orders", ORDERS_MAX, "orders are under way"))?;
         let (sender, steps) = mpsc::channel(EVENTS_MAX);
         let heard = Arc::new(Mutex::new(Heard::default()));
@@ -179,8 +189,9 @@ pub(super) fn apart<T: Send + 'static, W: AsyncFnOnce() -> Outcome<T> + Send + '
     });
     async move {
         let why = spawned.err().map(|error| format!(": {error}")).unwrap_or_default();
-        let lost = || Failure::failed(format!("the work has ended without a result{why}"));
-        Ok(result.await.map_err(|_| lost())??)
+        let message = format!("the work has ended without a result{why}");
+        let lost = |_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", message);
+        Ok(result.await.map_err(lost)??)
     }
 }
 
@@ -261,7 +272,7 @@ impl FromRequestParts<Context> for Order {
     async fn from_request_parts(parts: &mut Parts, context: &Context) -> Result<Self, Infallible> {
         let accept = parts.headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
         let wants_events = accept.is_some_and(|it| it.trim_start().starts_with(EVENT_STREAM));
-        Ok(Self { context: context.clone(), wants_events })
+        Ok(Self { context: context.clone(), wants_events, is_urgent: false })
     }
 }
 
@@ -284,8 +295,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for Optional<
         if bytes.is_empty() {
             return Ok(Self(T::default()));
         }
-        let json = Json::from_bytes(&bytes).map(|it| Self(it.0));
-        json.map_err(|it| Problem::new(it.status(), "bad-body", it.body_text()))
+        object(&bytes).map(Self)
     }
 }
 
