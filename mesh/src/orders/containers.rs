@@ -105,14 +105,15 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
     }
     let http = file.http_ports.iter();
     spec.later.routing.http = List::capped(http.map(|it| (Name::capped(it), Http::default())));
+    let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
+    let Given { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
+    // After the settings, whose `concurrency` needs to see the HTTP ports.
     if !spec.later.routing.http.is_empty() && orders.board.status().await?.wire < WIRE_ROUTES {
         orders.report(Progress::Warning(
             "`app_protocol: http` has no effect while the mesh has boards of an older release: update them, and run this file again",
         ));
         spec.later.routing.http = List::new();
     }
-    let given = file.settings.as_ref().map(|settings| compose::apply(settings, &mut spec));
-    let Given { is_everywhere, has_interval } = given.transpose()?.unwrap_or_default();
     if is_everywhere {
         run.choices.refuse_for_everywhere(&run.imports, &run.placing)?;
     }

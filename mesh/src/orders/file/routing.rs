@@ -48,9 +48,16 @@ pub(super) fn of(file: &File) -> Routing {
 pub(super) fn wrong(file: &File, has_http: bool) -> Option<(Range<usize>, String)> {
     let of_port = file.port.iter().find_map(|entry| {
         let port = entry.get_ref();
-        let is_wrong = port.protocol == Protocol::Tcp && port.concurrency.is_some();
-        let told = "`concurrency` counts requests: add protocol = \"http\" to this port";
-        is_wrong.then(|| (entry.span(), told.to_owned()))
+        let told = match port.protocol {
+            Protocol::Tcp if port.concurrency.is_some() => {
+                "`concurrency` counts requests: add protocol = \"http\" to this port"
+            }
+            Protocol::Http if port.publish.is_none() => {
+                "only a published port balances requests: add a number such as publish = 8080, or remove `protocol`"
+            }
+            Protocol::Tcp | Protocol::Http => return None,
+        };
+        Some((entry.span(), told.to_owned()))
     });
     let has_http = has_http || !of(file).http.is_empty();
     let table = file.route.as_ref().filter(|it| it.get_ref().concurrency.is_some() && !has_http);
@@ -71,7 +78,7 @@ mod tests {
     #[test]
     fn a_port_has_its_own_concurrency_or_that_of_the_service() {
         let keys = r#"route = { policy = "latency", concurrency = 8 }
-port = [{ name = "a", protocol = "http" }, { name = "b", protocol = "http", concurrency = 2 }, { name = "c" }]"#;
+port = [{ name = "a", publish = 8080, protocol = "http" }, { name = "b", publish = 8081, protocol = "http", concurrency = 2 }, { name = "c" }]"#;
         let routing = routing(keys).unwrap();
         let concurrency = ["a", "b", "c"].map(|it| routing.http_of(it).map(|it| it.concurrency));
         assert_eq!((routing.policy, concurrency), (Policy::Latency, [Some(8), Some(2), None]));
@@ -81,6 +88,7 @@ port = [{ name = "a", protocol = "http" }, { name = "b", protocol = "http", conc
     fn a_key_without_effect_is_a_mistake() {
         for (keys, expected) in [
             ("port = [{ name = \"a\", concurrency = 2 }]", "3: `concurrency` counts requests: add"),
+            ("port = [{ name = \"a\", protocol = \"http\" }]", "3: only a published port"),
             ("route = { concurrency = 2 }", "3: `concurrency` counts requests, and no port"),
             ("route = { policy = \"fast\" }", "3: unknown variant `fast`"),
             ("port = [{ name = \"a\", protocol = \"http\", concurrency = 0 }]", "3: invalid value"),
