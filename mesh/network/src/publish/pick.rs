@@ -70,19 +70,26 @@ struct State {
     skipped: BTreeMap<Place, Instant>,
     weights: Weights,
     cpu: Option<Arc<FreeCpu>>,
+    /// The last result of [`State::best`]. It is kept to save an allocation for each client.
+    best: Vec<(usize, u32)>,
 }
 
 impl State {
-    /// The indices of the instances that get the next clients, with their weights.
-    fn best(&self, choices: &[impl Choice], now: Instant) -> Vec<(usize, u32)> {
-        let is_skipped = |place| self.skipped.get(&place).is_some_and(|until| now < *until);
-        let doubts = |at: usize| {
-            let choice = &choices[at];
-            (choice.is_drained(), choice.is_unsteady(), is_skipped(choice.place()))
+    /// The indices of the eligible instances that get the next clients, with their weights.
+    fn best<C: Choice>(
+        &self,
+        choices: &[C],
+        is_eligible: impl Fn(&C) -> bool,
+        now: Instant,
+    ) -> impl Iterator<Item = (usize, u32)> {
+        let doubts = move |at: usize| {
+            let choice = Some(&choices[at]).filter(|it| is_eligible(it))?;
+            let is_skipped = self.skipped.get(&choice.place()).is_some_and(|until| now < *until);
+            Some((choice.is_drained(), choice.is_unsteady(), is_skipped))
         };
-        let least = (0..choices.len()).map(doubts).min();
-        let best = (0..choices.len()).filter(|at| Some(doubts(*at)) == least);
-        best.map(|at| (at, self.weights.of(&choices[at], now))).collect()
+        let least = (0..choices.len()).filter_map(&doubts).min();
+        let best = (0..choices.len()).filter(move |at| least.is_some() && doubts(*at) == least);
+        best.map(move |at| (at, self.weights.of(&choices[at], now)))
     }
 }
 
@@ -90,8 +97,8 @@ impl Default for Picker {
     fn default() -> Self {
         // Programs that connect only once must not all choose the first instance.
         let turn = getrandom::u32().unwrap_or_default() as usize;
-        let (skipped, weights) = Default::default();
-        Self(Arc::new(Mutex::new(State { turn, skipped, weights, cpu: None })))
+        let (skipped, weights, best) = Default::default();
+        Self(Arc::new(Mutex::new(State { turn, skipped, weights, cpu: None, best })))
     }
 }
 
@@ -105,10 +112,21 @@ impl Picker {
 
     /// Removes the instance whose turn it is from `choices`, and returns it. None if there is none.
     pub fn take<C: Choice>(&self, choices: &mut Vec<C>) -> Option<C> {
+        self.choose(choices, |_| true).map(|at| choices.remove(at))
+    }
+
+    /// The index of the eligible instance whose turn it is. The others keep their weights and figures.
+    pub(super) fn choose<C: Choice>(
+        &self,
+        choices: &[C],
+        is_eligible: impl Fn(&C) -> bool,
+    ) -> Option<usize> {
         let (state, now) = (&mut *self.state(), Instant::now());
         state.skipped.retain(|_, until| now < *until);
         state.weights.offer(choices, state.cpu.as_deref(), now);
-        let best = state.best(choices, now);
+        let mut best = std::mem::take(&mut state.best);
+        best.clear();
+        best.extend(state.best(choices, is_eligible, now));
         let (_, first) = *best.first()?;
         let chosen = if best.iter().all(|(_, weight)| *weight == first) {
             state.turn = state.turn.wrapping_add(1);
@@ -116,7 +134,8 @@ impl Picker {
         } else {
             state.weights.turn(best.iter().map(|(at, weight)| (choices[*at].place(), *weight)))
         };
-        Some(choices.remove(best[chosen].0))
+        state.best = best;
+        Some(state.best[chosen].0)
     }
 
     /// Notes how long an instance has needed to answer a request.
@@ -126,7 +145,7 @@ impl Picker {
 
     /// The part of the next clients that each instance gets. This is no client, so it changes nothing.
     pub(super) fn shares(&self, choices: &[impl Choice]) -> Vec<f64> {
-        let best = self.state().best(choices, Instant::now());
+        let best: Vec<_> = self.state().best(choices, |_| true, Instant::now()).collect();
         let total: u32 = best.iter().map(|(_, weight)| weight).sum();
         let mut shares = vec![0.0; choices.len()];
         for (at, weight) in best {

@@ -56,7 +56,11 @@ impl hyper::body::Body for Body {
         Poll::Ready(match self.get_mut() {
             Self::Text(text) => text.take().map(|it| Ok(Frame::data(it))),
             Self::Passed(body) => {
-                let frame = ready!(Pin::new(&mut body.frames).poll_frame(cx));
+                let polled = Pin::new(&mut body.frames).poll_frame(cx);
+                if body.held.is_none() {
+                    body.caller.silence.awaits_body.set(polled.is_pending());
+                }
+                let frame = ready!(polled);
                 body.has_ended =
                     frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
                 body.caller.silence.end();

@@ -2,9 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -14,7 +16,10 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, copy_bidirectional, join, sink};
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, copy,
+    copy_bidirectional, join, sink,
+};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +29,7 @@ use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX, request};
 use crate::publish::door::Client;
 use crate::publish::tcp;
 
-/// A client has this time for the whole head of its next request.
+/// A client has this time for the whole head of its next request. It may pause as long in an upload or a download.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A request ends when nothing has passed in either direction for this time.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(300);
@@ -51,7 +56,14 @@ pub(super) struct Caller {
 pub(super) struct Silence {
     length: Cell<Duration>,
     is_busy: Cell<bool>,
+    /// Whether the instance could take more of the request's body, and the client has not sent it.
+    pub(super) awaits_body: Cell<bool>,
+    /// Whether bytes wait for the client to read. That can outlast the request, because hyper buffers the end of an answer.
+    is_blocked: Cell<bool>,
 }
+
+/// The stream of a client. Its writes tell the silence whether the client reads.
+struct Watched<'a, T>(T, &'a Silence);
 
 impl Silence {
     pub(super) fn end(&self) {
@@ -61,12 +73,31 @@ impl Silence {
     /// A request begins or ends.
     pub(super) fn set_busy(&self, is_busy: bool) {
         self.is_busy.set(is_busy);
+        self.awaits_body.set(false);
         self.end();
     }
 
-    /// Whether the request should get 504. The connection lasts one look longer.
+    /// Whether the request should get 408 or 504. The connection lasts one look longer.
     pub(super) fn is_overdue(&self) -> bool {
-        self.length.get() > SILENT_MAX
+        self.length.get() > self.request_max()
+    }
+
+    fn request_max(&self) -> Duration {
+        if self.awaits_body.get() { IDLE_MAX } else { SILENT_MAX }
+    }
+
+    /// Whether the client has got all answers whole.
+    fn is_between_requests(&self) -> bool {
+        !self.is_busy.get() && !self.is_blocked.get()
+    }
+
+    fn note_write<T>(&self, written: Poll<T>) -> Poll<T> {
+        // The client's time begins with the first write that must wait.
+        let was_blocked = self.is_blocked.replace(written.is_pending());
+        if written.is_ready() || !was_blocked {
+            self.end();
+        }
+        written
     }
 
     /// Waits until the connection should be closed.
@@ -84,10 +115,53 @@ impl Silence {
         self.length.set(self.length.get() + LOOK);
         self.length.get()
             <= match (self.is_busy.get(), is_open) {
-                (true, _) => SILENT_MAX + LOOK,
+                _ if self.is_blocked.get() => IDLE_MAX,
+                (true, _) => self.request_max() + LOOK,
                 (false, true) => IDLE_MAX,
                 (false, false) => LOOK,
             }
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Watched<'_, T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, bytes)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<'_, T> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.0).poll_write(cx, bytes);
+        self.1.note_write(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.0).poll_write_vectored(cx, slices);
+        self.1.note_write(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
@@ -135,10 +209,10 @@ async fn requests(stream: &mut TcpStream, caller: &Rc<Caller>) -> Option<Bytes> 
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .header_read_timeout(None)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(Watched(stream, &caller.silence)), service);
     let is_whole = tokio::select! {
         biased;
-        () = caller.silence.too_long(&caller.port.is_open) => !caller.silence.is_busy.get(),
+        () = caller.silence.too_long(&caller.port.is_open) => caller.silence.is_between_requests(),
         // hyper has answered a malformed request itself.
         ended = &mut connection => ended.err().is_none_or(|it| it.is_parse()),
     };
@@ -177,5 +251,24 @@ mod tests {
             assert!(silence.look(false));
         }
         assert!(!silence.look(true));
+        silence.set_busy(true);
+        silence.awaits_body.set(true);
+        assert_eq!(lasts(true), IDLE_MAX + LOOK);
+        assert!(silence.is_overdue());
+    }
+
+    #[test]
+    fn an_answer_is_not_whole_until_the_client_has_taken_its_end() {
+        let (silence, (near, mut far)) = (Silence::default(), tokio::io::duplex(1));
+        let lasts = |is_open| LOOK * (0..1000).find(|_| !silence.look(is_open)).unwrap();
+        let mut stream = Watched(near, &silence);
+        for is_busy in [true, false] {
+            silence.set_busy(is_busy);
+            assert!(stream.write_all(b"ab").now_or_never().is_none());
+            assert_eq!((lasts(false), silence.is_between_requests()), (IDLE_MAX, false));
+        }
+        far.read_u8().now_or_never().unwrap().unwrap();
+        stream.write_all(b"b").now_or_never().unwrap().unwrap();
+        assert_eq!((lasts(true), silence.is_between_requests()), (IDLE_MAX, true));
     }
 }

@@ -16,7 +16,6 @@ use hedgerow_core::service::routing::Weighing;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::header::HeaderValue;
 use hyper_util::rt::TokioIo;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{AbortHandle, JoinSet, spawn_local};
 use tokio::time::Instant;
 
@@ -30,23 +29,39 @@ use crate::publish::{Choice, Place, Task, clients_max, tcp};
 
 /// An unused connection is closed after this time. Many servers close theirs after 5 s, which could meet a new request.
 const IDLE_MAX: Duration = Duration::from_secs(3);
-/// The most direct connections of all pools.
+/// The most unused direct connections of all pools.
 const DIRECT_MAX: usize = 1024;
-/// The most connections of all pools through tunnels: half of what the smallest board has for clients.
-const TUNNELLED_MAX: usize = 192;
+/// The same through tunnels. Each takes one of the 384 places that the smallest board has for the clients of all other boards.
+const TUNNELLED_MAX: usize = 64;
 
-/// The room in all pools. A connection without room serves one request. Cheap to clone.
+/// How many more unused connections all pools may keep. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct PoolRoom {
-    direct: Arc<Semaphore>,
-    tunnelled: Arc<Semaphore>,
+    direct: Rc<Cell<usize>>,
+    tunnelled: Rc<Cell<usize>>,
 }
 
 impl PoolRoom {
     pub(super) fn new() -> Self {
         let [direct, tunnelled] =
-            [DIRECT_MAX.min(clients_max()), TUNNELLED_MAX].map(|it| Arc::new(Semaphore::new(it)));
+            [DIRECT_MAX.min(clients_max()), TUNNELLED_MAX].map(|it| Rc::new(Cell::new(it)));
         Self { direct, tunnelled }
+    }
+}
+
+/// The room of one unused connection. It is given back when this is dropped.
+struct Permit(Rc<Cell<usize>>);
+
+impl Permit {
+    fn take(room: &Rc<Cell<usize>>) -> Option<Self> {
+        room.set(room.get().checked_sub(1)?);
+        Some(Self(room.clone()))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() + 1);
     }
 }
 
@@ -66,7 +81,7 @@ pub(super) struct Instance {
     /// The length of its next rest.
     pub(super) rest: Cell<Duration>,
     /// The unused connections and the ends of their last requests, the newest one last.
-    idle: RefCell<VecDeque<(Link, Instant)>>,
+    idle: RefCell<VecDeque<(Link, Instant, Permit)>>,
     /// A task for each connection.
     links: RefCell<JoinSet<()>>,
     /// Once it has withdrawn: the task that ends its connections when it is lost.
@@ -80,7 +95,8 @@ pub(super) struct Link {
     pub(super) is_used: bool,
     hosts: (IpAddr, IpAddr),
     task: AbortHandle,
-    room: Option<OwnedSemaphorePermit>,
+    /// Its part of the [`PoolRoom`].
+    room: Rc<Cell<usize>>,
 }
 
 impl Instance {
@@ -109,8 +125,8 @@ impl Instance {
     pub(super) fn pooled(&self, client: &Client) -> Option<Link> {
         let (mut idle, hosts) = (self.idle.borrow_mut(), (client.from.ip(), client.at.ip()));
         loop {
-            let newest = idle.iter().rposition(|(link, _)| link.hosts == hosts)?;
-            let (link, _) = idle.remove(newest)?;
+            let newest = idle.iter().rposition(|(link, ..)| link.hosts == hosts)?;
+            let (link, ..) = idle.remove(newest)?;
             if link.sender.is_ready() {
                 return Some(link);
             }
@@ -144,20 +160,24 @@ impl Instance {
         // The request or its answer gets the error.
         let task = links.spawn_local(async move { drop(connection.with_upgrades().await) });
         self.rest.set(tcp::TRY_SOON);
-        let (hosts, room) = ((client.from.ip(), client.at.ip()), room.clone().try_acquire_owned());
-        Ok(Link { sender, is_used: false, hosts, task, room: room.ok() })
+        let hosts = (client.from.ip(), client.at.ip());
+        Ok(Link { sender, is_used: false, hosts, task, room: room.clone() })
     }
 
     /// Keeps a connection that is ready for the next request, if there is room.
     pub(super) fn keep(&self, mut link: Link, now: Instant) {
-        if link.room.is_some() && self.withdrawal.borrow().is_none() {
+        if let Some(permit) =
+            Permit::take(&link.room).filter(|_| self.withdrawal.borrow().is_none())
+        {
             link.is_used = true;
-            self.idle.borrow_mut().push_back((link, now));
+            self.idle.borrow_mut().push_back((link, now, permit));
         }
     }
 
     pub(super) fn close_old_links(&self, now: Instant) {
-        self.idle.borrow_mut().retain(|(link, at)| now < *at + IDLE_MAX && link.sender.is_ready());
+        self.idle
+            .borrow_mut()
+            .retain(|(link, at, _)| now < *at + IDLE_MAX && link.sender.is_ready());
     }
 
     pub(super) fn close_idle_links(&self) {

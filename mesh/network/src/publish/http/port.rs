@@ -21,11 +21,13 @@ use crate::publish::{Choice as _, Picker, Place, tcp};
 
 /// The requests that an instance gets at once from one board, unless its port says otherwise.
 const CONCURRENCY: usize = 256;
-/// So many requests may wait for each slot, within the two limits below.
+/// So many requests may wait in a queue for each slot that they can use, within the two limits below.
 const QUEUE_PER_SLOT: usize = 8;
 const QUEUE_MIN: usize = 32;
 /// Also the length of the queue while no instance serves.
 const QUEUE_MAX: usize = 1024;
+/// While so many requests wait in all queues of a port, no queue grows beyond [`QUEUE_MIN`].
+const WAITING_MAX: usize = 2048;
 /// The time between two looks at the pools.
 const SWEEP: Duration = Duration::from_secs(1);
 /// A port without clients is forgotten after this time, so that an idle board does no work for it.
@@ -43,11 +45,12 @@ pub(super) struct Port {
     instances: RefCell<Vec<Rc<Instance>>>,
     /// The ordinals of all instances, also of those that another board is taking over.
     ordinals: RefCell<Vec<u16>>,
-    /// The list for the picker. It is kept to save an allocation for each request.
-    choices: RefCell<Vec<Rc<Instance>>>,
-    queue: RefCell<BTreeMap<Turn, (Wish, oneshot::Sender<Slot>)>>,
+    /// One for each shard that requests wait for, and one for those that name none. So a dead shard fills only its own.
+    queues: RefCell<BTreeMap<Option<u16>, Queue>>,
     turns: Cell<u64>,
 }
+
+type Queue = BTreeMap<Turn, (Wish, oneshot::Sender<Slot>)>;
 
 /// When a request has arrived, and a number that tells it from others.
 type Turn = (Instant, u64);
@@ -69,12 +72,17 @@ pub(super) struct Slot {
 /// A place in the queue. It is given up when this is dropped.
 struct Waiting<'a> {
     port: &'a Port,
+    shard: Option<u16>,
     turn: Turn,
     since: Instant,
     queued: &'a Cell<Duration>,
 }
 
 impl Wish {
+    pub(super) fn of(shard: Option<u16>) -> Self {
+        Self { shard, except: Vec::new() }
+    }
+
     fn allows(&self, instance: &Rc<Instance>) -> bool {
         let place = instance.place();
         self.shard.map_or(!instance.is_spared.get(), |it| it == place.0)
@@ -92,8 +100,7 @@ impl Port {
             is_open: Cell::new(true),
             instances: RefCell::default(),
             ordinals: RefCell::default(),
-            choices: RefCell::default(),
-            queue: RefCell::default(),
+            queues: RefCell::default(),
             turns: Cell::new(0),
         });
         let mut way = way;
@@ -168,11 +175,14 @@ impl Port {
 
     /// A free slot at the instance whose turn it is.
     pub(super) fn free_slot(self: &Rc<Self>, wish: &Wish) -> Option<Slot> {
-        let (instances, mut choices) = (self.instances.borrow(), self.choices.borrow_mut());
-        choices.extend(instances.iter().filter(|it| it.is_free() && wish.allows(it)).cloned());
-        let chosen = if choices.len() > 1 { self.picker.take(&mut choices) } else { choices.pop() };
-        choices.clear();
-        chosen.map(|instance| Slot::new(self, instance))
+        let instances = self.instances.borrow();
+        let is_eligible = |it: &Rc<Instance>| it.is_free() && wish.allows(it);
+        let mut chosen = instances.iter().position(is_eligible)?;
+        if wish.shard.is_none() && instances.len() > 1 {
+            // The picker must also see the full instances, or it would forget how slow they are.
+            chosen = self.picker.choose(&instances, is_eligible)?;
+        }
+        Some(Slot::new(self, instances[chosen].clone()))
     }
 
     /// Waits for a slot, and adds the time to `queued`. None: the queue is full.
@@ -185,38 +195,59 @@ impl Port {
         if let Some(slot) = self.free_slot(wish) {
             return Some(slot);
         }
-        if self.queue.borrow().len() >= self.queue_max(wish) {
+        if !self.has_room(wish) {
             return None;
         }
-        let (give, slot) = oneshot::channel();
-        self.queue.borrow_mut().insert(turn, (wish.clone(), give));
-        let _waiting = Waiting { port: self, turn, since: Instant::now(), queued };
+        let ((give, slot), shard) = (oneshot::channel(), wish.shard);
+        self.queues.borrow_mut().entry(shard).or_default().insert(turn, (wish.clone(), give));
+        let _waiting = Waiting { port: self, shard, turn, since: Instant::now(), queued };
         slot.await.ok()
+    }
+
+    fn has_room(&self, wish: &Wish) -> bool {
+        let queues = self.queues.borrow();
+        let length = queues.get(&wish.shard).map_or(0, Queue::len);
+        let waiting = || queues.values().map(Queue::len).sum::<usize>();
+        length < QUEUE_MIN || length < self.queue_max(wish) && waiting() < WAITING_MAX
     }
 
     fn queue_max(&self, wish: &Wish) -> usize {
         if !self.is_overloaded(wish) {
             return QUEUE_MAX;
         }
-        let slots: usize = self.instances.borrow().iter().map(|it| it.concurrency.get()).sum();
-        (slots * QUEUE_PER_SLOT).clamp(QUEUE_MIN, QUEUE_MAX)
+        let (instances, all) = (self.instances.borrow(), Wish::of(wish.shard));
+        let slots = instances.iter().filter(|it| all.allows(it)).map(|it| it.concurrency.get());
+        (slots.sum::<usize>() * QUEUE_PER_SLOT).min(QUEUE_MAX)
     }
 
     /// Gives all free slots to waiting requests.
     fn serve_queue(self: &Rc<Self>) {
-        while let Some((turn, slot)) = self.next_in_queue() {
-            let waiting = self.queue.borrow_mut().remove(&turn);
+        while let Some((shard, turn, slot)) = self.next_in_queue() {
             // A request leaves the queue before it stops listening.
-            let _ = waiting.map(|(_, give)| give.send(slot));
+            let _ = self.leave_queue(shard, turn).map(|give| give.send(slot));
         }
     }
 
-    fn next_in_queue(self: &Rc<Self>) -> Option<(Turn, Slot)> {
-        let queue = self.queue.borrow();
-        if queue.is_empty() || !self.instances.borrow().iter().any(|it| it.is_free()) {
-            return None;
+    /// The oldest request of all queues that can use a free slot.
+    fn next_in_queue(self: &Rc<Self>) -> Option<(Option<u16>, Turn, Slot)> {
+        let (queues, instances) = (self.queues.borrow(), self.instances.borrow());
+        let can_go = |wish: &Wish| instances.iter().any(|it| it.is_free() && wish.allows(it));
+        let (turn, (wish, _)) = queues
+            .iter()
+            .filter(|(shard, _)| can_go(&Wish::of(**shard)))
+            .filter_map(|(_, queue)| queue.iter().find(|(_, (wish, _))| can_go(wish)))
+            .min_by_key(|(turn, _)| **turn)?;
+        Some((wish.shard, *turn, self.free_slot(wish)?))
+    }
+
+    fn leave_queue(&self, shard: Option<u16>, turn: Turn) -> Option<oneshot::Sender<Slot>> {
+        let mut queues = self.queues.borrow_mut();
+        let queue = queues.get_mut(&shard)?;
+        let (_, give) = queue.remove(&turn)?;
+        if queue.is_empty() {
+            queues.remove(&shard);
         }
-        queue.iter().find_map(|(turn, (wish, _))| Some((*turn, self.free_slot(wish)?)))
+        Some(give)
     }
 
     /// Notes that an instance has not taken a connection. Waiting requests try it again after a pause.
@@ -259,7 +290,7 @@ impl Drop for Slot {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.port.queue.borrow_mut().remove(&self.turn);
+        self.port.leave_queue(self.shard, self.turn);
         self.queued.set(self.queued.get() + self.since.elapsed());
     }
 }

@@ -24,6 +24,10 @@ use crate::publish::tcp::HOLD;
 
 /// A GET or HEAD is sent so often at most. It may be the request that kills the instances.
 const SENDS_MAX: u32 = 3;
+/// For the weights, an answer with 5xx has taken at least this time. An instance that fails fast must not attract requests.
+const FAILURE_TAKES: Duration = Duration::from_secs(5);
+/// A request whose client has left before the answer counts with this status, as in nginx.
+const ABANDONED: u16 = 499;
 
 /// Why the balancer answers itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +35,7 @@ pub(super) enum Refusal {
     BadHost,
     BadShard,
     BadBody,
+    StalledBody,
     NoSuchShard,
     Connect,
     Broken,
@@ -39,50 +44,88 @@ pub(super) enum Refusal {
     Silent,
 }
 
+/// A request. It is counted and measured when this is dropped, so also if its client gives up.
 struct Exchange<'a> {
     caller: &'a Rc<Caller>,
     begun: Instant,
     number: u64,
     queued: Cell<Duration>,
-    /// The instance that got the request last.
-    instance: Cell<Option<Rc<Instance>>>,
+    /// The instance that got the request last, and when.
+    sent: Cell<Option<(Rc<Instance>, Instant)>>,
+    status: u16,
+    refusal: Option<Refusal>,
+}
+
+/// An attempt to connect. If it is dropped after a long time without an answer, it counts as failed.
+struct Attempt<'a> {
+    instance: &'a Instance,
+    /// None once it has ended.
+    begun: Option<Instant>,
 }
 
 /// Answers a request, and counts it.
 pub(super) async fn answer(caller: Rc<Caller>, request: Request<Incoming>) -> Response<Body> {
     caller.silence.set_busy(true);
-    let port = &caller.port;
-    let exchange = Exchange {
+    let (port, silence) = (&caller.port, &caller.silence);
+    let mut exchange = Exchange {
         caller: &caller,
         begun: Instant::now(),
         number: port.next_turn(),
         queued: Cell::default(),
-        instance: Cell::default(),
+        sent: Cell::default(),
+        status: ABANDONED,
+        refusal: None,
     };
     let passed = {
         let mut pass = pin!(exchange.pass(request));
         // The look at the silence wakes this task.
-        poll_fn(|cx| match caller.silence.is_overdue() {
+        poll_fn(|cx| match silence.is_overdue() {
+            true if silence.awaits_body.get() => Poll::Ready(Err(Refusal::StalledBody)),
             true => Poll::Ready(Err(Refusal::Silent)),
             false => pass.as_mut().poll(cx),
         })
         .await
     };
-    let instance = exchange.instance.take();
-    let counters = instance.as_ref().map_or(&port.counters, |it| &it.counters).borrow();
     let mut answer = passed.unwrap_or_else(|refusal| {
-        counters.rejected.add((refusal == Refusal::Overloaded).into());
-        caller.silence.set_busy(false);
+        exchange.refusal = Some(refusal);
+        silence.set_busy(false);
         refusal.answer()
     });
-    if !caller.is_counted.replace(true) {
-        counters.connections.add(1);
-    }
-    counters.add_request(answer.status().as_u16(), exchange.begun.elapsed(), exchange.queued.get());
+    exchange.status = answer.status().as_u16();
     if !port.is_open.get() && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     answer
+}
+
+impl Drop for Exchange<'_> {
+    fn drop(&mut self) {
+        let (port, sent, now) = (&self.caller.port, self.sent.take(), Instant::now());
+        let has_waited_for_client = match self.refusal {
+            Some(refusal) => matches!(refusal, Refusal::BadBody | Refusal::StalledBody),
+            None => self.status == ABANDONED && self.caller.silence.awaits_body.get(),
+        };
+        if let Some((instance, at)) = sent.as_ref().filter(|_| !has_waited_for_client) {
+            let least = if self.status >= 500 { FAILURE_TAKES } else { Duration::ZERO };
+            port.picker.observe(instance.place(), least.max(now - *at));
+        }
+        let counters = sent.as_ref().map_or(&port.counters, |(it, _)| &it.counters).borrow();
+        if self.refusal == Some(Refusal::Overloaded) {
+            counters.rejected.add(1);
+        }
+        if !self.caller.is_counted.replace(true) {
+            counters.connections.add(1);
+        }
+        counters.add_request(self.status, now - self.begun, self.queued.get());
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.begun.is_some_and(|it| it.elapsed() >= NEXT_AFTER) {
+            self.instance.counters.borrow().failures.add(1);
+        }
+    }
 }
 
 impl Exchange<'_> {
@@ -99,13 +142,9 @@ impl Exchange<'_> {
         loop {
             let (mut link, slot) = self.reach(asked.shard, deadline).await?;
             let copy = (may_repeat && sends + 1 < SENDS_MAX).then(|| copy_of(&request));
-            self.instance.set(Some(slot.instance.clone()));
-            let sent = Instant::now();
+            self.sent.set(Some((slot.instance.clone(), Instant::now())));
             let mut failure = match link.sender.try_send_request(request).await {
-                Ok(answer) => {
-                    port.picker.observe(slot.instance.place(), sent.elapsed());
-                    return self.pass_answer(answer, link, slot, asked.is_upgrade).await;
-                }
+                Ok(answer) => return self.pass_answer(answer, link, slot, asked.is_upgrade).await,
                 Err(failure) => failure,
             };
             if is_clients_fault(failure.error()) {
@@ -129,7 +168,7 @@ impl Exchange<'_> {
                     copy.ok_or(Refusal::Broken)?
                 }
             };
-            self.instance.set(None);
+            self.sent.set(None);
         }
     }
 
@@ -156,7 +195,7 @@ impl Exchange<'_> {
 
     /// A connection to an instance, and a slot there.
     async fn reach(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
-        let wish = Wish { shard, except: Vec::new() };
+        let wish = Wish::of(shard);
         let slot = self.caller.port.free_slot(&wish);
         let link = slot.as_ref().and_then(|it| it.instance.pooled(&self.caller.client));
         match (link, slot) {
@@ -189,7 +228,12 @@ impl Exchange<'_> {
                 (newest, next_at) =
                     (Some(slot.instance.clone()), Some(Instant::now() + NEXT_AFTER));
                 attempts.push(async move {
-                    (slot.instance.connect(&port.way, client, &port.pools).await, slot)
+                    let instance = &slot.instance;
+                    let mut attempt = Attempt { instance, begun: Some(Instant::now()) };
+                    let link = instance.connect(&port.way, client, &port.pools).await;
+                    attempt.begun = None;
+                    drop(attempt);
+                    (link, slot)
                 });
             }
             let (is_connecting, others) = (!attempts.is_empty(), wish.clone());
@@ -198,7 +242,9 @@ impl Exchange<'_> {
                     sleep_until(at).await;
                     newest.take().inspect(|slow| port.picker.skip(slow));
                 }
-                port.slot(&others, (self.begun, self.number), &self.queued).await
+                // Beside an attempt, the request waits for the connection and not for other requests.
+                let queued = if is_connecting { &Cell::default() } else { &self.queued };
+                port.slot(&others, (self.begun, self.number), queued).await
             };
             tokio::select! {
                 biased;
@@ -242,6 +288,7 @@ impl Refusal {
             }
             Self::BadShard => (StatusCode::BAD_REQUEST, "Hedgerow-Shard must be a number.\n"),
             Self::BadBody => (StatusCode::BAD_REQUEST, "The body is malformed or incomplete.\n"),
+            Self::StalledBody => (StatusCode::REQUEST_TIMEOUT, "The body did not come in time.\n"),
             Self::NoSuchShard => (StatusCode::NOT_FOUND, "The service has no such shard.\n"),
             Self::Connect => (StatusCode::NOT_IMPLEMENTED, "This port does not take CONNECT.\n"),
             Self::Broken => (
@@ -261,6 +308,8 @@ impl Refusal {
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         if status == StatusCode::SERVICE_UNAVAILABLE {
             answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        } else if status == StatusCode::REQUEST_TIMEOUT {
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         answer
     }

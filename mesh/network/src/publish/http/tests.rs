@@ -7,6 +7,7 @@ use hedgerow_core::base::id::PublicKey;
 use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_core::interface::views::Http;
 use hedgerow_core::service::networks::Protocol;
+use hedgerow_core::service::routing::{Policy, Weighing};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::sync::watch;
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::publish::way::Destination;
-use crate::publish::{Faults, Front, LATENCY_BOUNDS_US, Places, PortTraffic, Room, listen};
+use crate::publish::{Faults, Front, Places, PortTraffic, Room, listen};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -102,6 +103,15 @@ impl Web {
     fn sum(&self, of: impl Fn(&PortTraffic) -> u64) -> u64 {
         self.traffic.read().iter().map(of).sum()
     }
+
+    async fn counts(&self, least: u64, of: impl Fn(&PortTraffic) -> u64) {
+        let counted = async {
+            while self.sum(&of) < least {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(PATIENCE, counted).await.unwrap();
+    }
 }
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: web\r\n\r\n";
@@ -151,9 +161,10 @@ async fn headers_of_one_hop_stay_behind_and_bodies_pass_piece_by_piece() {
     assert_eq!(lines[..3], ["Host: shop", "PUT /a?b HTTP/1.1", "Transfer-Encoding: chunked"]);
     assert_eq!(lines[3..], forwarded);
     read_until(&mut server, "up\n").await;
-    send(&mut server, "HTTP/1.0 200 OK\r\nConnection: close\r\n\r\ndown\n").await;
+    send(&mut server, "HTTP/1.0 200 OK\r\nConnection: secret\r\nSecret: 1\r\n\r\ndown\n").await;
     let answer = head(&mut client).await;
-    assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("Connection"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("ecret"), "{answer}");
+    assert!(answer.contains("Connection: close"), "a request with two lengths is the last one");
     read_until(&mut client, "down\n").await;
 }
 
@@ -203,38 +214,90 @@ async fn a_connection_is_used_again_only_for_the_same_address() {
     assert!(head(&mut web.accept().await.0).await.contains("For: 127.0.0.2"));
 }
 
-#[tokio::test]
-async fn ten_thousand_requests_are_counted_exactly_with_their_delay() {
-    const DELAY: Duration = Duration::from_millis(50);
+/// The first instance answers after 2 ms. Ends when the second one, which answers so or never, gets less than a third of the requests.
+async fn latency_avoids(answer: Option<&'static str>) -> Web {
     let mut web = Web::new(2, Some(0));
-    for listener in web.instances.drain(..) {
+    web.ports.iter_mut().for_each(|it| it.scope.weighing = Weighing::By(Policy::Latency));
+    web.tell(&[0, 1]);
+    for (listener, is_good) in web.instances.drain(..).zip([true, false]) {
         tokio::spawn(async move {
             while let Ok((server, _)) = listener.accept().await {
                 tokio::spawn(async move {
                     let mut server = BufReader::new(server);
                     while server.fill_buf().await.is_ok_and(|it| !it.is_empty()) {
                         head(&mut server).await;
-                        sleep(DELAY).await;
-                        send(&mut server, OK).await;
+                        if is_good {
+                            sleep(Duration::from_millis(2)).await;
+                            send(&mut server, OK).await;
+                        } else if let Some(answer) = answer {
+                            send(&mut server, answer).await;
+                        }
                     }
                 });
             }
         });
     }
-    let client = async || {
-        let mut client = web.client("").await;
-        for _ in 0..50 {
-            send(&mut client, GET).await;
-            assert_eq!(status(&mut client).await, 200);
+    let is_served = async || {
+        let mut client = web.client(GET).await;
+        timeout(Duration::from_millis(500), status(&mut client)).await == Ok(200)
+    };
+    let avoided = async {
+        loop {
+            let served = futures::future::join_all((0..18).map(|_| is_served())).await;
+            if served.iter().filter(|it| **it).count() > 12 {
+                return;
+            }
+            sleep(Duration::from_millis(100)).await;
         }
     };
-    futures::future::join_all((0..200).map(|_| client())).await;
-    // A bucket holds the times up to its bound.
-    let slow = LATENCY_BOUNDS_US.partition_point(|it| u128::from(*it) < DELAY.as_micros());
-    assert_eq!(web.sum(|it| it.requests.iter().sum()), 10_000);
-    assert_eq!(web.sum(|it| it.latency[slow..].iter().sum()), 10_000);
-    assert_eq!(web.sum(|it| it.bytes_out), 10_000 * OK.len() as u64);
-    assert_eq!(web.sum(|it| it.connections), 200);
+    timeout(2 * PATIENCE, avoided).await.unwrap();
+    web
+}
+
+#[tokio::test]
+async fn an_instance_that_fails_fast_or_hangs_gets_fewer_requests() {
+    let failure = "HTTP/1.1 500 Failed\r\nContent-Length: 0\r\n\r\n";
+    let (_, hung) = tokio::join!(latency_avoids(Some(failure)), latency_avoids(None));
+    let counted = hung.traffic.read().into_iter().find(|it| it.instance == "web.1").unwrap();
+    let abandoned = counted.requests[3];
+    assert!(abandoned > 0 && counted.latency_sum_us > abandoned * 100_000, "{counted:?}");
+}
+
+#[tokio::test]
+async fn a_full_queue_of_one_shard_leaves_room_for_the_others() {
+    let web = Web::new(2, Some(1));
+    let (mut clients, mut servers) = (Vec::new(), Vec::new());
+    for shard in 0..2 {
+        let request = get_with(&format!("Hedgerow-Shard: {shard}"));
+        clients.push(web.client(&request).await);
+        servers.push(web.accept().await.0);
+        for _ in 0..33 {
+            clients.push(web.client(&request).await);
+        }
+        web.counts(shard + 1, |it| it.rejected).await;
+    }
+    for _ in 0..33 {
+        head(&mut servers[1]).await;
+        send(&mut servers[1], OK).await;
+    }
+    assert_eq!(web.sum(|it| it.rejected), 2);
+}
+
+#[tokio::test]
+async fn an_attempt_without_an_answer_is_a_failure_and_no_time_in_the_queue() {
+    let mut web = Web::new(1, Some(0));
+    // A listener whose backlog is full ignores further connections.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let deaf = socket.listen(0).unwrap();
+    let _backlog = TcpStream::connect(deaf.local_addr().unwrap()).await.unwrap();
+    web.ports[0] = place(0, deaf.local_addr().unwrap(), Some(Http::default()));
+    web.tell(&[0]);
+    let client = web.client(GET).await;
+    sleep(Duration::from_secs(2)).await;
+    drop(client);
+    web.counts(1, |it| it.requests[3]).await;
+    assert_eq!([web.sum(|it| it.failures), web.sum(|it| it.queue_sum_us)], [1, 0]);
 }
 
 #[tokio::test]
@@ -263,12 +326,7 @@ async fn requests_beyond_the_queue_get_503_and_the_others_wait_for_the_slot() {
     for _ in 0..40 {
         clients.push(web.client(GET).await);
     }
-    let all_have_come = async {
-        while web.sum(|it| it.rejected) < 8 {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, all_have_come).await.unwrap();
+    web.counts(8, |it| it.rejected).await;
     for _ in 0..33 {
         head(&mut server).await;
         send(&mut server, OK).await;

@@ -190,6 +190,19 @@ fn a_slow_instance_gets_less_until_the_figures_are_stale() {
 }
 
 #[test]
+fn a_slow_instance_keeps_its_weight_while_it_is_full() {
+    let (picker, all) = (picker(), by(Policy::Latency));
+    for _ in 0..20 {
+        assert_eq!(picker.choose(&all, |it| it.0 == 0), Some(0));
+        picker.observe(all[0].place(), Duration::from_millis(5));
+        picker.observe(all[1].place(), Duration::from_secs(5));
+        pass(&picker, weights::STEP);
+    }
+    assert_eq!(picker.shares(&all)[1], 10.0 / 110.0);
+    assert_eq!(picker.choose(&all, |_| false), None);
+}
+
+#[test]
 fn free_cpu_is_asked_for_only_while_instances_on_several_boards_have_clients() {
     let (cpu, all) = (Arc::new(FreeCpu::default()), by(Policy::Cpu));
     let (picker, wanted) = (Picker::with(cpu.clone()), || cpu.wanted().now_or_never());
