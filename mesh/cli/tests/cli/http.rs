@@ -1,25 +1,29 @@
-//! A port that speaks HTTP. Both replicas run on the first board, so the clients of the second one take the tunnel.
+//! A port that speaks HTTP. All replicas run on the first board, so the clients of the second one take the tunnel.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 use std::{fs, thread};
+
+use serde_json::{Value, json};
 
 use crate::harness::board::{Board, PATIENCE, until};
 use crate::harness::loopback::{FIRST, mesh_of};
 
-const PORT: u16 = 28481;
-/// Answers with its process id, or with the body of the request. It notes each POST in the file `NOTES`.
 const WEB: &str = r#"
 name = "web"
-replicas = 2
 spare = 0
 place = { constraints = ["node.hostname == pi-0"] }
-port = [{ name = "http", publish = 28481, protocol = "http", concurrency = 2 }]
-command = ["python3", "-c", '''
+command = ["python3", "SCRIPT"]
+"#;
+/// Answers with a random name of its process, or with the body of the request, and names its connection. It notes each POST in the file `NOTES`.
+const SCRIPT: &str = r#"
 import asyncio, os, re
+PROCESS = os.urandom(8).hex().encode()
 async def serve(reader, writer):
+    link = os.urandom(8).hex().encode()
     while True:
         try:
             head = await reader.readuntil(b"\r\n\r\n")
@@ -27,7 +31,7 @@ async def serve(reader, writer):
             return writer.close()
         method, path = head.split()[:2]
         length = re.search(rb"Content-Length: (\d+)", head)
-        body = await reader.readexactly(int(length[1])) if length else b"%d" % os.getpid()
+        body = await reader.readexactly(int(length[1])) if length else PROCESS
         if method == b"POST":
             with open("NOTES", "ab") as notes:
                 notes.write(path + b"\n")
@@ -41,27 +45,32 @@ async def serve(reader, writer):
             writer.write(b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: echo\r\n\r\nfirst ")
             writer.write(await reader.read())
             return writer.close()
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+        writer.write(b"HTTP/1.1 200 OK\r\nVia: %s\r\nContent-Length: %d\r\n\r\n%s" % (link, len(body), body))
 async def main():
     server = await asyncio.start_server(serve, "0.0.0.0", int(os.environ["PORT_HTTP"]), backlog=512)
     await server.serve_forever()
 asyncio.run(main())
-''']
 "#;
 
 struct Web {
     boards: Vec<Board>,
+    port: u16,
 }
 
 struct Client(BufReader<TcpStream>);
 
 impl Web {
-    fn start() -> Self {
-        let web = Self { boards: mesh_of(2) };
-        let file = web.boards[0].home.with_file_name("web.toml");
-        fs::write(&file, WEB.replace("NOTES", &web.notes())).unwrap();
+    fn start(port: u16, replicas: u8, concurrency: u16) -> Self {
+        let web = Self { boards: mesh_of(2), port };
+        let [file, script] = ["web.toml", "web.py"].map(|it| web.boards[0].home.with_file_name(it));
+        fs::write(&script, SCRIPT.replace("NOTES", &web.notes())).unwrap();
+        let keys = format!(
+            "replicas = {replicas}\n\
+             port = [{{ name = 'http', publish = {port}, protocol = 'http', concurrency = {concurrency} }}]"
+        );
+        fs::write(&file, WEB.replace("SCRIPT", script.to_str().unwrap()) + &keys).unwrap();
         web.boards[0].json(&["run", file.to_str().unwrap()]);
-        for (board, shard) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        for (board, shard) in (0..replicas).flat_map(|it| [(0, it), (1, it)]) {
             until("each board reaches each replica", || {
                 let Some(mut client) = web.try_client(board) else { return false };
                 client.ask("GET /", &format!("Hedgerow-Shard: {shard}\r\n"), "").0 == 200
@@ -75,13 +84,38 @@ impl Web {
     }
 
     fn try_client(&self, board: u8) -> Option<Client> {
-        let stream = TcpStream::connect((Ipv4Addr::new(127, 0, 0, FIRST + board), PORT)).ok()?;
+        let stream =
+            TcpStream::connect((Ipv4Addr::new(127, 0, 0, FIRST + board), self.port)).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Some(Client(BufReader::new(stream)))
     }
 
     fn client(&self, board: u8) -> Client {
         self.try_client(board).unwrap()
+    }
+
+    /// Sets the weights, and waits until both boards have them.
+    fn route(&self, words: &[&str], weights: &Value) {
+        self.boards[0].json(&[&["route", "web"], words].concat());
+        for board in &self.boards {
+            until("the board has the weights", || {
+                let targets = board.json(&["route", "web"])[0]["targets"].clone();
+                let targets = targets.as_array().into_iter().flatten();
+                *weights == Value::from_iter(targets.map(|it| it["weight"].clone()))
+            });
+        }
+    }
+
+    /// The answers with 2xx of three instances, as both boards have counted them, and the p95 of the service in seconds.
+    fn stats(&self) -> ([u64; 3], Option<f64>) {
+        let all = self.boards[0].json(&["stats", "--no-stream"]);
+        let boards = all["boards"].as_array().unwrap();
+        let counted = ["web", "web.1", "web.2"].map(|name| {
+            let ports = boards.iter().flat_map(|it| it["traffic"].as_array().unwrap());
+            let own = ports.filter(|it| it["instance"] == name);
+            own.map(|it| it["requests"][1].as_u64().unwrap()).sum()
+        });
+        (counted, all["services"]["web"]["values"]["latency_p95"].as_f64())
     }
 }
 
@@ -101,7 +135,7 @@ impl Client {
         while !head.ends_with("\r\n\r\n") {
             assert!(self.0.read_line(&mut head).unwrap() > 0, "{head}");
         }
-        let length = head.lines().find_map(|it| it.strip_prefix("Content-Length: "));
+        let length = header(&head, "Content-Length");
         let mut body = vec![0; length.map_or(0, |it| it.parse().unwrap())];
         self.0.read_exact(&mut body).unwrap();
         (head[9..12].parse().unwrap(), head, String::from_utf8(body).unwrap())
@@ -113,18 +147,80 @@ impl Client {
     }
 }
 
+fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
+    head.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(": "))
+}
+
+fn shard(head: &str) -> usize {
+    header(head, "Hedgerow-Shard").unwrap().parse().unwrap()
+}
+
+#[test]
+fn ten_thousand_requests_follow_the_weights_and_are_counted_with_their_delay() {
+    let web = Web::start(28482, 3, 256);
+    web.route(&["web.0=1", "web.1=2", "web.2=4"], &json!([1, 2, 4]));
+    // Each board has asked each replica once.
+    let mut answered = [2; 3];
+    // On a busy machine, an instance that accepts late is passed over for a while, so this tries again.
+    let has_shares = (0..3).any(|_| {
+        let [direct, tunnelled] = slow_requests(&web, 10_000);
+        let all = || direct.iter().chain(&tunnelled);
+        let seen = [0, 1, 2].map(|at| all().filter(|it| shard(it) == at).count() as u64);
+        answered = [0, 1, 2].map(|at| answered[at] + seen[at]);
+        let mut stats = web.stats();
+        until("the boards have counted all requests", || {
+            stats = web.stats();
+            stats.0.iter().sum::<u64>() >= answered.iter().sum()
+        });
+        let (counted, p95) = (stats.0, stats.1.unwrap());
+        let links = BTreeSet::from_iter(tunnelled.iter().map(|it| header(it, "Via"))).len();
+        eprintln!("answered {seen:?}, counted in all {counted:?}, p95 {p95:.3} s");
+        eprintln!("{} requests took {links} connections through the tunnel", tunnelled.len());
+        assert_eq!((seen.iter().sum::<u64>(), counted), (10_000, answered));
+        assert!((0.05..5.0).contains(&p95), "{p95}");
+        assert!(links * 4 < tunnelled.len(), "connections through the tunnel are used again");
+        seen.iter().zip([1, 2, 4]).all(|(seen, weight)| seen.abs_diff(10_000 * weight / 7) <= 300)
+    });
+    assert!(has_shares, "the shares are within three points of 1:2:4");
+}
+
+/// Sends requests that take 50 ms, on 64 connections to each board. Returns the heads of the answers of each board.
+fn slow_requests(web: &Web, count: usize) -> [Vec<String>; 2] {
+    let begun = AtomicUsize::new(0);
+    let client = |board, number: u32| {
+        thread::sleep(Duration::from_millis(10) * number);
+        let (mut client, mut heads) = (web.client(board), Vec::new());
+        while begun.fetch_add(1, Relaxed) < count {
+            let (status, head, _) = client.ask("GET /slow", "", "");
+            assert_eq!(status, 200, "{head}");
+            heads.push(head);
+        }
+        heads
+    };
+    thread::scope(|scope| {
+        [0, 1]
+            .map(|board| Vec::from_iter((0..64).map(|it| scope.spawn(move || client(board, it)))))
+            .map(|clients| clients.into_iter().flat_map(|it| it.join().unwrap()).collect())
+    })
+}
+
 #[test]
 fn bodies_upgrades_overload_and_the_death_of_an_instance() {
-    let web = Web::start();
+    let web = Web::start(28481, 2, 2);
     for board in [0, 1] {
         let mut client = web.client(board);
         let large = "0123456789".repeat(100_000);
         assert!(client.ask("PUT /", "", &large).2 == large);
-        let processes: BTreeSet<_> = (0..20).map(|_| client.ask("GET /", "", "").2).collect();
-        assert_eq!(processes.len(), 2, "one connection reaches both replicas");
+        // A replica that has refused connections during its start is skipped for a while.
+        until("one connection reaches both replicas", || {
+            BTreeSet::from_iter((0..2).map(|_| client.ask("GET /", "", "").2)).len() == 2
+        });
     }
     upgrades_take_no_slots(&web);
-    overload_gets_503(&web);
+    assert_eq!(overload_gets_503(&web, 4), BTreeSet::from([0, 1]));
+    web.route(&["web.1=0"], &json!([1, 0]));
+    assert_eq!(overload_gets_503(&web, 2), BTreeSet::from([0]), "weight 0 takes no overflow");
+    web.route(&["auto"], &json!([null, null]));
     only_the_post_fails_when_its_instance_dies(&web);
 }
 
@@ -142,23 +238,26 @@ fn upgrades_take_no_slots(web: &Web) {
     }
 }
 
-/// Two replicas have four slots, and 32 requests may wait.
-fn overload_gets_503(web: &Web) {
-    let refused = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        for _ in 0..40 {
-            scope.spawn(|| {
-                let (status, head, _) = web.client(1).ask("GET /held", "", "");
-                if status != 200 {
-                    assert!(status == 503 && head.contains("Retry-After: 1"), "{head}");
-                    refused.fetch_add(1, Relaxed);
-                }
-            });
+/// 32 requests may wait for so many slots, and four more come. Returns the replicas that have answered.
+fn overload_gets_503(web: &Web, slots: usize) -> BTreeSet<usize> {
+    let (refused, go) = (AtomicUsize::new(0), web.notes() + ".go");
+    let ask = || {
+        let (status, head, _) = web.client(1).ask("GET /held", "", "");
+        if status != 200 {
+            assert!(status == 503 && head.contains("Retry-After: 1"), "{head}");
+            refused.fetch_add(1, Relaxed);
         }
+        (status == 200).then(|| shard(&head))
+    };
+    let replicas = thread::scope(|scope| {
+        let clients = Vec::from_iter((0..slots + 32 + 4).map(|_| scope.spawn(ask)));
         until("the queue is full", || refused.load(Relaxed) >= 4);
-        fs::write(web.notes() + ".go", "").unwrap();
+        fs::write(&go, "").unwrap();
+        clients.into_iter().filter_map(|it| it.join().unwrap()).collect()
     });
     assert_eq!(refused.into_inner(), 4);
+    fs::remove_file(go).unwrap();
+    replicas
 }
 
 fn only_the_post_fails_when_its_instance_dies(web: &Web) {
