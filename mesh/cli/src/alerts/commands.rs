@@ -149,9 +149,10 @@ fn update_first(failure: Failure) -> Failure {
 
 async fn add(context: &Context, args: AddArgs) -> Outcome {
     if context.is_client() {
-        let command = context.command("exec BOARD -- hedgerow alert add URL");
-        let message =
-            format!("boards send the alerts, and this computer is a client: run `{command}`");
+        let command = context.command("exec -i BOARD -- hedgerow alert add -");
+        let message = format!(
+            "boards send the alerts, and this computer is a client: run `{command}`, and paste the URL"
+        );
         return Err(Failure::new(Exit::Usage, "not-for-clients", message));
     }
     if let Some((code, why)) = folder::not_ready(&context.home) {
@@ -162,7 +163,7 @@ async fn add(context: &Context, args: AddArgs) -> Outcome {
     let new: Target =
         entry.clone().try_into().map_err(|it: toml::de::Error| usage(it.message()))?;
     let (Targets(mut all), _) = settings::alerts(&Home::at(&context.home))?;
-    let (path, is_known) = (context.home.join(settings::FILE), all.iter().any(|it| *it == new));
+    let (path, is_known) = (context.home.join(settings::FILE), all.contains(&new));
     if !is_known {
         all.push(new);
         Targets::try_from(all).map_err(|why| usage(&format!("{why}: edit {}", path.display())))?;

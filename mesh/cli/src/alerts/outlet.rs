@@ -40,7 +40,7 @@ pub(super) struct Outlet {
 pub(super) struct Scene<'a> {
     status: &'a Status,
     present: BTreeMap<Key, MeshProblem>,
-    /// The last faults of the boards that do not answer.
+    /// The last faults of the boards that do not answer. Those of their services have moved on with the services.
     unconfirmed: BTreeSet<Key>,
 }
 
@@ -54,7 +54,12 @@ impl<'a> Scene<'a> {
             reports::bound(&mut it);
             (key(&it), it)
         });
-        let unconfirmed = reports.faults(status, false).iter().map(key).collect();
+        let is_drained = |board: &String| {
+            status.notices.iter().any(|it| it.code == "drained" && it.subject == *board)
+        };
+        let mut last = reports.faults(status, false);
+        last.retain(|it| it.board.as_ref() == Some(&it.subject) && !is_drained(&it.subject));
+        let unconfirmed = last.iter().map(key).collect();
         Self { status, present: present.collect(), unconfirmed }
     }
 
@@ -64,13 +69,18 @@ impl<'a> Scene<'a> {
         let is_noted =
             |noted| self.status.notices.iter().any(|it| it.code == noted && it.subject == *subject);
         let lacks_master = self.present.keys().any(|(code, _)| code == "no-master");
+        let is_of_subject = |instance: &String| {
+            instance == subject || instance.rsplit_once('.').is_some_and(|it| it.0 == subject)
+        };
+        let deaths = self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
+        let is_harmed = deaths.flat_map(|it| &it.instances).any(is_of_subject);
         match &**code {
             _ if !matches!(self.status.view, ViewState::Whole | ViewState::Alone) => true,
             "board-down" => is_noted("suspect"),
             // The status counts the minutes from the start of this board.
             "service-stuck" if is_noted("under-way") => true,
-            // Without a master, the faults of services are part of that entry.
-            _ => lacks_master || self.unconfirmed.contains(key),
+            // Without a master, or with a dead board, the faults of services are part of that entry.
+            _ => lacks_master || is_harmed || self.unconfirmed.contains(key),
         }
     }
 }
@@ -113,6 +123,11 @@ impl Outlet {
         let present = scene.present.keys().filter(|key| **key != own).cloned().collect();
         let time = (now, self.target.after);
         self.due = self.timers.due(&self.ledger, &present, |key| scene.is_unknown(key), time);
+        // The failures of a past outage must not decide who sends the next message.
+        if self.due.is_empty() && !self.is_delivering {
+            self.failures = 0;
+            self.next_try = self.next_try.min(now + self.target.after / 2);
+        }
     }
 
     /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Outlet::follow`].

@@ -14,8 +14,8 @@ use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Event};
 use tokio::sync::mpsc;
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::sleep_until;
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::{sleep_until, timeout};
 
 use self::store::{Store, Stored};
 use self::trial::Trial;
@@ -24,7 +24,8 @@ use super::ledger::{Entry, Key, Ledger};
 use super::outlet::{Outlet, Scene};
 use super::overview;
 use super::reports::{self, ENTRIES_MAX, Report, Reports, Said, Schedule, answers, members};
-use super::settings::Targets;
+use super::settings::{Limits, Targets};
+use crate::exit::Outcome;
 
 /// The time between two looks at the status and the settings: at least, with a target at most, and without one.
 const LOOK_MIN: Duration = Duration::from_millis(250);
@@ -32,6 +33,8 @@ const LOOK_MAX: Duration = Duration::from_secs(5);
 const LOOK_IDLE: Duration = Duration::from_secs(10);
 /// The looks within the time `after` of a target.
 const LOOKS: u32 = 6;
+/// A disk that stalls must not keep the board from telling of it.
+const READ_WAIT: Duration = Duration::from_secs(5);
 /// A report in which only figures have changed is published again after this time.
 const FIGURES_AGE_MAX: Duration = Duration::from_secs(300);
 
@@ -42,6 +45,10 @@ struct Alerts {
     thresholds: Thresholds,
     /// What is wrong with the settings file.
     mistake: Option<String>,
+    /// A read of the settings file that has not ended in time.
+    reading: Option<JoinHandle<Outcome<(Targets, Limits)>>>,
+    /// The ledgers of an earlier run, until their targets are read.
+    stored_ledgers: BTreeMap<String, Ledger>,
     outlets: BTreeMap<String, Outlet>,
     reports: Reports,
     reported: Instant,
@@ -109,6 +116,8 @@ impl Alerts {
             home,
             thresholds: Thresholds::default(),
             mistake: None,
+            reading: None,
+            stored_ledgers: ledgers,
             outlets: BTreeMap::new(),
             reports,
             reported: now,
@@ -119,12 +128,12 @@ impl Alerts {
             trials: Vec::new(),
             store,
         };
-        alerts.read_settings(ledgers).await?;
+        alerts.read_settings().await?;
         Ok(alerts)
     }
 
     async fn look(&mut self) -> Result<(), AskError> {
-        self.read_settings(BTreeMap::new()).await?;
+        self.read_settings().await?;
         self.status = self.client.status().await?;
         let now = Instant::now();
         self.greet(now);
@@ -169,15 +178,16 @@ impl Alerts {
         self.next_look = self.next_look.min(Instant::now() + LOOK_MIN);
     }
 
-    /// A file with a mistake changes nothing. `ledgers` are those of an earlier run.
-    async fn read_settings(
-        &mut self,
-        mut ledgers: BTreeMap<String, Ledger>,
-    ) -> Result<(), AskError> {
-        let home = self.home.clone();
-        let Ok(read) = spawn_blocking(move || crate::settings::alerts(&home)).await else {
+    /// A file with a mistake changes nothing.
+    async fn read_settings(&mut self) -> Result<(), AskError> {
+        let (home, pending) = (self.home.clone(), self.reading.take());
+        let mut reading =
+            pending.unwrap_or_else(|| spawn_blocking(move || crate::settings::alerts(&home)));
+        let Ok(ended) = timeout(READ_WAIT, &mut reading).await else {
+            self.reading = Some(reading);
             return Ok(());
         };
+        let Ok(read) = ended else { return Ok(()) };
         let mistake = read.as_ref().err().map(|it| it.message.clone());
         if let Some(new) = mistake.as_ref().filter(|_| mistake != self.mistake) {
             tracing::warn!("the former alerts and thresholds stay: {new}");
@@ -193,7 +203,8 @@ impl Alerts {
                     outlet
                 }
                 None => {
-                    Outlet::new(target, ledgers.remove(&id).unwrap_or_default(), Instant::now())
+                    let ledger = self.stored_ledgers.remove(&id).unwrap_or_default();
+                    Outlet::new(target, ledger, Instant::now())
                 }
             };
             self.outlets.insert(id, outlet);
@@ -237,6 +248,13 @@ impl Alerts {
     /// Publishes the report if that is due, and the ledgers that differ from that of another board.
     async fn announce(&mut self, now: Instant) -> Result<(), AskError> {
         let Some(asks) = self.schedule.take_due(now) else { return Ok(()) };
+        if self.schedule.next().is_none() {
+            // Such a board runs a program without alerts, so it must not stay the sender.
+            let silent = members(&self.status).filter(|it| asks.contains(&it.node));
+            for board in silent.filter(|it| answers(&self.status, it)) {
+                self.reports.0.remove(&board.node);
+            }
+        }
         let own = self.reports.0.entry(self.status.node).or_default();
         own.stamp = (self.status.incarnation, own.stamp.1.saturating_add(1));
         let report = own.clone();
@@ -324,7 +342,7 @@ impl Alerts {
                 }
             }
             Said::Test { call, target, boards } if boards.contains(&self.status.node) => {
-                self.read_settings(BTreeMap::new()).await?;
+                self.read_settings().await?;
                 self.send_test(call, target);
             }
             Said::Test { .. } => {}

@@ -63,8 +63,10 @@ pub(in crate::agent) struct LastCopy {
 #[derive(Default, Debug)]
 pub(in crate::agent) struct Gauges {
     limits: Thresholds,
-    /// Since when each value is too high, by code and instance.
+    /// The values that are too high, by code and instance, with the time at which each one is more than a peak.
     high: BTreeMap<(&'static str, String), Instant>,
+    /// Whether the board has had values before.
+    has_measured: bool,
     /// The result of the last measurement. A problem of the board itself has no subject.
     pub(in crate::agent) problems: Vec<MeshProblem>,
 }
@@ -81,9 +83,13 @@ impl Threshold {
 
 impl Gauges {
     pub(in crate::agent) fn set(&mut self, limits: Thresholds) {
-        if self.limits != limits {
-            (self.limits, self.high) = (limits, BTreeMap::new());
-        }
+        let old = std::mem::replace(&mut self.limits, limits);
+        self.high.retain(|(code, _), _| match *code {
+            "disk" => old.disk == limits.disk,
+            "memory" => old.memory == limits.memory,
+            "temperature" => old.temperature == limits.temperature,
+            _ => old.copy_age == limits.copy_age,
+        });
     }
 
     /// Compares the values with the limits. A value that is missing is no problem.
@@ -94,18 +100,21 @@ impl Gauges {
         now: Instant,
     ) {
         let before = std::mem::take(&mut self.high);
-        let Self { limits, high, problems } = self;
+        let Self { limits, high, problems, has_measured } = self;
         problems.clear();
-        // For how long the value has been too high. None: it is not.
+        // A value that is high from the start has been high before, so a restart does not end its problem.
+        let peak_end = if *has_measured { now + PEAK_MAX } else { now };
+        *has_measured |= !board.values.is_empty();
+        // Whether the value is more than a peak. None: it is not too high.
         let mut passed = |code, instance: &str, value: f64, limit: f64, margin: f64| {
             let key = (code, instance.to_owned());
-            let since = before.get(&key).filter(|_| value > limit - margin).copied();
-            let since = since.or((value >= limit).then_some(now))?;
-            high.insert(key, since);
-            Some(now - since)
+            let end = before.get(&key).filter(|_| value > limit - margin).copied();
+            let end = end.or((value >= limit).then_some(peak_end))?;
+            high.insert(key, end);
+            Some(now >= end)
         };
         let value = |metric: &str| board.values.get(metric).copied();
-        let lasts = |limit, time: Duration| limit != Threshold::Default || time >= PEAK_MAX;
+        let lasts = |limit, has_lasted: bool| limit != Threshold::Default || has_lasted;
         let mut add = |code, text: String, next: &str| {
             problems.push(MeshProblem::new(code, "", text).with_next(next.to_owned()));
         };
@@ -121,15 +130,15 @@ impl Gauges {
         }
         if let Some((used, total)) = value("memory").zip(value("memory_total"))
             && let Some(limit) = limits.memory.or(MEMORY_PERCENT)
-            && let Some(time) = passed("memory", "", 100.0 * used / total, limit, MARGIN)
-            && lasts(limits.memory, time)
+            && let Some(has_lasted) = passed("memory", "", 100.0 * used / total, limit, MARGIN)
+            && lasts(limits.memory, has_lasted)
         {
             let text = format!("{:.0} % of its memory are used", 100.0 * used / total);
             add("memory", text, "`hedgerow stats` shows which service uses it");
         }
         if let Some((degrees, limit)) = value("temperature").zip(limits.temperature.or(TEMPERATURE))
-            && let Some(time) = passed("temperature", "", degrees, limit, MARGIN)
-            && lasts(limits.temperature, time)
+            && let Some(has_lasted) = passed("temperature", "", degrees, limit, MARGIN)
+            && lasts(limits.temperature, has_lasted)
         {
             add("temperature", format!("its temperature is {degrees:.0} °C"), "check its cooling");
         }
@@ -172,7 +181,10 @@ mod tests {
             let of_disk = [("disk", 0.95 * disk * GIB), ("disk_total", disk * GIB)];
             [[("memory", 99.0), ("memory_total", 100.0)], of_disk].concat()
         };
+        assert_eq!(codes(&mut Gauges::default(), &busy(500.0), now), ["memory"], "after a restart");
+        codes(&mut gauges, &[("memory", 1.0)], now);
         assert_eq!(codes(&mut gauges, &busy(500.0), now), [""; 0]);
+        gauges.set(Thresholds { temperature: Threshold::Off, ..Thresholds::default() });
         assert_eq!(codes(&mut gauges, &busy(16.0), now + PEAK_MAX), ["disk", "memory"]);
     }
 

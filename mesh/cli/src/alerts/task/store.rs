@@ -7,17 +7,18 @@ use std::path::PathBuf;
 
 use futures::FutureExt as _;
 use hedgerow::net::{Home, write_durably};
+use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::alerts::ledger::Ledger;
+use crate::alerts::ledger::{Key, Ledger};
 use crate::alerts::outlet::Outlet;
-use crate::alerts::reports::Reports;
+use crate::alerts::reports::{Reports, key};
 
 /// Its name begins with [`hedgerow_sys::files::RESERVED`], so services do not see it.
 const FILE: &str = ".hedgerow-alerts";
 
-#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
     pub(super) reports: Reports,
@@ -30,6 +31,21 @@ pub(super) struct Store {
     written: Option<Stored>,
     /// Its result is whether it has succeeded.
     writing: Option<JoinHandle<bool>>,
+}
+
+impl Stored {
+    /// Figures and failures change often, and boards tell them again after a restart. They are worth no write to the card.
+    fn means_the_same(&self, other: &Self) -> bool {
+        fn essence(stored: &Stored) -> Vec<(&NodeId, Vec<Key>, Vec<&String>)> {
+            let reports = stored.reports.0.iter();
+            reports
+                .map(|(node, it)| {
+                    (node, it.faults.iter().map(key).collect(), it.offers.keys().collect())
+                })
+                .collect()
+        }
+        self.ledgers == other.ledgers && essence(self) == essence(other)
+    }
 }
 
 impl Store {
@@ -52,11 +68,10 @@ impl Store {
         let mut reports = reports.clone();
         let has_targets = reports.0.values().any(|it| !it.offers.is_empty());
         reports.0.retain(|_, it| has_targets && !it.is_empty());
-        // They change with each repeat.
         reports.0.values_mut().for_each(|it| it.stamp = (0, 0));
         let ledgers = outlets.iter().map(|(id, it)| (id.clone(), it.ledger.clone())).collect();
         let stored = Stored { reports, ledgers };
-        if self.written.as_ref() == Some(&stored) {
+        if self.written.as_ref().is_some_and(|it| it.means_the_same(&stored)) {
             return;
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&stored).unwrap_or_default());
