@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hedgerow::control::schema::{InstanceView, Version};
-use hedgerow::orders::Hider;
+use hedgerow::orders::{FileKind, Hider};
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use serde_json::Value;
@@ -172,6 +172,12 @@ impl Bundle {
         let all = context.orders().revisions(&name.to_name()).await.map_err(Failure::from);
         let mut hiders: Vec<Hider> = all.iter().flatten().map(Hider::of).collect();
         hiders.iter().for_each(|it| self.secrets.add(it.secrets().iter().map(String::as_str)));
+        // Values such as `postgres` are hidden only in logs. The other parts never quote a file of variables.
+        let mut variables = Secrets::default();
+        let files = all.iter().flatten().flat_map(|it| &it.written.files);
+        files
+            .filter(|it| it.kind == FileKind::Variables)
+            .for_each(|it| variables.of_variables(&it.text));
         let shown =
             all.map(|all| all.iter().rev().map(revisions::without_secrets).collect::<Vec<_>>());
         self.add(
@@ -198,7 +204,9 @@ impl Bundle {
                 ));
             }
         }
-        let hide = |line: String| hiders.iter().fold(line, |line, hider| hider.line(&line)) + "\n";
+        let hide = |line: String| {
+            hiders.iter().fold(variables.hide(&line), |line, hider| hider.line(&line)) + "\n"
+        };
         let log = lines.map(|lines| Content::Text(lines.into_iter().map(hide).collect()));
         self.add(&format!("services/{name}/log.txt"), log);
     }
