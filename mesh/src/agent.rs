@@ -228,8 +228,6 @@ impl Node {
         #[cfg(feature = "net")]
         services.connect(client.clone());
         #[cfg(feature = "net")]
-        tokio::spawn(client.clone().supply_free_cpu());
-        #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
         let driver = Driver {
             node,

@@ -263,7 +263,7 @@ impl Mesh {
     }
 
     /// What the boards measure about themselves, every two seconds, as topics `telemetry:BOARD:METRIC`. In `pattern`, `*` stands
-    /// for any one part: `telemetry:*:cpu`. docs/reference/telemetry.md lists the metrics. A board that lacks the sensor, or does not
+    /// for any one part: `telemetry:*:cpu`. docs/reference/telemetry.md lists the metrics, also those of services. A board that lacks the sensor, or does not
     /// answer, sends nothing.
     ///
     /// These values never mix with those that applications publish on a [`Mesh::topic`] of the same name. Call this on a tokio runtime.

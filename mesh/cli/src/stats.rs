@@ -85,7 +85,7 @@ impl Wanted {
                 continue;
             }
             let mut target: Target =
-                name.parse().map_err(|why| Failure::new(Exit::Usage, "usage", format!("{why}")))?;
+                name.parse().map_err(|why: String| Failure::new(Exit::Usage, "usage", why))?;
             // A board lists a service with `everywhere` only if it runs it, but it has the values of all.
             if !all.services.contains_key(&target.instance) {
                 let known = target.known(context).await?;

@@ -181,6 +181,7 @@ impl Services {
         self.given.start(client.clone());
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
+        tokio::spawn(client.clone().supply_free_cpu());
         self.duties.start(client);
     }
 

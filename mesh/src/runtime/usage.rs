@@ -31,6 +31,8 @@ const LEEWAY: Duration = Duration::from_secs(1);
 const DIFFERS_BY_ONE_IN: u64 = 32;
 /// … or after this time, since other programs begin and cease to share pages.
 const PSS_AGE_MAX: Duration = Duration::from_secs(300);
+/// The pages of a process cannot be read while it waits for one, as on a board that swaps. The other figures matter most then.
+const PASS_WAIT: Duration = Duration::from_secs(5);
 /// The names that the processes of a shim give themselves.
 const SHIM_NAMES: [&str; 4] = ["hedgerow-shim", "hedgerow-init", "hedgerow-writer", "hedgerow-lan"];
 
@@ -87,11 +89,11 @@ struct Tree {
 }
 
 impl Gauge {
-    /// Measures now. None if the processes cannot be listed.
+    /// Measures now. None if the processes cannot be listed, or not in time.
     pub(crate) async fn read(&self) -> Option<Pass> {
         let (answer, answered) = oneshot::channel();
         self.0.try_send(answer).ok()?;
-        answered.await.ok()
+        tokio::time::timeout(PASS_WAIT, answered).await.ok()?.ok()
     }
 }
 

@@ -126,8 +126,12 @@ impl Sensors {
         });
         // Kernels without that file tell only a low voltage.
         let alarm = || number(&self.monitors(|it| it == "rpi_volt").pop()?.join("in0_lcrit_alarm"));
-        let flags = flags.or_else(alarm).ok_or("only a Raspberry Pi tells when it is throttled")?;
-        Ok(f64::from(u8::from(flags & THROTTLED_NOW != 0)))
+        match flags.ok_or_else(alarm) {
+            Ok(flags) => Ok(f64::from(u8::from(flags & THROTTLED_NOW != 0))),
+            Err(Some(0)) => Err("the voltage is good, and this kernel does not tell of heat"),
+            Err(Some(_)) => Ok(1.0),
+            Err(None) => Err("only a Raspberry Pi tells when it is throttled"),
+        }
     }
 
     /// A meter in the supply, such as the INA219. The meter of a graphics card does not tell the power of the board.

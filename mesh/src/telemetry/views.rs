@@ -27,6 +27,13 @@ impl Readings {
         }
     }
 
+    /// Takes the metrics of a part under the names `PREFIX/METRIC`.
+    fn nest(&mut self, prefix: &str, part: &Self) {
+        self.values.extend(part.values.iter().map(|(name, it)| (format!("{prefix}/{name}"), *it)));
+        let missing = part.missing.iter();
+        self.missing.extend(missing.map(|(name, why)| (format!("{prefix}/{name}"), why.clone())));
+    }
+
     /// Adds the readings of a part, such as an instance of a service. A metric is missing only if all parts lack it.
     pub(crate) fn add(&mut self, part: &Self) {
         for (metric, value) in &part.values {
@@ -47,6 +54,30 @@ pub struct Telemetry {
     pub boards: Vec<BoardTelemetry>,
     /// Each service: the sum of its instances, and its requests at all boards.
     pub services: BTreeMap<String, Readings>,
+}
+
+impl Telemetry {
+    /// Stands for the board in the topics of services.
+    pub const MESH: &str = "@mesh";
+
+    /// The metrics of the topics `telemetry:@mesh:SERVICE/METRIC`.
+    pub fn service_topics(&self) -> Readings {
+        let mut all = Readings::default();
+        self.services.iter().for_each(|(service, it)| all.nest(service, it));
+        all
+    }
+}
+
+impl BoardTelemetry {
+    /// The metrics of the topics `telemetry:BOARD:METRIC`: those of the board, `INSTANCE/METRIC` and `INSTANCE/CONTAINER/METRIC`.
+    pub fn topics(&self) -> Readings {
+        let mut all = self.readings.clone();
+        for (instance, it) in &self.instances {
+            all.nest(instance, &it.readings);
+            it.containers.iter().for_each(|(name, it)| all.nest(&format!("{instance}/{name}"), it));
+        }
+        all
+    }
 }
 
 /// The newest values of one board.

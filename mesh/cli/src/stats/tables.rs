@@ -34,7 +34,7 @@ pub(super) fn services(all: &Telemetry) -> String {
             let last =
                 if board.stale.is_some() { stale(board) } else { std::mem::take(&mut clients) };
             table.row(row(name, &board.name, &it.readings, last));
-            reasons.note(name, &it.readings, &["cpu", "memory"]);
+            reasons.note(name, &it.readings, &["cpu", "memory", "restarts", "copy_age"]);
             for (container, readings) in &it.containers {
                 let name = format!("{name}/{container}");
                 table.row(row(&format!("  {name}"), "", readings, String::new()));

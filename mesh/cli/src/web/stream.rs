@@ -12,7 +12,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures::{StreamExt as _, stream};
-use hedgerow::control::schema::BoardTelemetry;
+use hedgerow::control::schema::{Readings, Telemetry};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -116,23 +116,38 @@ impl Topics {
             return figures.frame.clone();
         }
         let whole = self.telemetry.then(|| figures.frame.clone());
-        let single = figures.telemetry.boards.iter().flat_map(|board| self.of_board(board));
-        whole.into_iter().chain(single).collect::<Vec<_>>().concat().into()
+        let boards = figures.telemetry.boards.iter().flat_map(|it| {
+            self.of_board(&it.name, &it.node.to_string(), it.stale.as_ref(), || it.topics())
+        });
+        let services =
+            self.of_board(Telemetry::MESH, "", None, || figures.telemetry.service_topics());
+        whole.into_iter().chain(boards).chain(services).collect::<Vec<_>>().concat().into()
     }
 
-    fn of_board(&self, board: &BoardTelemetry) -> Vec<Bytes> {
-        let (id, readings) = (board.node.to_string(), &board.readings);
+    fn of_board(
+        &self,
+        name: &str,
+        id: &str,
+        stale: Option<&String>,
+        readings: impl FnOnce() -> Readings,
+    ) -> Vec<Bytes> {
+        let chosen = self.metrics.iter().filter(|(it, _)| ["*", name, id].contains(&&**it));
+        let chosen: Vec<_> = chosen.collect();
+        let readings = if chosen.is_empty() { Readings::default() } else { readings() };
+        let all = || readings.values.keys().chain(readings.missing.keys());
         let mut wanted = std::collections::BTreeSet::new();
-        for (_, metric) in
-            self.metrics.iter().filter(|(it, _)| ["*", &board.name, &id].contains(&&**it))
-        {
+        for (board, metric) in chosen {
             match metric.as_str() {
-                "*" => wanted.extend(readings.values.keys().chain(readings.missing.keys())),
+                "*" => wanted.extend(all()),
+                // Most boards do not run a given instance, and the services have no metric of a board.
+                _ if board == "*" && (metric.contains('/') || id.is_empty()) => {
+                    wanted.extend(all().find(|it| *it == metric));
+                }
                 _ => wanted.extend([metric]),
             }
         }
         let event = |metric: &String| {
-            let data = match (&board.stale, readings.values.get(metric)) {
+            let data = match (stale, readings.values.get(metric)) {
                 (Some(why), _) => json!({"missing": why}),
                 (None, Some(value)) => json!({"value": value}),
                 (None, None) => {
@@ -140,7 +155,7 @@ impl Topics {
                     json!({"missing": why.unwrap_or("this board has no such metric")})
                 }
             };
-            frame(&format!("telemetry:{}:{metric}", board.name), &data)
+            frame(&format!("telemetry:{name}:{metric}"), &data)
         };
         wanted.into_iter().map(event).collect()
     }

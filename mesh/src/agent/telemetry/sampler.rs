@@ -29,6 +29,8 @@ const FIRST_RATE: Duration = Duration::from_millis(300);
 /// The variable that names a folder with `proc` and `sys`, in place of `/`.
 const SENSORS_ROOT: &str = "HEDGEROW_SENSORS_ROOT";
 const NOT_RUNNING: &str = "it does not run";
+const NO_SUPERVISOR: &str = "its supervisor does not answer";
+const NO_PROCESSES: &str = "the processes of the board cannot be read at present";
 
 struct Sampler {
     client: Client,
@@ -90,13 +92,14 @@ impl Sampler {
         let (details, usage) =
             tokio::join!(join_all(here.iter().map(Here::detail)), self.measure());
         let instances = here.iter().zip(&details).map(|(here, detail)| {
-            (here.view.instance.clone(), self.instance(here, detail, &usage))
+            (here.view.instance.clone(), self.instance(here, detail, usage.as_ref()))
         });
         let (instances, traffic) = (instances.collect(), self.client.tunnels.traffic());
         let (at_ns, now) = (now_ns(), unix_now());
         let passed = Duration::from_nanos(at_ns.saturating_sub(self.at_ns).max(1));
         let clients = traffic::rates(&self.traffic, &traffic, passed.as_secs_f64());
-        (self.usage, self.traffic, self.at_ns) = (usage, traffic.clone(), at_ns);
+        (self.usage, self.traffic, self.at_ns) =
+            (usage.unwrap_or_default(), traffic.clone(), at_ns);
 
         let mut report = Report { age_ms: 0, board, instances, traffic, clients };
         let history = &self.client.shared().history;
@@ -110,8 +113,8 @@ impl Sampler {
     }
 
     /// Measures twice if something has started since the last sample.
-    async fn measure(&mut self) -> Usages {
-        let first = flat(self.gauge.read().await);
+    async fn measure(&mut self) -> Option<Usages> {
+        let first = flat(self.gauge.read().await?);
         let mut has_new = false;
         for (key, usage) in &first {
             if self.usage.get(key).is_none_or(|before| before.run != usage.run) {
@@ -120,16 +123,17 @@ impl Sampler {
             }
         }
         if !has_new {
-            return first;
+            return Some(first);
         }
         sleep(FIRST_RATE).await;
-        flat(self.gauge.read().await)
+        self.gauge.read().await.map(flat)
     }
 
-    fn instance(&self, here: &Here, detail: &Detail, usage: &Usages) -> InstanceTelemetry {
+    fn instance(&self, here: &Here, detail: &Detail, usage: Option<&Usages>) -> InstanceTelemetry {
         let used = |container: Option<&String>, why_not| {
             let key = (here.instance.clone(), container.cloned());
-            let (now, mut readings) = (usage.get(&key).ok_or(why_not), Readings::default());
+            let now = usage.ok_or(NO_PROCESSES).and_then(|all| all.get(&key).ok_or(why_not));
+            let mut readings = Readings::default();
             readings
                 .put("cpu", now.and_then(|now| cores(now, self.usage.get(&key)).ok_or(TOO_EARLY)));
             readings.put("memory", now.map(|now| (now.memory_bytes - now.shim_bytes) as f64));
@@ -142,7 +146,7 @@ impl Sampler {
             };
             let is_told = it.state != ContainerState::Unknown;
             let restarts = is_told.then_some(it.restarts.into());
-            readings.put("restarts", restarts.ok_or("its supervisor does not answer"));
+            readings.put("restarts", restarts.ok_or(NO_SUPERVISOR));
             (it.name.clone(), readings)
         };
         let view = &here.view;
@@ -153,7 +157,9 @@ impl Sampler {
         // The starts of a job are no restarts, and nothing counts those of a process that runs everywhere.
         if view.job.is_none() && (view.starts.is_some() || !detail.containers.is_empty()) {
             let inner: u64 = detail.containers.iter().map(|it| u64::from(it.restarts)).sum();
-            readings.put("restarts", Ok((detail.restarts + inner) as f64));
+            let is_told = detail.containers.iter().all(|it| it.state != ContainerState::Unknown);
+            let sum = is_told.then_some((detail.restarts + inner) as f64);
+            readings.put("restarts", sum.ok_or(NO_SUPERVISOR));
         }
         // A standby that is ready without a copy has no state to keep.
         if !view.is_everywhere() && (view.copy_age_ms.is_some() || !view.ready) {
@@ -173,9 +179,9 @@ async fn sense(mut sensors: Sensors) -> Option<(Sensors, Readings)> {
     spawn_blocking(read).await.ok()
 }
 
-fn flat(pass: Option<Pass>) -> Usages {
+fn flat(pass: Pass) -> Usages {
     let mut all = Usages::new();
-    for (instance, used) in pass.into_iter().flatten() {
+    for (instance, used) in pass {
         let containers = used.containers.into_iter();
         all.extend(containers.map(|(name, usage)| ((instance.clone(), Some(name)), usage)));
         all.insert((instance, None), used.whole);

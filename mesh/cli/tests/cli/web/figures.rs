@@ -37,7 +37,7 @@ fn telemetry(node: &Value) -> Value {
         OF_BOARDS.split_whitespace().map(|it| (it.to_owned(), json!(0.5))).collect();
     let program = json!({"cpu": 0.25, "memory": 4096, "restarts": 2, "copy_age": 1});
     let container = json!({"a\"b\\c\nd": {"values": program}});
-    json!({"services": {}, "boards": [
+    json!({"services": {"web": {"values": program}}, "boards": [
         {
             "node": node, "name": "pi-1", "values": values, "missing": {"power": "no sensor"},
             "instances": {"web.1": {"service": "web", "values": program, "containers": container}},
@@ -57,11 +57,15 @@ fn figures_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
     let mut dashboard = Dashboard::start(&folder, &[]);
     let api = dashboard.log_in().0;
 
-    let mut stream = api.get("/v1/stream?topics=telemetry:*:temperature,telemetry:pi-1:power");
+    let topics = "telemetry:*:temperature,telemetry:pi-1:power,telemetry:*:web.1/cpu,\
+                  telemetry:@mesh:web/restarts";
+    let mut stream = api.get(&format!("/v1/stream?topics={topics}"));
     for (name, data) in [
         ("telemetry:pi-1:power", json!({"missing": "no sensor"})),
         ("telemetry:pi-1:temperature", json!({"value": 0.5})),
+        ("telemetry:pi-1:web.1/cpu", json!({"value": 0.25})),
         ("telemetry:pi-2:temperature", json!({"missing": "it is down"})),
+        ("telemetry:@mesh:web/restarts", json!({"value": 2.0})),
     ] {
         assert_eq!(stream.event(), Some((name.to_owned(), data)));
     }
