@@ -106,7 +106,11 @@ impl Wanted {
             return;
         }
         let naming = |names: [&str; 2]| -> Vec<&Target> {
-            self.targets.iter().filter(|it| names.contains(&&*it.instance)).collect()
+            // The first instance has the name of its service, and `NAME.0` means it alone.
+            let is_first =
+                |it: &str| names[0] == names[1] && it.strip_suffix(".0") == Some(names[0]);
+            let fits = |it: &&Target| names.contains(&&*it.instance) || is_first(&it.instance);
+            self.targets.iter().filter(fits).collect()
         };
         for board in &mut all.boards {
             board.traffic.retain(|it| !naming([&it.service, &it.instance]).is_empty());
@@ -118,7 +122,7 @@ impl Wanted {
                 !targets.is_empty()
             });
         }
-        all.services.retain(|name, _| !naming([name, name]).is_empty());
+        all.services.retain(|name, _| self.targets.iter().any(|it| it.instance == *name));
     }
 }
 

@@ -126,11 +126,16 @@ pub(super) async fn refuse_conflicts(
         let taken: Vec<u16> =
             other.published.iter().filter_map(|it| it.rsplit_once('=')?.1.parse().ok()).collect();
         let shared = spec.later.publish.iter().find(|it| taken.contains(&it.port));
+        // A dry run asks no master. Services with addresses of their own can share a number.
+        let master_would_refuse = orders.is_preview()
+            && *other.service() != *spec.name
+            && !matches!(other.state, "stopping" | "stopped" | "removing")
+            && spec.later.addresses.is_empty();
         let message = match (**name == *spec.name, shared) {
             (true, _) if other.is_everywhere() != is_everywhere => {
                 format!("`everywhere` cannot change while {name} exists: remove it first")
             }
-            (false, Some(it)) if other.is_everywhere() || is_everywhere => {
+            (false, Some(it)) if other.is_everywhere() || is_everywhere || master_would_refuse => {
                 format!("{name} publishes port {} already: choose another one", it.port)
             }
             _ => continue,

@@ -78,11 +78,19 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
     board.json(&["stop", "web"]);
     run(&board, "other", 1, port).json();
     board.ask(&["start", "web"]).failure(1, "port-taken");
+    let third = board.home.join("third.toml");
+    fs::write(&third, format!("name = 'third'\ncommand = ['true']\n{port}")).unwrap();
+    let tried = board.text(&["run", "--dry-run", third.to_str().unwrap()]);
+    assert!(tried.code != Some(0) && tried.err.contains("other publishes port"), "{tried:?}");
     assert!(board.ask(&["down", "otter", "other"]).code == Some(4), "it goes on after a failure");
     board.json(&["start", "web.1"]);
     assert_eq!(states(&board, "web"), ["stopped", "running"]);
     board.json(&["start", "web"]);
     assert_eq!(states(&board, "web"), ["running", "running"]);
+    assert!(!board.events().contains("fails on"), "a stop is no failure: {}", board.events());
+    let first = board.text(&["stats", "--no-stream", "web.0"]).out;
+    assert!(!first.contains("web.1"), "{first}");
+    until("it has figures", || board.text(&["stats", "--no-stream", "web.0"]).out.contains("web "));
 
     board.json(&["stop", "web"]);
     let key = Home::at(&board.home).key(KeyFile::Operator).unwrap().public().to_string();

@@ -133,10 +133,10 @@ impl Failover {
             why: match &assignment.last_exit {
                 _ if assignment.finishes_clients || assignment.is_on_duty() => Text::default(),
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
-                // It was restarted.
+                // An operator has stopped or restarted it. With a reason, its next start would look like a failure.
                 Some(Exit::Stopped)
-                    if assignment.run == Run::Idle
-                        && assignment.should_run()
+                    if matches!(assignment.run, Run::Idle | Run::Starting)
+                        && (assignment.should_run() || assignment.row.retiring)
                         && !self.is_closed =>
                 {
                     Text::default()
