@@ -229,8 +229,9 @@ impl Bundle {
     }
 
     fn readme(&self) -> String {
-        let head = "Made by `hedgerow bundle`. Keys and tickets are left out. Secrets and addresses of\n\
-                    webhooks are replaced by <hidden>. Names and IP addresses of boards are not.\n\n";
+        let head = "Made by `hedgerow bundle`. Keys and tickets are left out. Known secrets and addresses\n\
+                    of webhooks are replaced by <hidden>. Names and IP addresses of boards are not.\n\
+                    Comments and logs of services may have other secrets: read them first.\n\n";
         let parts = self.parts.iter().map(|(name, _)| format!("{name}\n"));
         let missing = self.missing.iter().map(|it| format!("MISSING {}: {}\n", it.part, it.why));
         [head.to_owned()].into_iter().chain(parts).chain(missing).collect()

@@ -22,6 +22,8 @@ const TEST_WAIT: Duration = Duration::from_secs(45);
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum AlertCommand {
     /// Write a webhook into hedgerow.toml of this board. Do that on two boards or more.
+    ///
+    /// To change or remove a target, edit that file.
     Add(AddArgs),
     /// List the targets, and the boards that can send to each.
     Ls,
@@ -166,7 +168,13 @@ async fn add(context: &Context, args: AddArgs) -> Outcome {
     let (path, is_known) = (context.home.join(settings::FILE), all.contains(&new));
     if !is_known {
         all.push(new);
-        Targets::try_from(all).map_err(|why| usage(&format!("{why}: edit {}", path.display())))?;
+        let refused = |why| {
+            format!(
+                "nothing was added; with this target, {why}. To change or remove a target, edit {}",
+                path.display()
+            )
+        };
+        Targets::try_from(all).map_err(|why| usage(&refused(why)))?;
         append(&path, &entry).map_err(|error| folder::fault("write", &path, &error))?;
     }
     let done = if is_known { "unchanged" } else { "added" };

@@ -118,7 +118,10 @@ impl Screen<'_> {
         let MeshProblem { text, next, .. } = it.first;
         // A board inside an application names the option itself.
         let next = next.replace("`hedgerow --home DATA_DIR ", "`hedgerow ");
-        let next = next.replace("`hedgerow ", &format!("`{}", self.program));
+        let next = match next.contains("on that board") {
+            true => next,
+            false => next.replace("`hedgerow ", &format!("`{}", self.program)),
+        };
         let next = (!next.is_empty()).then(|| format!("→ {next}"));
         let lines = [format!("{}: {text}", named(&it.names, named_max))].into_iter().chain(next);
         tables::section(heading, lines).trim_end().to_owned()

@@ -129,7 +129,7 @@ async fn routes(context: &Context, service: Option<&ShortName>) -> Outcome<Vec<R
 
 fn table(routes: &[RouteView]) -> String {
     if routes.is_empty() {
-        return "No port is served.".to_owned();
+        return "There is no port to route.".to_owned();
     }
     let mut table = Table::new(&["INSTANCE", "PORT", "PUBLISHED", "BOARD", "WEIGHT", "SHARE"]);
     for route in routes {

@@ -125,7 +125,9 @@ impl Gauges {
             && passed("disk", "", 100.0 * used / total, limit, margin).is_some()
         {
             let (percent, free) = (100.0 * used / total, (total - used) / GIB);
-            let text = format!("its disk is {percent:.0} % full; {free:.1} GiB are free");
+            let text = format!(
+                "its disk is {percent:.0} % full (threshold: {limit:.0} %); {free:.1} GiB are free"
+            );
             add("disk", text, "`hedgerow prune` on that board removes unused images and data");
         }
         if let Some((used, total)) = value("memory").zip(value("memory_total"))
@@ -133,14 +135,16 @@ impl Gauges {
             && let Some(has_lasted) = passed("memory", "", 100.0 * used / total, limit, MARGIN)
             && lasts(limits.memory, has_lasted)
         {
-            let text = format!("{:.0} % of its memory are used", 100.0 * used / total);
+            let percent = 100.0 * used / total;
+            let text = format!("{percent:.0} % of its memory is used (threshold: {limit:.0} %)");
             add("memory", text, "`hedgerow stats` shows which service uses it");
         }
         if let Some((degrees, limit)) = value("temperature").zip(limits.temperature.or(TEMPERATURE))
             && let Some(has_lasted) = passed("temperature", "", degrees, limit, MARGIN)
             && lasts(limits.temperature, has_lasted)
         {
-            add("temperature", format!("its temperature is {degrees:.0} °C"), "check its cooling");
+            let text = format!("its temperature is {degrees:.0} °C (threshold: {limit:.0} °C)");
+            add("temperature", text, "check its cooling");
         }
         let Some(limit) = limits.copy_age.or(COPY_AGE_SECONDS) else { return };
         for LastCopy { service, instance, age, every } in copies {

@@ -119,15 +119,22 @@ impl Hider {
 
     /// One line of a compose file, an option, or a setting.
     pub fn line(&self, line: &str) -> String {
-        let line = match self.value_start(line).filter(|at| !is_harmless(&line[*at..])) {
-            Some(at) => format!("{}{HIDDEN}", &line[..at]),
-            None => line.to_owned(),
-        };
+        let line = self.without_values(line);
         // A password such as `postgres` must not hide the name of an image.
         let is_image = line.trim_start().starts_with("image");
         let values = self.values.iter().filter(|_| !is_image);
         let line = values.fold(without_logins(&line), |line, value| without_word(&line, value));
         without_keys(&line)
+    }
+
+    /// Hides what follows a secret name. In a table such as `{ A = "…", B = "…" }`, the other entries stay.
+    fn without_values(&self, line: &str) -> String {
+        let (mut shown, mut rest) = (String::new(), line);
+        while let Some(at) = self.value_start(rest).filter(|at| !is_harmless(&rest[*at..])) {
+            shown.extend([&rest[..at], HIDDEN]);
+            rest = after_entry(&rest[at..]).filter(|_| line.contains('{')).unwrap_or_default();
+        }
+        shown + rest
     }
 
     /// A line of a file of variables. A line that has no name may go on a quoted value.
@@ -200,6 +207,13 @@ fn without_declared(text: &str) -> String {
         text.replace_range(span, &vec![HIDDEN; lines].join("\n"));
         text
     })
+}
+
+/// What follows a quoted value without escapes, if that value ends an entry of a table.
+fn after_entry(value: &str) -> Option<&str> {
+    let quote = value.chars().next().filter(|it| matches!(it, '"' | '\''))?;
+    let (text, rest) = value[1..].split_once(quote)?;
+    (!text.contains('\\') && rest.trim_start().starts_with([',', '}'])).then_some(rest)
 }
 
 fn is_in_name(c: char) -> bool {
@@ -320,6 +334,10 @@ mod tests {
         }
         let file = "[secrets]\nA = \"\"\"\naster\n\"\"\"\nB = 'aster'\nC = { file = \"c\" }\n";
         assert!(!shown(FileKind::Service, file).contains("aster"));
+        let table =
+            r#"env = { A_KEY = "aster", B = "b", C_PASS = 'a,aster', D_KEY = "\", aster" }"#;
+        let hidden = r#"env = { A_KEY = <hidden>, B = "b", C_PASS = <hidden>, D_KEY = <hidden>"#;
+        assert_eq!(shown(FileKind::Service, table), hidden);
         let variables = "A=aster\nexport B='one\naster'\n# C=aster\n";
         let hidden = "A=<hidden>\nexport B=<hidden>\n<hidden>\n# C=<hidden>\n";
         assert_eq!(shown(FileKind::Variables, variables), hidden);

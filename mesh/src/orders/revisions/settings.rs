@@ -45,6 +45,7 @@ impl Revision {
             fields.extend(later);
         }
         fields.remove("name");
+        fields.retain(|name, it| name != "health" || it["check"] != "None");
         let env = self.spec.env.iter().map(|(name, value)| (name.to_string(), json!(value)));
         fields.insert("env".to_owned(), env.collect());
         let Some(mut all) = self.spec.containers() else { return value };
