@@ -68,6 +68,8 @@ export async function edit(name) {
  * @returns {Dialog}
  */
 function editor(draft, isNew, host) {
+  // Consent counts only while its box is in sight.
+  draft.setAside = false;
   /** @type {Order | null} */
   let order = null;
   let href = "";
@@ -89,7 +91,6 @@ function editor(draft, isNew, host) {
     const then = (/** @type {{service?: string, preview?: Preview}} */ answer) => {
       preview = answer.preview;
       if (isCheck) return;
-      draft.setAside = false;
       const service = answer.service ?? name;
       href = service ? url`#/services/${service}` : "#/services";
       if (draft === unsent) unsent = blank();
