@@ -75,6 +75,7 @@ function editor(draft, isNew, host) {
   let href = "";
   /** @type {Preview | undefined} */
   let preview;
+  let replaced = "";
   const send = (/** @type {boolean} */ isCheck) => {
     if (order?.tone === "busy" || href) return;
     const { name, kind, file, env, setAside } = draft;
@@ -105,20 +106,32 @@ function editor(draft, isNew, host) {
   const dialog = {
     title: isNew ? "Run a service" : `Edit ${draft.name}`,
     isWide: true,
-    body: () => [
-      !href && h("fieldset.stack", { disabled: order?.tone === "busy" }, fields(draft, isNew)),
-      order && progress(order, !href && [consent(order, draft), preview && previewOf(preview)]),
-    ],
+    body: () => {
+      const isBusy = order?.tone === "busy";
+      // The order itself makes a service of this name.
+      if (isNew && !isBusy) replaced = href ? "" : takenName(draft);
+      return [
+        !href && h("fieldset.stack", { disabled: isBusy }, fields(draft, isNew)),
+        replaced && callout("warn", h("strong", replaced), " is in the mesh already. This file replaces its file."),
+        order && progress(order, !href && [consent(order, draft), preview && previewOf(preview)]),
+      ];
+    },
     buttons: () => [
       button(order ? "Close" : "Cancel", closeDialog),
       !href && button("Check", () => send(true)),
       href
         ? h("a.button.primary", { href, onclick: closeDialog, mounted: focus }, "Open service")
-        : submitButton("Run", order),
+        : submitButton(replaced ? "Replace" : "Run", order),
     ],
     submit: () => send(false),
   };
   return dialog;
+}
+
+/** The name that the draft gives, if a service has it. @param {Draft} draft */
+function takenName({ name, kind, file }) {
+  const given = (kind === "compose" && name) || /^name *[:=] *["']?([\w.-]+)/m.exec(file)?.[1];
+  return store.status?.workloads.find((it) => it.instance === given)?.instance ?? "";
 }
 
 /** @param {Draft} draft @param {boolean} isNew */
@@ -142,8 +155,6 @@ function fields(draft, isNew) {
     Array.from({ length: lines }, (_, index) => index + 1).join("\n"),
   );
   const isCompose = draft.kind === "compose";
-  const isTaken = store.status?.workloads.some((it) => it.instance === draft.name);
-  const hint = isTaken && "A service has this name. This file replaces its file.";
   const kinds = options([
     ["compose", "Compose (YAML)"],
     ["service", "Process (TOML)"],
@@ -153,8 +164,7 @@ function fields(draft, isNew) {
     isNew &&
       h(
         "div.fields",
-        isCompose &&
-          field("Name", h("input", { placeholder: "As in the file", ...plain, ...bind(draft, "name") }), hint),
+        isCompose && field("Name", h("input", { placeholder: "As in the file", ...plain, ...bind(draft, "name") })),
         field("Format", h("select", bind(draft, "kind"), kinds)),
       ),
     h(
