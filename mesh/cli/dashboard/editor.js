@@ -32,6 +32,12 @@ let unsent = blank();
 /** The same for the last edit. It is dropped if the file has changed in the mesh. */
 let edited = { draft: blank(), original: "" };
 
+/** Drafts may have secrets, so they end with the session. */
+export function dropDrafts() {
+  unsent = blank();
+  edited = { draft: blank(), original: "" };
+}
+
 /** @param {string} label */
 export function runButton(label) {
   const run = () => openDialog(editor(unsent, true));

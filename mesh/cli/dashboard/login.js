@@ -3,6 +3,7 @@
 import { ApiError, hasToken, messageOf, request, setToken } from "./api.js";
 import { closeDialog } from "./dialog.js";
 import { h } from "./dom.js";
+import { dropDrafts } from "./editor.js";
 import { capital } from "./format.js";
 import { follow } from "./live.js";
 import { forget, redraw, store } from "./store.js";
@@ -30,6 +31,8 @@ export async function start() {
 
 /** @param {string} [reason] */
 export function logOut(reason = "") {
+  // A token that has expired must not cost the typed text.
+  if (!reason) dropDrafts();
   connection.abort();
   setToken("");
   forget();
