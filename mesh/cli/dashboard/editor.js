@@ -152,6 +152,12 @@ function fields(draft, isNew) {
     wrap: "off",
     required: true,
     placeholder: example,
+    // The text of an edit arrives after its dialog has opened.
+    mounted: (/** @type {HTMLTextAreaElement} */ element) => {
+      if (isNew) return;
+      element.setSelectionRange(0, 0);
+      element.focus();
+    },
     ...plain,
     ...bind(draft, "file"),
   });
