@@ -14,7 +14,14 @@ import { bar, bind, button, callout, iconButton, prose } from "./widgets.js";
 
 /** @typedef {{title: string, path: string, method?: string, body?: object, then?: (answer: any) => void}} Request */
 /**
- * @typedef {{title: string, tone: "busy" | "good" | "bad", steps: Step[], result: string, code: string, dialog?: Dialog}} Order
+ * @typedef {object} Order
+ * @property {string} title
+ * @property {"busy" | "good" | "bad"} tone
+ * @property {Step[]} steps
+ * @property {string} result
+ * @property {string[]} warnings
+ * @property {string} code
+ * @property {Dialog} [dialog]
  */
 
 const STEPS_MAX = 200;
@@ -45,14 +52,14 @@ export function orderButton(label, onclick, options) {
 /** @param {Request} request @param {Dialog} [dialog] The dialog that shows the order while it is open. */
 export function give(request, dialog) {
   /** @type {Order} */
-  const order = { title: request.title, tone: "busy", steps: [], result: "", code: "", dialog };
+  const order = { title: request.title, tone: "busy", steps: [], result: "", warnings: [], code: "", dialog };
   orders.add(order);
   announce(order.title);
   redraw();
   carryOut(request, order).then(() => {
     announce(order.result);
     if (isOpen(dialog)) orders.delete(order);
-    else if (order.tone === "good") setTimeout(() => dismiss(order), DONE_SHOWN_MS);
+    else if (order.tone === "good" && order.warnings.length === 0) setTimeout(() => dismiss(order), DONE_SHOWN_MS);
     reload();
   });
   return order;
@@ -65,7 +72,7 @@ async function carryOut({ path, method = "POST", body = {}, then }, order) {
       if (name === "error") throw new ApiError(data.code, data.message);
       if (name === "progress") addStep(order, data);
       if (name === "done") {
-        Object.assign(order, { tone: "good", result: data.done });
+        Object.assign(order, { tone: "good", result: data.done, warnings: data.warnings ?? [] });
         then?.(data);
       }
       redraw();
@@ -167,14 +174,15 @@ export function toasts() {
   const items = [...orders]
     .filter((it) => !isOpen(it.dialog))
     .map((order) => {
-      const { title, tone, result, steps } = order;
-      const detail = tone === "busy" ? steps.at(-1)?.text : tone === "bad" && result;
+      const { title, tone, result, steps, warnings } = order;
+      const detail = { busy: steps.at(-1)?.text, bad: result, good: warnings.join("\n") }[tone];
+      const sign = warnings.length > 0 ? "warn" : tone;
       const head = tone === "good" ? prose(result) : h("strong", tone === "bad" ? `${title} failed` : title);
       const text = h("div", h("p", head), detail && h("p.muted", prose(detail)));
       return h(
-        `div.toast.${tone}`,
+        `div.toast.${sign}`,
         { key: order },
-        icon(tone),
+        icon(sign),
         text,
         iconButton("close", "Dismiss", () => dismiss(order)),
       );
