@@ -51,6 +51,9 @@ export function orderButton(label, onclick, options) {
 
 /** @param {Request} request @param {Dialog} [dialog] The dialog that shows the order while it is open. */
 export function give(request, dialog) {
+  // A double click is one order.
+  const twin = !dialog && [...orders].find((it) => it.tone === "busy" && it.title === request.title);
+  if (twin) return twin;
   /** @type {Order} */
   const order = { title: request.title, tone: "busy", steps: [], result: "", warnings: [], code: "", dialog };
   orders.add(order);
