@@ -10,7 +10,7 @@ const SILENCE_MS_MAX = 12_000;
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 5000;
 /** A hidden tab lets go of its stream: boards need not send figures, and browsers have few connections for one host. */
-const HIDDEN_MS_MAX = 20_000;
+const HIDDEN_MS_MAX = 10_000;
 const EVENTS_MAX = 1000;
 const MOVE_SHOWN_MS = 60_000;
 

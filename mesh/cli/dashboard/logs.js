@@ -43,6 +43,11 @@ export function releaseLogs() {
   isWanted = false;
 }
 
+// A hidden tab draws nothing, so it would keep its stream for ever. A browser has six connections for all tabs of a host.
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) log?.stop.abort();
+});
+
 /** @param {Service} service @param {string[]} containers @param {string} container Empty: all. */
 export function logsTab(service, containers, container) {
   const path =
@@ -51,6 +56,9 @@ export function logsTab(service, containers, container) {
   if (log?.path !== path) {
     log?.stop.abort();
     log = { path, lines: [], width: 0, end: "", isPinned: true, stop: new AbortController() };
+    follow(log, service.instances.length > 1);
+  } else if (log.stop.signal.aborted && !document.hidden) {
+    log.stop = new AbortController();
     follow(log, service.instances.length > 1);
   }
   const shown = log;
@@ -116,6 +124,7 @@ async function follow(log, namesInstance) {
       });
       log.end = ENDED;
     } catch (error) {
+      if (signal.aborted) return;
       log.end = `The output cannot be read: ${messageOf(error)}. Trying again.`;
     }
     redraw();

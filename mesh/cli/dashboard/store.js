@@ -10,6 +10,8 @@ import { messageOf, request } from "./api.js";
 /** An answer that no view has used for so long is dropped. */
 const UNUSED_MS_MAX = 60_000;
 const RETRY_MS = 5000;
+/** Of the six connections of a browser, the others are for the streams and for orders. */
+const LOADING_MAX = 3;
 
 export const store = {
   /** @type {Session | null} */
@@ -61,7 +63,8 @@ export function load(path, everyMs) {
   answers.set(path, entry);
   entry.usedAt = now;
   const isOld = entry.isOutdated || now - entry.askedAt > (entry.error ? RETRY_MS : everyMs);
-  if (isOld && !entry.isLoading && !store.broken) {
+  const hasRoom = [...answers.values()].filter((it) => it.isLoading).length < LOADING_MAX;
+  if (isOld && hasRoom && !entry.isLoading && !store.broken) {
     Object.assign(entry, { isLoading: true, isOutdated: false });
     request(path)
       .then((data) => Object.assign(entry, { data, error: "" }))
