@@ -29,11 +29,11 @@ export function routing(service) {
 
 /** @param {Route} route */
 function card({ port, protocol, published, policy, targets }) {
-  const rows = targets.map(({ instance, board, share }) =>
+  const rows = targets.map(({ instance, board, weight, share }) =>
     h(
       "li",
       { key: `${instance} ${board}` },
-      h("span", instance, muted(` on ${board}`)),
+      h("span", instance, muted(` on ${board}`), weight !== null && h("span.tag", `weight ${weight}`)),
       bar(share, ""),
       h("b.reading", percent(share)),
     ),
@@ -51,16 +51,16 @@ function card({ port, protocol, published, policy, targets }) {
 /** @param {Service} service @param {Route} route */
 function change({ name, instances }, route) {
   const form = { policy: route.policy };
-  const shareOf = (/** @type {string} */ instance) => route.targets.find((it) => it.instance === instance)?.share ?? 0;
-  const weights = Object.fromEntries(
-    instances.map(({ instance }) => [instance, String(Math.round(shareOf(instance) * 100))]),
-  );
+  // The weight of an instance that does not serve is not known. An empty field keeps it.
+  const weights = Object.fromEntries(instances.map(({ instance }) => [instance, ""]));
+  for (const { instance, weight } of route.targets) weights[instance] = String(weight ?? 1);
   const weight = (/** @type {string} */ instance) =>
     field(
       `Weight of ${instance}`,
-      h("input", { type: "number", min: 0, max: WEIGHT_MAX, required: true, ...bind(weights, instance) }),
+      h("input", { type: "number", min: 0, max: WEIGHT_MAX, placeholder: "unchanged", ...bind(weights, instance) }),
     );
-  const numbers = () => Object.fromEntries(Object.entries(weights).map(([instance, text]) => [instance, Number(text)]));
+  const numbers = () =>
+    Object.fromEntries(Object.entries(weights).flatMap(([instance, text]) => (text ? [[instance, Number(text)]] : [])));
   confirm({
     title: `Change the routing of ${name}`,
     label: "Apply",
@@ -69,7 +69,10 @@ function change({ name, instances }, route) {
         "Policy",
         h("select", bind(form, "policy"), options([...Object.entries(POLICIES), ["auto", "As its file says"]])),
       ),
-      form.policy === "manual" && h("div.fields", Object.keys(weights).map(weight)),
+      form.policy === "manual" && [
+        h("div.fields", Object.keys(weights).map(weight)),
+        h("p.hint", "An instance with weight 0 gets new clients only while no other one serves."),
+      ],
     ],
     order: () => ({
       title: `Changing the routing of ${name}`,

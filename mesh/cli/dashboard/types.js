@@ -106,7 +106,7 @@
 /** @typedef {{boards: BoardReadings[], services: Record<string, Readings>}} Telemetry */
 /** @typedef {{start: number, step: number, series: Record<string, (number | null)[]>, silent: string[]}} Past */
 
-/** @typedef {{instance: string, board: string, address: string, share: number}} Target */
+/** @typedef {{instance: string, board: string, weight: number | null, share: number}} Target */
 /** @typedef {{service: string, port: string, protocol: string, published: number | null}} Port */
 /** @typedef {Port & {policy: string, targets: Target[]}} Route */
 
