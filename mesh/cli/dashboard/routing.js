@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { percent } from "./format.js";
 import { confirm, orderButton } from "./orders.js";
 import { load } from "./store.js";
-import { bar, bind, field, muted, options, section } from "./widgets.js";
+import { bar, bind, field, loaded, muted, options, section } from "./widgets.js";
 
 /** @import { Service } from "./model.js" */
 /** @import { Route } from "./types.js" */
@@ -18,13 +18,15 @@ const WEIGHT_MAX = 255;
 /** @param {Service} service */
 export function routing(service) {
   const hasPorts = service.instances.some((it) => it.endpoints.length > 0 || it.published);
+  if (!hasPorts || service.instances.length < 2) return null;
+  const answer = load("/v1/routes", 3000);
   /** @type {Route[]} */
-  const all = (hasPorts && load("/v1/routes", 3000).data) || [];
+  const all = answer.data ?? [];
   const routes = all.filter((it) => it.service === service.name);
-  if (routes.length === 0) return null;
-  const tools =
-    service.instances.length > 1 && orderButton("Change routing", () => change(service, routes[0]), { kind: "small" });
-  return section("Routing", tools, h("div.charts", { "data-count": routes.length }, routes.map(card)));
+  if (routes.length === 0 && !answer.error) return null;
+  const tools = routes.length > 0 && orderButton("Change routing", () => change(service, routes[0]), { kind: "small" });
+  const cards = () => h("div.charts", { "data-count": routes.length }, routes.map(card));
+  return section("Routing", tools, loaded(answer, cards));
 }
 
 /** @param {Route} route */

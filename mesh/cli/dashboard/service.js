@@ -66,8 +66,9 @@ export function serviceView(mesh, name, tab, item) {
       heading({ title: name, above }),
       empty("This service is not in the mesh", h("p", "It may have been removed.")),
     ];
+  const answer = load(url`/v1/details?service=${name}`, 3000);
   /** @type {Record<string, Detail>} */
-  const details = load(url`/v1/details?service=${name}`, 3000).data ?? {};
+  const details = answer.data ?? {};
   const rows = service.instances.flatMap((placed) =>
     (details[placed.instance]?.containers ?? []).map((container) => ({ placed, container })),
   );
@@ -83,7 +84,12 @@ export function serviceView(mesh, name, tab, item) {
     if (tab === "logs") return logsTab(service, containers, item);
     if (tab === "file") return fileTab(service, item);
     if (tab === "history") return historyTab(service, item);
-    return tab === "states" ? statesTab(mesh, service) : summary(mesh, service, details, rows);
+    if (tab === "states") return statesTab(mesh, service);
+    const isOld = answer.error !== "" && !store.broken;
+    return [
+      isOld && callout("warn", "Containers, uptimes and restarts may be out of date: ", prose(answer.error)),
+      summary(mesh, service, details, rows),
+    ];
   };
   const problems = problemList(mesh, (it) => isAboutService(it, service));
   const head = heading({
