@@ -8,6 +8,8 @@ import { bind, field, options } from "./widgets.js";
 
 /** @import { Mesh, Service } from "./model.js" */
 
+const INSTANCES_MAX = 64;
+
 /** @param {Mesh} mesh @param {Service} service */
 export function serviceActions(mesh, service) {
   const { name, instances } = service;
@@ -56,17 +58,19 @@ function move({ boards }, { name, instances }) {
 
 /** @param {Service} service */
 function scale({ name, instances }) {
-  const form = { count: String(instances.length) };
-  const isFewer = () => form.count !== "" && Number(form.count) < instances.length;
+  // The shards that an earlier order took away are still listed, as stopped.
+  const present = instances.findLastIndex((it) => it.state !== "stopped") + 1 || instances.length;
+  const form = { count: String(present) };
+  const isFewer = () => form.count !== "" && Number(form.count) < present;
   confirm({
     title: `Scale ${name}`,
     label: "Scale",
     body: () =>
       field(
         "Instances",
-        h("input", { type: "number", min: 1, required: true, ...bind(form, "count") }),
+        h("input", { type: "number", min: 1, max: INSTANCES_MAX, required: true, ...bind(form, "count") }),
         isFewer()
-          ? "The last instances are removed, and their data is set aside."
+          ? "The last replicas are removed. Shards are only stopped, and keep their data."
           : "A service with data needs shards for more than one.",
       ),
     order: () => ({
