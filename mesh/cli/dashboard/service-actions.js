@@ -37,6 +37,8 @@ function move({ boards }, { name, instances }) {
   const body = () => {
     const placed = instances.find((it) => it.instance === form.instance) ?? instances[0];
     const others = boards.filter((it) => it.label === "up" && it.node !== placed.on?.node);
+    // The chosen board may be the one of the instance that is chosen next.
+    if (!others.some((it) => it.node === form.to)) form.to = "";
     const targets = options([
       ["", placed.standby ? `Its standby (${placed.standby})` : "Its standby"],
       ...others.map((it) => /** @type {[string, string]} */ ([it.node, it.name])),
