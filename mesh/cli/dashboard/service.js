@@ -56,7 +56,7 @@ const charted = { container: "" };
  * @param {Mesh} mesh
  * @param {string} name
  * @param {string} tab
- * @param {string} item The container or revision that the tab shows.
+ * @param {string} item The container, revision or instance that the tab shows.
  */
 export function serviceView(mesh, name, tab, item) {
   const above = h("a.crumb", { href: "#/services" }, "Services");
@@ -84,7 +84,7 @@ export function serviceView(mesh, name, tab, item) {
     if (tab === "logs") return logsTab(service, containers, item);
     if (tab === "file") return fileTab(service, item);
     if (tab === "history") return historyTab(service, item);
-    if (tab === "states") return statesTab(mesh, service);
+    if (tab === "states") return statesTab(mesh, service, item);
     const isOld = answer.error !== "" && !store.broken;
     return [
       isOld && callout("warn", "Containers, uptimes and restarts may be out of date: ", prose(answer.error)),

@@ -6,23 +6,28 @@ import * as format from "./format.js";
 import { confirm, give, orderButton } from "./orders.js";
 import { load } from "./store.js";
 import { table } from "./table.js";
-import { badge, callout, empty, loaded, muted, prose, section } from "./widgets.js";
+import { badge, callout, empty, loaded, muted, options, prose, section } from "./widgets.js";
 
 /** @import { Mesh, Placed, Service } from "./model.js" */
 /** @import { SavedState } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
-/** @param {Mesh} mesh @param {Service} service */
-export function statesTab(mesh, { instances }) {
-  const titleOf = (/** @type {Placed} */ it) =>
-    instances.length > 1 ? `Older states of ${it.instance}` : "Older states";
+/** @param {Mesh} mesh @param {Service} service @param {string} name The instance whose states are listed. */
+export function statesTab(mesh, { href, instances }, name) {
+  const { instance, ordinal } = instances.find((it) => it.instance === name) ?? instances[0];
+  const onchange = (/** @type {{target: HTMLSelectElement}} */ { target }) =>
+    (location.hash = href + url`/states/${target.value}`);
+  const choices = options(instances.map((it) => [it.instance, it.instance]));
+  const picker = instances.length > 1 && h("select", { "aria-label": "Instance", value: instance, onchange }, choices);
+  // Without its number, the name of the first instance is that of the whole service.
+  const exact = instances.length > 1 && ordinal === 0 ? `${instance}.0` : instance;
   return [
     section(
       "Drills",
       muted("A standby starts its copy without a network, to prove that it works."),
       drills(mesh, instances),
     ),
-    instances.map((it) => section(titleOf(it), saveButton(it.instance), states(it.instance))),
+    section("Older states", h("div.actions", picker, saveButton(exact)), states(exact)),
   ];
 }
 
@@ -47,7 +52,7 @@ function drills({ boards }, instances) {
 /** @param {string} instance */
 function saveButton(instance) {
   const save = () => give({ title: `Saving ${instance}`, path: url`/v1/services/${instance}/checkpoint` });
-  return orderButton("Save a state now", save, { kind: "small" });
+  return orderButton("Save a state now", save);
 }
 
 /** @param {string} instance */
@@ -81,7 +86,7 @@ function states(instance) {
         all.silent.length > 0 && callout("off", `No answer from ${all.silent.join(", ")}: there may be more states.`),
         rows.length
           ? table(`States of ${instance}`, columns, rows, (it) => it.state)
-          : empty("No state is kept", h("p", "The service has not saved any data yet.")),
+          : empty("No state is kept", h("p", "The service has no data, or has not saved any yet.")),
       ];
     },
   );
