@@ -27,6 +27,7 @@ import { store } from "./store.js";
  * @property {string} label
  * @property {Tone} tone
  * @property {boolean} suffers Whether a problem names it.
+ * @property {boolean} isEverywhere Whether it runs on every board that fits. Then it has no `on`.
  * @property {Board} [on]
  * @property {Board} [spare]
  */
@@ -132,6 +133,7 @@ function place(instance, boards, suffers) {
     label,
     tone: toneOf(label),
     suffers,
+    isEverywhere: instance.epoch === 0 && instance.active === "everywhere",
     on,
     spare,
   };

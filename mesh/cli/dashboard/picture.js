@@ -209,7 +209,9 @@ function caption({ services, status }) {
     );
   });
   const more = moves.length > lines.length && h("span", `and ${moves.length - lines.length} more`);
-  return h("p.caption", lines, more, moves.length === 0 && `Paths as ${status.name} sees them.`);
+  const names = services.filter((it) => it.instances[0].isEverywhere).map((it) => it.name);
+  const everywhere = names.length > 0 && h("span", "On every board that fits: ", h("strong", names.join(", ")));
+  return h("p.caption", lines, more, moves.length === 0 && h("span", `Paths as ${status.name} sees them.`), everywhere);
 }
 
 /** Lets each instance that has changed its board fly there from its old place. @param {HTMLElement} root */

@@ -69,11 +69,12 @@ export function serviceView(mesh, name, tab, item) {
   const answer = load(url`/v1/details?service=${name}`, 3000);
   /** @type {Record<string, Detail>} */
   const details = answer.data ?? {};
-  const rows = service.instances.flatMap((placed) =>
+  const rows = placedHere(mesh, service).flatMap((placed) =>
     (details[placed.instance]?.containers ?? []).map((container) => ({ placed, container })),
   );
   const containers = [...new Set(rows.map((it) => it.container.name))];
-  const links = Object.entries(TABS).map(([path, title]) =>
+  const tabs = Object.entries(TABS).filter(([path]) => path !== "states" || !service.instances[0].isEverywhere);
+  const links = tabs.map(([path, title]) =>
     h(
       "a",
       { href: path ? `${service.href}/${path}` : service.href, "aria-current": path === tab ? "page" : null },
@@ -126,7 +127,9 @@ function summary(mesh, service, details, rows) {
       ? callout("off", "No standby has a copy of these paths of the board: ", h("code", uncopied.join(", ")))
       : null,
     job && section("Job", null, jobFacts(job)),
-    section("Instances", null, instanceTable(mesh, service, details)),
+    section("Instances", null, instanceTable(mesh, placedHere(mesh, service), details)),
+    service.instances[0].isEverywhere &&
+      callout("off", `It runs on every board that fits. The tables show ${mesh.status.name}, and the charts all boards.`),
     rows.length > 0 && section("Containers", null, containerTable(service, rows)),
     charts(service, rows),
     routing(service),
@@ -143,8 +146,13 @@ function measured({ on, instance }, container) {
   return { readings: container ? readings?.containers[container] : readings, stale: on?.stale ?? "" };
 }
 
-/** @param {Mesh} mesh @param {Service} service @param {Record<string, Detail>} details */
-function instanceTable(mesh, { instances }, details) {
+/** Of a service that runs everywhere, a board reports its own instance. @param {Mesh} mesh @param {Service} service */
+function placedHere({ boards }, { instances }) {
+  return instances.map((it) => (it.isEverywhere ? { ...it, on: boards.find((board) => board.me) } : it));
+}
+
+/** @param {Mesh} mesh @param {Placed[]} instances @param {Record<string, Detail>} details */
+function instanceTable(mesh, instances, details) {
   const isTold = (/** @type {string} */ why) => [...mesh.problems, ...mesh.notices].some((it) => it.text === why);
   /** @type {Column<Placed>[]} */
   const columns = [

@@ -77,6 +77,7 @@ export function boardLink(board, name) {
 
 /** The standby of one instance, and its state unless it is ready. @param {Placed} placed */
 export function standbyOf(placed) {
+  if (placed.isEverywhere) return muted("needs none");
   const state = protection(placed);
   if (!placed.standby) return state.tone === "off" ? muted(state.label) : badge(state);
   return h("span.pair", boardLink(placed.spare, placed.standby), state.tone !== "good" && badge(state));
