@@ -154,6 +154,8 @@ function placedHere({ boards }, { instances }) {
 /** @param {Mesh} mesh @param {Placed[]} instances @param {Record<string, Detail>} details */
 function instanceTable(mesh, instances, details) {
   const isTold = (/** @type {string} */ why) => [...mesh.problems, ...mesh.notices].some((it) => it.text === why);
+  // Each run of a job is a start.
+  const restarts = (/** @type {Placed} */ it) => (it.job ? null : details[it.instance]?.restarts) ?? muted("–");
   /** @type {Column<Placed>[]} */
   const columns = [
     { title: "Instance", cell: (it) => [it.instance, it.why && !isTold(it.why) && h("span.why", prose(it.why))] },
@@ -162,7 +164,7 @@ function instanceTable(mesh, instances, details) {
     { title: "Standby", cell: standbyOf },
     { title: "Copy age", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
     { title: "Up for", kind: "number", cell: (it) => uptime(details[it.instance]?.uptime_ms) },
-    { title: "Restarts", kind: "number", cell: (it) => details[it.instance]?.restarts ?? muted("–") },
+    { title: "Restarts", kind: "number", cell: restarts },
     { title: "CPU", kind: "number", cell: (it) => reading(measured(it), "cpu") },
     { title: "Memory", kind: "number", cell: (it) => reading(measured(it), "memory") },
   ];
