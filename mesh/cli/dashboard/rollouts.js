@@ -38,9 +38,10 @@ export function rolloutsView() {
 }
 
 /** @param {Rollout} rollout */
-function card({ release, state, why, boards }) {
+function card({ release, state, why, stale_since: staleSince, boards }) {
   const { name, version, channel, arch, bytes } = release;
-  const done = boards.filter((it) => it.phase.toLowerCase() === "committed").length;
+  const done = boards.filter((it) => it.phase === "committed").length;
+  const due = boards.filter((it) => it.phase !== "skipped").length;
   const waves = [...new Set(boards.map((it) => it.wave))].map((wave) =>
     waveOf(
       wave,
@@ -58,21 +59,21 @@ function card({ release, state, why, boards }) {
     h("div.spread", title, muted([`channel ${channel}`, arch, format.bytes(bytes)].filter(Boolean).join(" · "))),
     h(
       "div.amount",
-      bar(done / (boards.length || 1), ""),
-      `${done} of ${format.count(boards.length, "board")}`,
+      bar(done / (due || 1), ""),
+      `${done} of ${format.count(due, "board")}`,
       state === "spreading" && orderButton("Pause", () => askPause(name), { kind: "small" }),
     ),
     why && callout("warn", prose(why)),
+    staleSince !== null && callout("warn", `Its signed metadata expired on ${format.moment(staleSince * 1000)}.`),
     h("ol.waves", waves),
   );
 }
 
 /** @param {number} wave @param {Rollout["boards"]} boards */
 function waveOf(wave, boards) {
-  const seats = boards.map((it) => {
-    const phase = it.phase.toLowerCase();
+  const seats = boards.map(({ name, phase }) => {
     const tone = TONES[phase] ?? "off";
-    return h(`span.seat.${tone}`, icon(tone), it.name, h(tone === "good" ? "span.unseen" : "em", ` ${phase}`));
+    return h(`span.seat.${tone}`, icon(tone), name, h(tone === "good" ? "span.unseen" : "em", ` ${phase}`));
   });
   const reasons = [...new Set(boards.map((it) => it.why))].filter(Boolean).map((why) => {
     const names = boards.filter((it) => it.why === why).map((it) => it.name);

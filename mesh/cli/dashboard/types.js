@@ -81,6 +81,7 @@
  * @property {{name: string, version: number, channel: string, arch: string, bytes: number}} release
  * @property {string} state
  * @property {string} why
+ * @property {number | null} stale_since
  * @property {{name: string, wave: number, committed: number, phase: string, why: string}[]} boards
  */
 
