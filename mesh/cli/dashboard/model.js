@@ -39,6 +39,7 @@ import { store } from "./store.js";
  * @property {string} href
  * @property {string} label
  * @property {Tone} tone
+ * @property {boolean} suffers Whether a problem names one of its instances.
  * @property {Placed[]} instances
  * @property {Readings | undefined} readings
  * @property {string} stale
@@ -87,7 +88,9 @@ export function meshOf(status) {
     const { label, tone, href } = [...instances].sort(worstFirst)[0];
     const readings = store.telemetry?.services[name];
     const isSilent = instances.every((it) => it.on?.stale);
-    return { name, href, label, tone, instances, readings, stale: isSilent ? (instances[0].on?.stale ?? "") : stale };
+    const suffers = instances.some((it) => it.suffers);
+    const why = isSilent ? (instances[0].on?.stale ?? "") : stale;
+    return { name, href, label, tone, suffers, instances, readings, stale: why };
   });
   return { status, boards, services, problems: status.problems ?? [], notices: status.notices ?? [] };
 }

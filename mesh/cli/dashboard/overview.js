@@ -131,9 +131,10 @@ function totals({ boards, services }) {
   );
 }
 
-/** If not all rows fit, those that need attention do. @template {{tone: Tone}} T @param {T[]} rows */
+/** If not all rows fit, those that need attention do. @template {{tone: Tone, suffers?: boolean}} T @param {T[]} rows */
 function urgentFirst(rows) {
-  return rows.length > ROWS_MAX ? [...rows].sort(worstFirst) : rows;
+  const rank = (/** @type {T} */ it) => (it.suffers || it.tone === "bad" ? 0 : 1);
+  return rows.length > ROWS_MAX ? [...rows].sort((a, b) => rank(a) - rank(b) || worstFirst(a, b)) : rows;
 }
 
 /** @param {unknown[]} rows @param {string} name */

@@ -15,7 +15,7 @@ const filter = { text: "", isTroubled: false };
 /** @type {Column<Service>[]} */
 const COLUMNS = [
   { title: "Service", cell: name },
-  { title: "State", cell: badge },
+  { title: "State", cell: state },
   { title: "Runs on", cell: (it) => boardsOf(it.instances) },
   { title: "Standby", cell: standby },
   figure("CPU", "cpu"),
@@ -26,11 +26,9 @@ const HTTP_COLUMNS = [figure("Requests", "requests"), figure("Latency p95", "lat
 
 /** @param {Mesh} mesh */
 export function servicesView({ services }) {
-  const isTroubled = (/** @type {Service} */ service) =>
-    service.instances.some((it) => it.tone === "bad" || it.suffers);
   const shown = services.filter((it) => {
     const words = [it.name, it.label, ...it.instances.map(({ active, about }) => `${active} ${about}`)];
-    return matches(filter, words.join(" ")) && (!filter.isTroubled || isTroubled(it));
+    return matches(filter, words.join(" ")) && (!filter.isTroubled || it.tone === "bad" || it.suffers);
   });
   /** @type {[boolean, string][]} */
   const kinds = [
@@ -88,6 +86,11 @@ function name({ name, href, instances }) {
   const { job, about } = instances[0];
   const tag = job ? "job" : instances.length > 1 && `× ${instances.length}`;
   return [h("a", { href }, name), tag && h("span.tag", tag), about && h("span.about", { title: about }, about)];
+}
+
+/** A service can run although a problem names it. @param {Service} service */
+function state(service) {
+  return [badge(service), service.tone !== "bad" && service.suffers && h("span.tag.bad", "problem")];
 }
 
 /** @param {Placed[]} instances */
