@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import * as format from "./format.js";
 import { load, redraw } from "./store.js";
-import { callout, loaded, prose, reading, section, segments } from "./widgets.js";
+import { callout, facts, loaded, muted, prose, reading, section, segments } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Past } from "./types.js" */
@@ -49,8 +49,14 @@ export function chartSection(query, source, charts, tools) {
     const shown = charts.filter((it, index) => index < 2 || it.lines.some(([name]) => applies(name)));
     const gap =
       past.silent.length > 0 && `No answer from ${past.silent.join(", ")}: that part of the history is missing.`;
-    const figures = shown.map((it) => figure(it, past, source));
-    return [gap && callout("off", gap), h("div.charts", { "data-count": shown.length }, figures)];
+    const drawn = shown.filter((it) => it.lines.some(([name]) => pointsOf(past, name).length > 0));
+    const figures = drawn.map((it) => figure(it, past, source));
+    const blanks = shown.filter((it) => !drawn.includes(it)).map((it) => blank(it, source));
+    return [
+      gap && callout("off", gap),
+      figures.length > 0 && h("div.charts", { "data-count": figures.length }, figures),
+      blanks.length > 0 && facts(blanks),
+    ];
   });
   return section("Charts", h("div.actions", tools, picker), content);
 }
@@ -69,10 +75,14 @@ function figure(chart, past, source) {
     return h("span.chart-value", label && h(`span.key.series-${index}.${name}`, label), value);
   });
   const title = h("span.chart-title", chart.title, chart.note && h("span.muted", ` ${chart.note}`));
-  const hasPoints = chart.lines.some(([name]) => pointsOf(past, name).length > 0);
-  const reason = source.readings?.missing[chart.lines[0][0]] ?? "Nothing was measured in this time.";
-  const body = hasPoints ? plot(chart, past) : h("div.chart-blank", h("p", prose(format.capital(reason))));
-  return h("figure.card.chart", { key: chart.title }, h("figcaption", title, h("span.chart-values", values)), body);
+  const caption = h("figcaption", title, h("span.chart-values", values));
+  return h("figure.card.chart", { key: chart.title }, caption, plot(chart, past));
+}
+
+/** A chart without a point is one line that says why. @param {Chart} chart @param {Measured} source @returns {[string, Child]} */
+function blank({ title, lines: [[name]] }, source) {
+  if (source.readings?.values[name] !== undefined) return [title, [reading(source, name), muted(" · no history yet")]];
+  return [title, muted(prose(format.capital(source.readings?.missing[name] ?? "nothing was measured in this time")))];
 }
 
 /** @param {Chart} chart @param {Past} past */
