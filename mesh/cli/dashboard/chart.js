@@ -94,6 +94,8 @@ function plot(chart, past) {
   const last = Math.max(...names.map((name) => past.series[name]?.length ?? 0), 2) - 1;
   const timeAt = (/** @type {number} */ index) => (past.start + index * past.step) * 1000;
   const paths = names.map((name, index) => {
+    // A red line along the axis would look like a fault.
+    if (name === "errors" && !pointsOf(past, name).some(Boolean)) return null;
     const { line, area } = trace(past.series[name] ?? [], last, top);
     return [index === 0 && h("path.area", { d: area }), h(`path.line.series-${index}.${name}`, { d: line })];
   });
