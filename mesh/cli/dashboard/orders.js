@@ -88,11 +88,14 @@ async function carryOut({ path, method = "POST", body = {}, then }, order) {
   }
 }
 
-/** A count of bytes or a state replaces the one before it. @param {Order} order @param {Step} step */
+/** A count of bytes joins the step of its download, and a state replaces the one before it. @param {Order} order @param {Step} step */
 function addStep({ steps }, step) {
   const last = steps.at(-1);
-  const isUpdate = last?.kind === step.kind && (step.kind === "bytes" || step.kind === "state");
-  if (isUpdate) steps.pop();
+  if (step.kind === "bytes" && last?.text.endsWith(step.text)) {
+    Object.assign(last, { bytes: step.bytes, of: step.of });
+    return;
+  }
+  if (step.kind === "state" && last?.kind === "state") steps.pop();
   if (steps.push(step) > STEPS_MAX) steps.shift();
 }
 
