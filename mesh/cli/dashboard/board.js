@@ -24,13 +24,14 @@ export function boardView(mesh, name) {
     return [heading({ title: name, above }), empty("This board is not in the mesh", h("p", "It may have left."))];
   const beside = [badge(board), board.role && h("span.tag", board.role)];
   const problems = problemList(mesh, (it) => isAboutBoard(it, board));
-  const below = `Runs ${format.count(board.runs.length, "instance")}, stands by for ${board.standsBy.length}`;
+  const runs = board.runs.length ? format.count(board.runs.length, "instance") : "no instance";
+  const below = `Runs ${runs}, stands by for ${board.standsBy.length || "none"}`;
   return [
     heading({ title: board.name, above, beside, below, actions: actions(board) }),
     problems && h("div.card", problems),
     warnings(board),
     chartSection(url`board=${board.node}`, board, charts(board)),
-    section("Runs", null, board.runs.length ? running(board) : empty("Nothing runs on this board")),
+    board.runs.length > 0 && section("Runs", null, running(board)),
     board.standsBy.length > 0 && section("Stands by for", null, standing(board)),
     h(
       "div.columns",

@@ -15,7 +15,8 @@ const PAGE_ROWS = 100;
 const SIGNS = [
   ["bad", "member-down failing drill-failed halted isolated copy-failed unable split-ran recovered-twice"],
   ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged"],
-  ["good", "member-up recovered admitted"],
+  ["good", "member-up recovered admitted undrained"],
+  ["leave", "drained member-left left"],
   ["move", "taken-over moved"],
   ["master", "master-is"],
   ["plus", "ordered"],

@@ -11,7 +11,7 @@ import { problemList } from "./problems.js";
 import { serviceTable } from "./services.js";
 import { store } from "./store.js";
 import { addBoardButton } from "./ticket.js";
-import { bar, prose, section } from "./widgets.js";
+import { bar, muted, prose, section } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { IconName } from "./icons.js" */
@@ -92,11 +92,13 @@ function totals({ boards, services }) {
   const sum = (/** @type {string} */ name) => fresh.reduce((total, it) => total + valueOf(it, name), 0);
   /** @type {(title: string, value: Child, note: Child, share?: number) => Child} */
   const total = (title, value, note, share) =>
-    h("div", h("dt", title), h("dd", h("b.reading", value), h("span.muted", note), share !== undefined && bar(share)));
+    h("div", h("dt", title), h("dd", h("b.reading", value), muted(note), share !== undefined && bar(share)));
+  const none = (/** @type {string} */ title, why = "no figures") =>
+    total(title, muted("–"), store.telemetry ? why : "no figures yet");
   /** @type {(title: string, name: string) => Child} */
   const filled = (title, name) => {
     const [used, size] = [sum(name), sum(`${name}_total`)];
-    return size ? total(title, format.bytes(used), `of ${format.bytes(size)}`, used / size) : total(title, "–", "");
+    return size ? total(title, format.bytes(used), `of ${format.bytes(size)}`, used / size) : none(title);
   };
   const cores = sum("cores");
   const busy = fresh.reduce((all, it) => all + valueOf(it, "cpu") * valueOf(it, "cores"), 0) / cores;
@@ -108,7 +110,7 @@ function totals({ boards, services }) {
     { class: boards.every((it) => it.stale) && "stale" },
     having("cpu").length && cores
       ? total("CPU", format.percent(busy), `of ${format.count(cores, "core")}`, busy)
-      : total("CPU", "–", ""),
+      : none("CPU"),
     filled("Memory", "memory"),
     filled("Disk", "disk"),
     metered
@@ -117,7 +119,7 @@ function totals({ boards, services }) {
           format.metric("power", sum("power")),
           metered < boards.length && `at ${metered} of ${boards.length} boards`,
         )
-      : total("Power", "–", store.telemetry && "no board has a sensor"),
+      : none("Power", "no board has a sensor"),
     served.length
       ? total(
           "Requests",
@@ -127,7 +129,7 @@ function totals({ boards, services }) {
           ),
           errors ? `${format.metric("errors", errors)} fail` : "no errors",
         )
-      : total("Requests", "–", store.telemetry && "no HTTP traffic"),
+      : none("Requests", "no HTTP traffic"),
   );
 }
 
