@@ -95,6 +95,7 @@ function state(service) {
 
 /** @param {Placed[]} instances */
 function boardsOf(instances) {
+  if (instances[0].isEverywhere) return "every board";
   const distinct = [...new Map(instances.map((it) => [it.on?.node, it])).values()];
   if (distinct.length > 3) return count(distinct.length, "board");
   return distinct.map((it, index) => [index > 0 && ", ", boardLink(it.on, it.active)]);
