@@ -99,8 +99,10 @@ function askRestore(instance, { state, at }) {
     title: `Restore ${instance} to state ${state}?`,
     label: "Restore",
     isDangerous: true,
-    body: () =>
+    body: () => [
       h("p", `The service starts again with its data${time}. It loses everything that it has written since then.`),
+      h("p", prose("Its present files are set aside until `hedgerow prune` deletes them.")),
+    ],
     order: () => ({ title: `Restoring ${instance}`, path: url`/v1/services/${instance}/restore`, body: { state } }),
   });
 }
