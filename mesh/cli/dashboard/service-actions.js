@@ -4,7 +4,7 @@ import { url } from "./api.js";
 import { h } from "./dom.js";
 import { edit } from "./editor.js";
 import { confirm, give, orderButton } from "./orders.js";
-import { bind, field, options } from "./widgets.js";
+import { bind, field, options, prose } from "./widgets.js";
 
 /** @import { Mesh, Service } from "./model.js" */
 
@@ -15,13 +15,14 @@ export function serviceActions(mesh, service) {
   const { name, instances } = service;
   const order = (/** @type {string} */ verb, /** @type {string} */ doing) => () =>
     give({ title: `${doing} ${name}`, path: url`/v1/services/${name}/${verb}` });
+  const stop = instances[0].isEverywhere ? () => stopEverywhere(name) : order("stop", "Stopping");
   const isStopped = instances.every((it) => it.state === "stopped" || it.state === "stopping");
   const isJob = instances[0].job !== undefined;
   const isPlaced = instances[0].epoch > 0;
   return [
     isStopped
       ? orderButton("Start", order("start", "Starting"), { icon: "start" })
-      : orderButton("Stop", order("stop", "Stopping"), { icon: "stop" }),
+      : orderButton("Stop", stop, { icon: "stop" }),
     !isStopped && isJob && orderButton("Run now", order("start", "Running"), { icon: "start" }),
     !isStopped && !isJob && orderButton("Restart", order("restart", "Restarting"), { icon: "restart" }),
     !isStopped && isPlaced && orderButton("Move", () => move(mesh, service), { icon: "move" }),
@@ -29,6 +30,17 @@ export function serviceActions(mesh, service) {
     orderButton("Edit", () => edit(name), { icon: "edit" }),
     orderButton("Remove", () => remove(service), { icon: "remove", kind: "danger" }),
   ];
+}
+
+/** The status does not list such a service once it is stopped, so the page cannot start it. @param {string} name */
+function stopEverywhere(name) {
+  confirm({
+    title: `Stop ${name} on every board?`,
+    leadsTo: "#/services",
+    label: "Stop",
+    body: () => h("p", prose(`It then leaves the list of services. \`hedgerow rollback ${name}\` starts it again.`)),
+    order: () => ({ title: `Stopping ${name}`, path: url`/v1/services/${name}/stop` }),
+  });
 }
 
 /** @param {Mesh} mesh @param {Service} service */
