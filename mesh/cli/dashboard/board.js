@@ -49,7 +49,7 @@ function actions({ name, node, isDrained, state }) {
     confirm({
       title: `Drain ${name}?`,
       label: "Drain",
-      body: () => h("p", "Its services move to other boards, and it stops voting. Then you can switch it off."),
+      body: () => h("p", "Its services move to other boards, and so does its vote if a board is free. Then you can switch it off."),
       order: () => ({ title: `Draining ${name}`, path: `${path}/drain` }),
     });
   const forget = () =>

@@ -11,7 +11,10 @@ import { bind, button, callout, facts, field, loading, options, prose } from "./
 /** @import { Order } from "./orders.js" */
 /** @import { Preview } from "./types.js" */
 
-/** @typedef {{name: string, kind: string, file: string, env: string, setAside: boolean}} Draft */
+/**
+ * @typedef {{name: string, kind: string, file: string, env: string, options: string, setAside: boolean,
+ *   replaces?: number}} Draft
+ */
 
 const ROWS_MIN = 14;
 /** More than the server takes. So it refuses a file that is cut here, and says its limit. */
@@ -26,7 +29,7 @@ const KINDS = {
 };
 
 /** @returns {Draft} */
-const blank = () => ({ name: "", kind: "compose", file: "", env: "", setAside: false });
+const blank = () => ({ name: "", kind: "compose", file: "", env: "", options: "", setAside: false });
 /** It outlives its dialog, so that a slip of the Escape key loses nothing. */
 let unsent = blank();
 /** The same for the last edit. It is dropped if the file has changed in the mesh. */
@@ -58,7 +61,8 @@ export async function edit(name) {
   try {
     const source = await request(url`/v1/services/${name}/source`, { method: "POST", body: {} });
     const original = JSON.stringify([name, source]);
-    const draft = { ...blank(), name, kind: source.kind, file: source.file, env: source.env ?? "" };
+    const { kind, file, env, replaces } = source;
+    const draft = { ...blank(), name, kind, file, env, replaces, options: source.options.join("\n") };
     if (edited.original !== original) edited = { draft, original };
     Object.assign(dialog, editor(edited.draft, false, dialog));
   } catch (failure) {
@@ -84,13 +88,16 @@ function editor(draft, isNew, host) {
   let replaced = "";
   const send = (/** @type {boolean} */ isCheck) => {
     if (order?.tone === "busy" || href) return;
-    const { name, kind, file, env, setAside } = draft;
+    if (isNew && /^name *= *["']/m.test(draft.file) && !/^(services|include):/m.test(draft.file)) draft.kind = "service";
+    const { name, kind, file, env, setAside, replaces } = draft;
     const isCompose = kind === "compose";
     const body = {
       name: (isCompose && name) || undefined,
       kind,
       file,
       env: isCompose ? env : undefined,
+      options: draft.options.split(/\n|\s+(?=--)/).flatMap((it) => it.trim() || []),
+      replaces,
       dry_run: isCheck,
       set_aside: setAside,
     };
@@ -172,6 +179,7 @@ function fields(draft, isNew) {
     ["service", "Process (TOML)"],
   ]);
   const env = h("textarea.mono", { rows: 4, placeholder: "PASSWORD=…", ...plain, ...bind(draft, "env") });
+  const flags = h("textarea.mono", { rows: 2, placeholder: "--local=/srv/media", ...plain, ...bind(draft, "options") });
   return [
     isNew &&
       h(
@@ -189,6 +197,7 @@ function fields(draft, isNew) {
       h("div.editor", numbers, text),
     ),
     isCompose && h("details", h("summary", "Variables"), field("Content of .env", env)),
+    h("details", h("summary", "Options"), field("Options of hedgerow run, one in each line", flags)),
   ];
 }
 

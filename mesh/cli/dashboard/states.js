@@ -12,6 +12,9 @@ import { badge, callout, empty, loaded, muted, options, prose, section } from ".
 /** @import { SavedState } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
+/** A newer copy replaces a state of less than this age before anybody could restore it. */
+const PASSING_MS = 60_000;
+
 /** @param {Mesh} mesh @param {Service} service @param {string} name The instance whose states are listed. */
 export function statesTab(mesh, { href, instances }, name) {
   const { instance, ordinal } = instances.find((it) => it.instance === name) ?? instances[0];
@@ -61,8 +64,12 @@ function states(instance) {
     load(url`/v1/states/${instance}`, 10_000),
     (/** @type {{states: SavedState[], silent: string[]}} */ all) => {
       const copies = (/** @type {SavedState} */ { state }) => all.states.filter((it) => it.state === state);
+      const isPassing = (/** @type {SavedState} */ it) =>
+        !copies(it).some((copy) => copy.pinned) && Date.now() - (it.at ?? 0) * 1000 < PASSING_MS;
       const restore = (/** @type {SavedState} */ it) =>
-        orderButton("Restore", () => askRestore(instance, it), { kind: "small", name: `Restore state ${it.state}` });
+        isPassing(it)
+          ? muted("current copy")
+          : orderButton("Restore", () => askRestore(instance, it), { kind: "small", name: `Restore state ${it.state}` });
       /** @type {Column<SavedState>[]} */
       const columns = [
         { title: "State", cell: (it) => [it.state, copies(it).some((copy) => copy.pinned) && h("span.tag", "pinned")] },

@@ -66,7 +66,8 @@ fn a_service_lives_its_whole_life_through_the_api() {
     let mut edit = post("source", NONE);
     assert_eq!(edit["file"], notes("hello"));
     edit["file"] = notes("moin").replace("tulip", "aster").into();
-    api.ok(&format!("PUT {NOTES}"), edit);
+    api.ok(&format!("PUT {NOTES}"), edit.clone());
+    assert!(api.refused(&format!("PUT {NOTES}"), edit, 409).contains("from revision 1 to 2"));
     has_logged(&reader, "notes", "moin <b></b>");
     let seen = ["revisions", "revisions/1", "revisions/2", "diff", "diff?from=2&to=1"]
         .map(|end| reader.get(&format!("{NOTES}/{end}")));

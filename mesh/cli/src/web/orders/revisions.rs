@@ -97,6 +97,8 @@ struct EditableText {
     /// The text of `.env`. Empty: there is none, or the service runs everywhere, so that the mesh has not kept it.
     env: String,
     options: Vec<String>,
+    /// The number of the present revision.
+    replaces: u32,
 }
 
 pub(super) fn routes() -> ApiRouter<Context> {
@@ -182,7 +184,8 @@ async fn source(
             env.extend(files.iter().find(|it| it.path.as_os_str() == ".env").map(|it| &*it.text));
             env += &variable_lines(revision);
         }
-        Ok(EditableText { kind, file: files[0].text.clone(), env, options })
+        let replaces = choose(context, all, None)?.number;
+        Ok(EditableText { kind, file: files[0].text.clone(), env, options, replaces })
     })
     .await
 }

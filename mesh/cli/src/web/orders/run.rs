@@ -40,6 +40,8 @@ struct Description {
     env: Option<String>,
     /// Options of `hedgerow run`, such as `--replicas=3` or `--local=/srv/media`. An edit without them keeps the present ones.
     options: Option<Vec<String>>,
+    /// For an edit: the number of the present revision, as `source` gave it. The edit is refused if the service has changed since.
+    replaces: Option<u32>,
     /// Only find out what would happen.
     #[serde(default)]
     dry_run: bool,
@@ -88,6 +90,13 @@ async fn edit(
         }
         let all = context.orders().revisions(&name.to_name()).await?;
         let base = choose(context, &all, None)?.clone();
+        if let Some(old) = given.replaces.filter(|it| *it != base.number) {
+            let message = format!(
+                "{name} has changed from revision {old} to {} during this edit: copy your changes, and begin the edit again",
+                base.number
+            );
+            return Err(Failure::new(Exit::Failed, "changed-meanwhile", message));
+        }
         run(context, Description { name: Some(name), ..given }, Some(base)).await
     };
     order.give(edit).await
