@@ -65,7 +65,7 @@ function states(instance) {
     (/** @type {{states: SavedState[], silent: string[]}} */ all) => {
       const copies = (/** @type {SavedState} */ { state }) => all.states.filter((it) => it.state === state);
       const isPassing = (/** @type {SavedState} */ it) =>
-        !copies(it).some((copy) => copy.pinned) && Date.now() - (it.at ?? 0) * 1000 < PASSING_MS;
+        !copies(it).some((copy) => copy.pinned) && Math.abs(Date.now() - (it.at ?? 0) * 1000) < PASSING_MS;
       const restore = (/** @type {SavedState} */ it) =>
         isPassing(it)
           ? muted("current copy")

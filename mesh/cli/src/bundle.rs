@@ -205,7 +205,7 @@ impl Bundle {
             }
         }
         let hide = |line: String| {
-            hiders.iter().fold(variables.hide(&line), |line, hider| hider.line(&line)) + "\n"
+            variables.hide(&hiders.iter().fold(line, |line, hider| hider.line(&line))) + "\n"
         };
         let log = lines.map(|lines| Content::Text(lines.into_iter().map(hide).collect()));
         self.add(&format!("services/{name}/log.txt"), log);

@@ -274,6 +274,17 @@ impl Pasted {
                 path.display()
             )));
         }
+        // A revision without a folder may be from a release that did not note the files that it left out.
+        let is_untold = |it: &Revision| it.is_everywhere && it.written.computer.folder.is_none();
+        if self.is_compose
+            && self.base.as_ref().is_some_and(is_untold)
+            && env.trim().is_empty()
+            && self.file.contains('$')
+        {
+            let message = "the mesh keeps no `.env` for a service that runs everywhere: send its variables again in `env`, or a \
+                           comment if it needs none";
+            return Err(Error::Usage(message.to_owned()));
+        }
         Ok(())
     }
 }

@@ -231,7 +231,13 @@ impl Orders {
         let Draft { history, written, source, .. } = &draft;
         let present = history.present();
         let is_same = present.is_some_and(|it| it.digest == digest);
-        let is_kept = |it: &Revision| it.written == *written && it.spec == *spec && !it.is_revoked;
+        // An edit through the API needs the folder.
+        let lacks_folder = |it: &Revision| {
+            it.written.computer.folder.is_none() && written.computer.folder.is_some()
+        };
+        let is_kept = |it: &Revision| {
+            it.written == *written && it.spec == *spec && !it.is_revoked && !lacks_folder(it)
+        };
         if is_same && history.derived.is_none() && present.is_some_and(is_kept) {
             return;
         }

@@ -29,7 +29,7 @@ use super::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX, request};
 use crate::publish::door::Client;
 use crate::publish::tcp;
 
-/// A client has this time for the whole head of its next request. It may pause as long in an upload or a download.
+/// A client has this time for the whole head of its next request. It may pause as long in an upload.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// A request ends when nothing has passed in either direction for this time.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(300);
@@ -115,7 +115,8 @@ impl Silence {
         self.length.set(self.length.get() + LOOK);
         self.length.get()
             <= match (self.is_busy.get(), is_open) {
-                _ if self.is_blocked.get() => IDLE_MAX,
+                // A socket takes more only after a third of its buffer has drained, so a slow reader looks silent for long.
+                _ if self.is_blocked.get() => SILENT_MAX,
                 (true, _) => self.request_max() + LOOK,
                 (false, true) => IDLE_MAX,
                 (false, false) => LOOK,
@@ -265,7 +266,7 @@ mod tests {
         for is_busy in [true, false] {
             silence.set_busy(is_busy);
             assert!(stream.write_all(b"ab").now_or_never().is_none());
-            assert_eq!((lasts(false), silence.is_between_requests()), (IDLE_MAX, false));
+            assert_eq!((lasts(false), silence.is_between_requests()), (SILENT_MAX, false));
         }
         far.read_u8().now_or_never().unwrap().unwrap();
         stream.write_all(b"b").now_or_never().unwrap().unwrap();
