@@ -139,10 +139,11 @@ function standing(board) {
 
 /** What fills the memory, and what the board itself says. @param {Board} board */
 function capacity(board) {
+  const isInDetails = (/** @type {string} */ text) => [board.node, ...board.addresses].some((it) => text.includes(it));
   const findings = loaded(load(url`/v1/why/${board.node}`, 10_000), (/** @type {{findings: string[]}} */ why) =>
     h(
       "ul.sentences",
-      why.findings.map((it) => h("li", prose(format.capital(it)))),
+      why.findings.filter((it) => !isInDetails(it)).map((it) => h("li", prose(format.capital(it)))),
     ),
   );
   return h("div.card.padded.stack", memoryBar(board), findings);
