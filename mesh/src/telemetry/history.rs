@@ -82,8 +82,9 @@ impl History {
     pub(crate) fn record(&self, now: u64, passed: Duration, sample: &BTreeMap<Subject, Readings>) {
         let memory = &mut *self.memory();
         let expected = now.saturating_sub(passed.as_secs());
-        let (mut first, mut last) =
-            memory.sampled.unwrap_or((expected.saturating_sub(1), expected.saturating_sub(1)));
+        // The first sample comes within a second, and a cell needs a whole one.
+        let start = expected.min(now.saturating_sub(1));
+        let (mut first, mut last) = memory.sampled.unwrap_or((start, start));
         if last.abs_diff(expected) >= LEAP_MIN {
             // A board without a battery learns the time after its start. What it has measured until then moves along.
             let shift = |time: u64| (time + expected).saturating_sub(last);

@@ -113,6 +113,7 @@ pub struct InstanceTelemetry {
     #[serde(flatten)]
     pub readings: Readings,
     /// Its containers.
+    #[serde(default)]
     pub containers: BTreeMap<String, Readings>,
 }
 
