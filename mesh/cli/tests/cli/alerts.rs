@@ -1,6 +1,6 @@
 //! Alerts and thresholds: real boards, and a receiver on loopback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -85,8 +85,23 @@ impl Receiver {
     /// Waits until it takes exactly these problems for present.
     #[track_caller]
     fn knows(&self, problems: &[&str]) {
-        until(&format!("the receiver knows {problems:?}"), || {
-            self.told().iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).eq(problems)
+        until(&format!("the receiver knows {problems:?}"), || self.present().iter().eq(problems));
+    }
+
+    fn present(&self) -> BTreeSet<String> {
+        self.told().into_iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).collect()
+    }
+
+    /// Waits until nothing is left to tell, and these boards have stored what was told. A sender that dies between a delivery and
+    /// that moment causes a second message.
+    #[track_caller]
+    fn agrees_with(&self, boards: &[Board], numbers: &[u8]) {
+        until("the boards have stored what was told", || {
+            numbers.iter().map(|it| &boards[usize::from(*it)]).all(|board| {
+                let (status, stored) = (board.status().unwrap(), stored_problems(board));
+                let mut problems = status["problems"].as_array().unwrap().iter().map(key);
+                problems.all(|it| stored.contains(&it)) && stored == self.present()
+            })
         });
     }
 }
@@ -107,6 +122,16 @@ impl Request {
 
 fn key(problem: &Value) -> String {
     format!("{} {}", problem["code"].as_str().unwrap(), problem["subject"].as_str().unwrap())
+}
+
+/// The problems that the file of a board has as told and not over.
+fn stored_problems(board: &Board) -> BTreeSet<String> {
+    let bytes = fs::read(board.home.join(".hedgerow-alerts")).unwrap_or_default();
+    let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let ledgers = stored["ledgers"].as_object().into_iter().flat_map(|it| it.values());
+    let wrong =
+        ledgers.flat_map(|it| it.as_array().unwrap()).filter(|it| it[1]["is_wrong"] == true);
+    wrong.map(|it| key(&json!({"code": it[0][0], "subject": it[0][1]}))).collect()
 }
 
 fn has_problem(board: &Board, wanted: &str) -> bool {
@@ -149,6 +174,7 @@ fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
     receiver.knows(&[]);
     assert_eq!(receiver.told()[&down(master)], "+-");
 
+    receiver.agrees_with(&boards, &[0, 1, 2]);
     let sender = number(&senders(&boards[0])[0]["name"]);
     let before = receiver.told().remove(&down(sender)).unwrap_or_default();
     kill(&mut boards[usize::from(sender)]);
@@ -158,11 +184,13 @@ fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
     let messages = receiver.messages();
     let second = number(&messages.last().unwrap()["board"]);
     let last = 3 - sender - second;
+    receiver.agrees_with(&boards, &[second, last]);
     kill(&mut boards[usize::from(second)]);
     until("the last board tells", || {
         receiver.messages().last().unwrap()["board"] == format!("pi-{last}")
     });
 
+    receiver.agrees_with(&boards, &[last]);
     kill(&mut boards[usize::from(last)]);
     [second, last].into_iter().for_each(|it| up(&mut boards[usize::from(it)], it));
     receiver.knows(&[&down(sender)]);
