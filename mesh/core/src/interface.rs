@@ -6,6 +6,7 @@ pub mod config;
 pub mod effects;
 pub mod io;
 pub mod journal;
+mod log;
 pub mod neighbours;
 pub mod reason;
 pub mod recording;

@@ -9,6 +9,7 @@ mod departure;
 mod door;
 mod facts;
 mod jobs;
+mod log;
 mod moves;
 mod neighbours;
 mod paths;
@@ -198,6 +199,7 @@ impl Node {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
                 copies.make_room(&mut ctx);
             }
+            Input::Log { .. } => {}
             Input::Command { op, command } => self.on_command(now, op, command, out),
         }
         self.act_on_notices(now, out);

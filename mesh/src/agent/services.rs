@@ -281,6 +281,7 @@ impl Services {
                 return Some(Input::Captured { instance, id, result });
             }
             Effect::Thaw { instance } => self.workloads.thaw(&instance),
+            Effect::Fsyncs { .. } => {}
             Effect::Serve { instance, to } => self.copies.serve(instance, to),
             Effect::Fetch { instance, id, from, spec } => {
                 self.copies.fetch(swarm, instance, id, from, spec);

@@ -427,6 +427,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             access,
             job: None,
             routing,
+            log: None,
             drill_ms: file.drill.map(|every| every.0),
         },
     })

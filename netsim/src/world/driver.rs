@@ -220,6 +220,7 @@ impl World {
             // The folders of services that continue without a lease are not simulated, so there is nothing to
             // keep aside.
             Effect::KeepAside { .. } => {}
+            Effect::Fsyncs { .. } => {}
             Effect::Calendar { instance, question } => self.ask_calendar(board, instance, question),
             Effect::Thaw { instance } => self.thaw(board, &instance),
             Effect::Commit { instance, ticket, outcome } => {

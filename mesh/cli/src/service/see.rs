@@ -277,6 +277,7 @@ mod tests {
             ordinal: 0,
             job: None,
             boards: Vec::new(),
+            fsync: String::new(),
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-long-board-name".to_owned(),

@@ -9,6 +9,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::journal::Record;
+pub use super::log::{FsyncNeed, LogReport};
 use super::reason::{CommandError, Reason};
 pub use super::report::{Found, Report};
 pub use super::views::{
@@ -158,6 +159,15 @@ pub enum Input {
     Paths(crate::policy::paths::PathNews),
     /// The memory that programs other than Hedgerow and its services use, bytes. Given at the start and about every ten seconds.
     OtherMemory(u64),
+    /// How the write log of an instance on this board does. Given at each change, and every 250 ms while a figure is not 0.
+    Log {
+        /// The instance.
+        instance: Instance,
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// The report.
+        report: LogReport,
+    },
 }
 
 /// Something that the driver must do.
@@ -313,6 +323,16 @@ pub enum Effect {
         instance: Instance,
         /// The question.
         question: Question,
+    },
+    /// From now on the fsyncs of an instance with the write log need these boards. This holds before any later effect is carried
+    /// out. Until the first one of an epoch, and after a restart of the driver, fsyncs wait.
+    Fsyncs {
+        /// The instance.
+        instance: Instance,
+        /// The epoch that it runs under.
+        epoch: Epoch,
+        /// The boards.
+        need: FsyncNeed,
     },
 }
 

@@ -224,6 +224,11 @@ pub struct InstanceView<W = String> {
     /// The ids of its active, its standby and the board that is being filled. Boards may have the same name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub boards: Vec<NodeId>,
+    /// What its fsyncs are worth. `protected`: each answered one is on the ready standby. `unprotected`: they are answered
+    /// without another board. `waiting`: they wait for a standby. `local`: they never wait for one. `off`: its board cannot see
+    /// them. Empty: it has no write log.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub fsync: String,
 }
 
 /// The runs of a job. Times are unix seconds.
@@ -602,6 +607,7 @@ impl<W> InstanceView<W> {
             ordinal: self.ordinal,
             boards: self.boards,
             job: self.job,
+            fsync: self.fsync,
         }
     }
 }

@@ -84,6 +84,7 @@ impl Node {
             ordinal: instance.ordinal,
             job: None,
             boards: Vec::new(),
+            fsync: String::new(),
         }
     }
 
@@ -159,6 +160,7 @@ impl Node {
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
             job,
+            fsync: String::new(),
         }
     }
 

@@ -3,13 +3,15 @@
 use core::net::IpAddr;
 use core::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::ser::SerializeStruct as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
 use super::containers::{
     CONTAINERS_BYTES_MAX, Container, Containers, ContainersError, VOLUMES, stop_grace,
 };
 use super::exit::Exit;
+pub use super::fsync::Fsync;
 use super::health::{Health, HealthError};
 use super::job::{Job, JobError};
 use super::networks::Access;
@@ -85,7 +87,7 @@ pub struct ServiceSpec {
 /// The fields that wire version 2 and later versions added, in the order in which they came. They are written
 /// all or not at all: the codec knows a field by its place only. A new one goes to the end, its zero value
 /// means "not given", and [`ServiceSpec::wire_version`] says which boards can read it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub struct Later {
     /// The purpose of the service, in the operator's words.
     pub about: Text<ABOUT_BYTES_MAX>,
@@ -121,8 +123,36 @@ pub struct Later {
     #[serde(default)]
     pub job: Option<Job>,
     /// How boards spread its clients.
-    #[serde(default, skip_serializing_if = "Routing::is_empty")]
+    #[serde(default)]
     pub routing: Routing,
+    /// What an fsync waits for. None: the service has no write log.
+    #[serde(default)]
+    pub log: Option<Fsync>,
+}
+
+/// The last fields are written only up to the last one that is given, so that other orders keep their bytes.
+impl Serialize for Later {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let has_log = self.log.is_some();
+        let has_routing = has_log || !self.routing.is_empty();
+        macro_rules! fields {
+            ($($always:ident),*; $($last:ident if $is_written:expr),*) => {{
+                let Self { $($always,)* $($last,)* } = self;
+                let count = [$(stringify!($always)),*].len() $(+ usize::from($is_written))*;
+                let mut fields = to.serialize_struct("Later", count)?;
+                $(fields.serialize_field(stringify!($always), $always)?;)*
+                $(if $is_written {
+                    fields.serialize_field(stringify!($last), $last)?;
+                })*
+                fields.end()
+            }};
+        }
+        fields!(
+            about, user, group, keep_states, engine, publish, addresses, containers, health, secrets, drill_ms,
+            update_by_move, placement, access, job;
+            routing if has_routing, log if has_log
+        )
+    }
 }
 
 impl Later {
@@ -291,6 +321,12 @@ pub enum SpecError {
     /// A port is said to speak HTTP that the service does not have.
     #[error("`{0}` is said to speak HTTP, but the service has no port of that name")]
     HttpOfNothing(String),
+    /// A write log of a service without state.
+    #[error("the write log needs `state`: name the folder that is copied")]
+    LogOfNothing,
+    /// A write log of a service that is a part of the program of its board.
+    #[error("a hosted service cannot have the write log: let it call `commit`")]
+    HostedLog,
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -329,6 +365,7 @@ impl ServiceSpec {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
+            later if later.log.is_some() => crate::wire::WIRE_LOG,
             later if later.job.is_some() => crate::wire::WIRE_JOBS,
             later if !later.routing.is_empty() => crate::wire::WIRE_ROUTES,
             later if later.is_empty() => 1,
@@ -432,6 +469,7 @@ impl ServiceSpec {
         if self.later.engine != Engine::Auto && self.state.is_none() {
             return Err(SpecError::EngineOfNothing);
         }
+        self.check_log()?;
         self.check_job()?;
         self.check_published()?;
         self.check_placement()?;
@@ -455,6 +493,14 @@ impl ServiceSpec {
         match self.ports.iter().find(|port| port.name.is_empty() || !port.name.chars().all(part)) {
             Some(port) => Err(SpecError::Port(port.name.to_string())),
             None => Ok(()),
+        }
+    }
+
+    fn check_log(&self) -> Result<(), SpecError> {
+        match self.later.log {
+            Some(_) if self.state.is_none() => Err(SpecError::LogOfNothing),
+            Some(_) if self.is_hosted() => Err(SpecError::HostedLog),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -505,6 +551,19 @@ mod tests {
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         assert_eq!(Digest16::of(&bytes[..=end]), new.digest(), "as the later version computes it");
     }
+
+    #[test]
+    fn the_write_log_adds_bytes_only_to_a_specification_that_has_it() {
+        let mut spec = spec();
+        spec.later.about = Text::capped("the till");
+        let without = codec::encode(&spec).unwrap();
+        spec.later.log = Some(Fsync::Strict);
+        let with = codec::encode(&spec).unwrap();
+        assert_eq!(with, [without, vec![0, 0, 1, 1]].concat());
+        assert_eq!(codec::decode::<ServiceSpec>(&with).unwrap(), spec);
+        assert_eq!(spec.wire_version(), 4);
+    }
+
     #[test]
     fn the_time_that_a_health_check_needs_does_not_count_against_restarts() {
         let health =
