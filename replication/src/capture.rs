@@ -11,7 +11,8 @@
 //! the times as they are. A [`TrackedFolder`] knows which files are mapped; [`capture`] notices these writes
 //! only if it reads everything (`full`). `full` also reports files whose hint was wrong.
 //!
-//! [`capture_changes`] is for snapshots of [`btrfs`](crate::btrfs), which need no hints.
+//! [`capture_changes`] is for snapshots of [`btrfs`](crate::btrfs), which need no hints. Neither does
+//! [`TrackedFolder::look_logged`], for a folder with a [write log](crate::log).
 //!
 //! If the service runs on, a file that changes while it is read is noticed by its size and times. It is read
 //! again a few times, and then listed as unsettled: its content may be a mixture.
@@ -20,7 +21,7 @@
 //!
 //! Several names of one file stay one file. Several names of one symlink or whiteout become several.
 //!
-//! Not here: the clock (the caller says what time it is); memory images (a runtime adds them to the manifest
+//! Not here: the clock (the caller says what time it is, except to a logged look); memory images (a runtime adds them to the manifest
 //! as files keyed by address). Mount points below the folder are captured like other folders.
 //!
 //! [`Draft`]: crate::store::Draft
@@ -46,6 +47,7 @@ pub use self::snapshot::capture_changes;
 use self::tracked::Known;
 pub use self::tracked::{Look, TrackedFolder};
 pub(crate) use self::walk::LOST_AND_FOUND;
+pub use self::walk::is_copied_xattr;
 use crate::chunk::ChunkSink;
 use crate::cursor::{Cursor, Spot};
 use crate::hash::ManifestHash;

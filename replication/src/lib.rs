@@ -23,6 +23,7 @@
 //! | ancestor | a state both sides have: the last one acknowledged |
 //! | delta | one state on its way: a small head, then frames ([`delta`]) |
 //! | transfer | the same in the format that older boards read ([`transfer`]) |
+//! | log | the changes that a folder has had since a state ([`log`]) |
 //! | pack | what one checkpoint added, in one file that never changes ([`store`]) |
 //! | durable | verified, written, synced, renamed, folder synced: may be acknowledged |
 //!
@@ -96,6 +97,7 @@ mod codec;
 mod cursor;
 pub mod delta;
 mod hash;
+pub mod log;
 pub mod manifest;
 pub mod path;
 pub mod place;

@@ -77,7 +77,8 @@ impl RelPath {
     }
 }
 
-fn flaw(bytes: &[u8]) -> Option<&'static str> {
+/// Why `bytes` are not a path.
+pub(crate) fn flaw(bytes: &[u8]) -> Option<&'static str> {
     if bytes.len() > PATH_BYTES_MAX {
         return Some("is longer than 4095 bytes");
     }

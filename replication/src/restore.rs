@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
+pub(crate) use self::apply::set_meta;
 pub use self::update::update;
 use crate::chunk::ChunkSource;
 use crate::cursor::Spot;
@@ -140,7 +141,7 @@ pub fn settle(target: &Path) -> io::Result<()> {
 
 /// Gives an existing folder the metadata of a captured one.
 pub(crate) fn resemble(folder: &Spot<'_>, meta: &Meta) -> Result<(), RestoreError> {
-    apply::set_meta(meta, folder, None, RestoreOptions::default())
+    set_meta(meta, folder, None, RestoreOptions::default())
 }
 
 fn name(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {

@@ -70,6 +70,11 @@ pub trait VfsFile: Send + Debug {
     /// Makes the bytes (not the name) durable.
     fn sync(&mut self) -> io::Result<()>;
 
+    /// As [`VfsFile::sync`], but the times of the file need not become durable. That is cheaper.
+    fn sync_data(&mut self) -> io::Result<()> {
+        self.sync()
+    }
+
     /// When the bytes were last written, if the disk knows.
     fn modified(&self) -> Option<SystemTime> {
         None
@@ -99,6 +104,11 @@ impl OsVfs {
         let root = root.into();
         fs::create_dir_all(&root)?;
         Ok(Self { root })
+    }
+
+    /// The disk below `root`, which is not created.
+    pub(crate) fn at(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
     }
 }
 
@@ -172,6 +182,10 @@ impl VfsFile for OsFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.0.sync_all()
+    }
+
+    fn sync_data(&mut self) -> io::Result<()> {
+        self.0.sync_data()
     }
 
     fn modified(&self) -> Option<SystemTime> {

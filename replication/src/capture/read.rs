@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::iter::once;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::panic::resume_unwind;
@@ -14,6 +15,7 @@ use rustix::fs::SeekFrom;
 use super::{CaptureError, RACY_COARSE_NS, RACY_NS, RACY_OPEN_NS, name};
 use crate::chunk::{ChunkId, ChunkSink, is_zero};
 use crate::cursor::{Spot, is_gone};
+use crate::log::Parts;
 use crate::manifest::{Extent, FileBody, put_chunk};
 
 /// Files from this size on are read by several threads while a service waits.
@@ -156,9 +158,18 @@ impl Content<'_> {
     fn each(
         &self,
         range: Range<u64>,
+        then: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
+    ) -> Result<u64, CaptureError> {
+        self.each_in(&mut Data { file: self.file, start: 0, end: 0 }, range, then)
+    }
+
+    /// The same, with what earlier ranges have found out about the holes.
+    fn each_in(
+        &self,
+        data: &mut Data<'_>,
+        range: Range<u64>,
         mut then: impl FnMut(Piece<'_>) -> Result<(), CaptureError>,
     ) -> Result<u64, CaptureError> {
-        let mut data = Data { file: self.file, start: 0, end: 0 };
         let mut bytes = Vec::new();
         let (mut at, mut read_bytes) = (range.start, 0);
         while at < range.end {
@@ -265,13 +276,44 @@ pub(super) fn read_written(
     let place = &*spot.shown;
     let gone = || name("open", place)(ErrorKind::NotFound.into());
     let (file, Stat { size, .. }) = open(spot)?.ok_or_else(gone)?;
-    let chunk = u64::from(chunk_bytes.max(1));
-    let (content, chunks) = (Content { place, file: &file, size, chunk }, size.div_ceil(chunk));
+    let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
+    patch(content, before, written.iter().cloned(), sink)
+}
+
+/// Reads the touched parts of a file, and its end if the size has changed. The rest is as it was `before`. `None` if it
+/// is gone, or no longer a regular file.
+pub(super) fn read_touched(
+    spot: &Spot<'_>,
+    before: &FileBody,
+    touched: &Parts,
+    chunk_bytes: u32,
+    sink: &mut dyn ChunkSink,
+) -> Result<Option<Read>, CaptureError> {
+    let Some((file, stat)) = open(spot)? else { return Ok(None) };
+    let (place, size) = (&*spot.shown, stat.size);
+    let content = Content { place, file: &file, size, chunk: u64::from(chunk_bytes.max(1)) };
+    let same = if size == before.size { u64::MAX } else { size.min(before.size) };
+    let parts = touched.ranges().take_while(|part| part.start < same);
+    let (body, read_bytes) = patch(content, before, parts.chain(once(same..u64::MAX)), sink)?;
+    let after = Stat::of(&Status::of(&file).map_err(name("look at", place))?);
+    Ok(Some(Read { body, stat, settled: stat == after, read_bytes }))
+}
+
+/// `written` is ascending. Returns how many bytes were read, too.
+fn patch(
+    content: Content<'_>,
+    before: &FileBody,
+    written: impl Iterator<Item = Range<u64>>,
+    sink: &mut dyn ChunkSink,
+) -> Result<(FileBody, u64), CaptureError> {
+    let Content { file, size, chunk, .. } = content;
+    let chunks = size.div_ceil(chunk);
+    // One for all ranges: the search for the next hole may cross the whole file.
+    let mut data = Data { file, start: 0, end: 0 };
     let mut body = FileBody { size, extents: Vec::new() };
-    let mut known = before.chunks(chunk_bytes).peekable();
+    let mut known = before.chunks(chunk as u32).peekable();
     let (mut next, mut read_bytes) = (0, 0);
-    let end = u64::MAX..u64::MAX;
-    for range in written.iter().chain([&end]) {
+    for range in written.chain(once(u64::MAX..u64::MAX)) {
         // Ranges may begin in the chunk in which the one before ends.
         let first = (range.start / chunk).clamp(next, chunks.max(next));
         while let Some(at) = known.next_if(|at| at.index < first) {
@@ -284,7 +326,7 @@ pub(super) fn read_written(
         body.push_hole(first - next);
         next = range.end.div_ceil(chunk).clamp(first, chunks.max(first));
         let bytes = first.saturating_mul(chunk).min(size)..next.saturating_mul(chunk).min(size);
-        read_bytes += content.each(bytes, |piece| {
+        read_bytes += content.each_in(&mut data, bytes, |piece| {
             match piece {
                 Piece::Hole(chunks) => body.push_hole(chunks),
                 Piece::Data(bytes) => body.push(put_chunk(bytes, sink)?),

@@ -16,6 +16,7 @@
 //! - if the file was touched just before it was read;
 //! - if the file system does not change them when a mapping is written to, as with tmpfs.
 
+mod logged;
 mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
 
+use self::logged::Logged;
 use super::open::OpenFiles;
 use super::read::{self, Read, Stat};
 use super::watch::{Changes, Watch};
@@ -83,6 +85,8 @@ pub struct TrackedFolder {
     rests: bool,
     /// At the last look. A process may have written to one of them since, and closed it under a former name.
     open: OpenFiles,
+    /// Set if the last look was a logged one, and has succeeded.
+    logged: Option<Logged>,
     pub(super) report: CaptureReport,
 }
 
@@ -96,6 +100,8 @@ pub(super) struct Known {
     twin: Option<(u64, u64)>,
     /// The inode data of a file when it was read.
     stat: Option<Stat>,
+    /// The file system on which it was found.
+    device: u64,
     /// True if every later write changes the inode data.
     provable: bool,
     /// True if the file had to be read while the service stood still.
@@ -154,6 +160,7 @@ impl TrackedFolder {
             doubted: false,
             rests: false,
             open: OpenFiles::Unknown,
+            logged: None,
             report: CaptureReport::default(),
         })
     }
@@ -178,7 +185,7 @@ impl TrackedFolder {
         look: Look<'_>,
         sink: &mut dyn ChunkSink,
     ) -> Result<(), CaptureError> {
-        (self.report, self.rests) = (CaptureReport::default(), false);
+        (self.report, self.rests, self.logged) = (CaptureReport::default(), false, None);
         let changes = self.watch.as_mut().map_or(Changes::Unknown, Watch::take);
         let were_open = std::mem::replace(&mut self.open, look.open.clone());
         let stat = walk::stat(&root.top())?;
@@ -418,6 +425,7 @@ impl TrackedFolder {
         }
         let Some((spot, seen)) = walk::look(&mut job.root, path)? else { return Ok(None) };
         let walk::Seen { meta, kind, status } = seen;
+        let device = status.device;
         let kind = match kind {
             walk::Sort::Folder => Kind::Folder,
             walk::Sort::Symlink(text) => Kind::Symlink(text),
@@ -435,10 +443,10 @@ impl TrackedFolder {
                     }
                 };
                 job.twins.extend(twin.map(|twin| (twin, path.clone())));
-                return Ok(file.map(|file| Known { meta, twin, ..file }));
+                return Ok(file.map(|file| Known { meta, twin, device, ..file }));
             }
         };
-        Ok(Some(Known { meta, kind, twin: None, stat: None, provable: false, busy: false }))
+        Ok(Some(Known { meta, kind, twin: None, stat: None, device, provable: false, busy: false }))
     }
 
     /// The content of a file, as it is known or by reading it; `None` if it vanished.
@@ -497,6 +505,7 @@ impl TrackedFolder {
                 kind: Kind::File(body),
                 twin: None,
                 stat: Some(stat),
+                device: 0,
                 busy,
             }));
         }

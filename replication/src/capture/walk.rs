@@ -79,6 +79,11 @@ pub(super) fn meta_of(spot: &Spot<'_>, status: &Status) -> Result<Meta, CaptureE
     })
 }
 
+/// Whether an extended attribute belongs to a state. The others belong to the board.
+pub fn is_copied_xattr(name: &[u8]) -> bool {
+    XATTR_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && name != MARK.as_bytes()
+}
+
 #[expect(clippy::disallowed_methods, reason = "one name in a held folder, which is not followed")]
 fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
     let mut all = Vec::new();
@@ -87,8 +92,7 @@ fn xattrs(place: &Path) -> io::Result<Vec<Xattr>> {
         list => list?,
     };
     for attribute in list.split(|&byte| byte == 0) {
-        let belongs = XATTR_PREFIXES.iter().any(|prefix| attribute.starts_with(prefix));
-        if !belongs || attribute == MARK.as_bytes() {
+        if !is_copied_xattr(attribute) {
             continue;
         }
         if all.len() == XATTRS_MAX {

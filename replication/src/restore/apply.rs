@@ -139,7 +139,7 @@ pub(super) fn read_chunk(
 }
 
 /// `open` is the file or folder at `spot`, if the caller has it open: that saves system calls.
-pub(super) fn set_meta(
+pub(crate) fn set_meta(
     meta: &Meta,
     spot: &Spot<'_>,
     open: Option<&File>,

@@ -1,0 +1,78 @@
+//! The write log: the changes that a folder has had since a state.
+//!
+//! A state is costly to capture, so it cannot follow each fsync of a service. The log is the tail behind it. It has one
+//! *segment* for each state: the file `EPOCH.NUMBER` holds the changes made after that state. A capture *cuts* the log,
+//! which ends the open segment with the name of the next one.
+//!
+//! ```text
+//!  changes ──Writer──▶ segments ──read──▶ Inbox ──▶ segments ──replay──▶ restored folder
+//!              (active)    │                    (standby)
+//!                          └──Touched──▶ what the next capture must read
+//! ```
+//!
+//! A state and a contiguous log behind it reproduce the folder at each [`Position`] of that log. The format is in
+//! `docs/design/log-format.md`.
+//!
+//! This module does not see the changes: a file server reports them. It has no network. Checksums detect damage, but they
+//! do not prove the sender.
+
+mod change;
+mod error;
+mod inbox;
+mod record;
+mod replay;
+mod segment;
+mod touched;
+mod writer;
+
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::change::{Change, NewEntry, Stamp};
+pub use self::error::LogError;
+pub use self::inbox::Inbox;
+pub use self::replay::{Replayed, replay, replay_from};
+pub use self::segment::{read, remove_before, segments};
+pub(crate) use self::touched::Parts;
+pub use self::touched::Touched;
+pub use self::writer::Writer;
+pub use crate::capture::is_copied_xattr;
+use crate::manifest::CkptId;
+
+/// Most bytes of one [`Change::Write`].
+pub const WRITE_BYTES_MAX: usize = 1 << 20;
+/// Longest record, with its length and its checksum.
+pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
+/// Longest segment. A change that does not fit breaks the log.
+pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
+/// Most bytes of all segments of an [`Inbox`] together.
+pub const INBOX_BYTES_MAX: u64 = 1 << 30;
+
+/// A place between two records. Of two positions of one lineage the greater is the later.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
+pub struct Position {
+    /// The state that the segment follows.
+    pub state: CkptId,
+    /// Bytes of the segment before this place.
+    pub offset: u64,
+}
+
+impl Position {
+    /// The state itself, with no change behind it.
+    pub fn of(state: CkptId) -> Self {
+        Self { state, offset: 0 }
+    }
+
+    fn after(self, bytes: usize) -> Self {
+        Self { offset: self.offset.saturating_add(bytes as u64), ..self }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+{}", self.state, self.offset)
+    }
+}

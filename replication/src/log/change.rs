@@ -1,0 +1,105 @@
+//! One change of a folder, and the checks that it must pass.
+
+use super::{WRITE_BYTES_MAX, is_copied_xattr};
+use crate::manifest::XATTR_BYTES_MAX;
+use crate::path::{self, NAME_BYTES_MAX, PATH_BYTES_MAX};
+
+/// The metadata of an entry after a change, without its attributes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Stamp {
+    /// Permission bits with setuid, setgid and sticky. Other bits are not logged.
+    pub mode: u32,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+    /// Last modification, in nanoseconds since 1970.
+    pub mtime_ns: i64,
+}
+
+/// What [`Change::Create`] makes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NewEntry<'a> {
+    /// An empty file.
+    File,
+    /// An empty folder.
+    Folder,
+    /// A symbolic link with this text.
+    Symlink(&'a [u8]),
+    /// An overlayfs whiteout.
+    Whiteout,
+}
+
+/// A change that a folder has had. Log it after it was made, and in the order in which the changes were made.
+///
+/// Paths are relative to the root, and the empty path is the root itself. `inode` is the number of the file on the
+/// active board, and `mtime_ns` is its time after the change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the variants share their fields, which are described above")]
+pub enum Change<'a> {
+    /// At most [`WRITE_BYTES_MAX`] bytes were written.
+    Write { path: &'a [u8], inode: u64, offset: u64, bytes: &'a [u8], mtime_ns: i64 },
+    /// A file was cut off, or extended with zeros.
+    Resize { path: &'a [u8], inode: u64, size: u64, mtime_ns: i64 },
+    /// A part of a file reads as zeros. The size stays.
+    Hole { path: &'a [u8], inode: u64, offset: u64, length: u64, mtime_ns: i64 },
+    /// A new entry. Whatever had this inode number before is gone.
+    Create { path: &'a [u8], inode: u64, entry: NewEntry<'a>, stamp: Stamp },
+    /// One more name.
+    Link { from: &'a [u8], to: &'a [u8] },
+    /// An entry has replaced what was at `to`. With `exchange`, the two have changed places.
+    Rename { from: &'a [u8], to: &'a [u8], exchange: bool },
+    /// A name is gone: that of a file, or of an empty folder.
+    Remove { path: &'a [u8] },
+    /// New metadata. A folder needs it also when its names have changed, since its time changes then.
+    Stamp { path: &'a [u8], stamp: Stamp },
+    /// An extended attribute was set, or removed (`None`).
+    Xattr { path: &'a [u8], name: &'a [u8], value: Option<&'a [u8]> },
+    /// The content of a file without a logged name has changed. Only captures need this.
+    Touch { inode: u64 },
+}
+
+impl<'a> Change<'a> {
+    /// The path that it names, and the second one of a link or a rename.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let paths = match *self {
+            Self::Write { path, .. }
+            | Self::Resize { path, .. }
+            | Self::Hole { path, .. }
+            | Self::Create { path, .. }
+            | Self::Remove { path }
+            | Self::Stamp { path, .. }
+            | Self::Xattr { path, .. } => [Some(path), None],
+            Self::Link { from, to } | Self::Rename { from, to, .. } => [Some(from), Some(to)],
+            Self::Touch { .. } => [None, None],
+        };
+        paths.into_iter().flatten()
+    }
+
+    /// Why no log may hold this change.
+    pub(super) fn flaw(&self) -> Option<&'static str> {
+        let may_be_root = matches!(self, Self::Stamp { .. } | Self::Xattr { .. });
+        let is_sound = |it: &[u8]| (may_be_root && it.is_empty()) || path::flaw(it).is_none();
+        if !self.paths().all(is_sound) {
+            return Some("has a path that is not inside the folder");
+        }
+        let fits = |offset: u64, more: u64| offset.saturating_add(more) <= i64::MAX as u64;
+        let is_text = |it: &[u8], max| (1..=max).contains(&it.len()) && !it.contains(&0);
+        let is_sound = match *self {
+            Self::Write { offset, bytes, .. } => {
+                bytes.len() <= WRITE_BYTES_MAX && fits(offset, bytes.len() as u64)
+            }
+            Self::Resize { size, .. } => fits(size, 0),
+            Self::Hole { offset, length, .. } => fits(offset, length),
+            Self::Create { entry: NewEntry::Symlink(text), .. } => is_text(text, PATH_BYTES_MAX),
+            Self::Xattr { name, .. } if !is_copied_xattr(name) => {
+                return Some("has an attribute that belongs to the board");
+            }
+            Self::Xattr { name, value, .. } => {
+                is_text(name, NAME_BYTES_MAX) && value.is_none_or(|it| it.len() <= XATTR_BYTES_MAX)
+            }
+            _ => true,
+        };
+        (!is_sound).then_some("has a value beyond its limit")
+    }
+}

@@ -1,0 +1,81 @@
+//! Why a log could not be read, kept or replayed.
+
+use std::io;
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+use super::{INBOX_BYTES_MAX, Position};
+use crate::manifest::CkptId;
+
+/// Why a log could not be read, kept or replayed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum LogError {
+    /// The disk of the log refused.
+    #[error("could not {doing} segment {segment} of the write log: {source}")]
+    Io {
+        /// Verb of the sentence.
+        doing: &'static str,
+        /// Which segment.
+        segment: CkptId,
+        /// The system's words.
+        source: io::Error,
+    },
+    /// The folder of the log, or the one to replay on, cannot be used.
+    #[error("could not {doing} {path}: {source}", path = path.display())]
+    Folder {
+        /// Verb of the sentence.
+        doing: &'static str,
+        /// Which folder.
+        path: PathBuf,
+        /// The system's words.
+        source: io::Error,
+    },
+    /// Bytes that are not the record of this position.
+    #[error("the write log is damaged at {at}: a record {why}")]
+    Damaged {
+        /// Where the record begins.
+        at: Position,
+        /// What is wrong with it.
+        why: &'static str,
+    },
+    /// Another release has written the segment.
+    #[error(
+        "segment {segment} of the write log has the unknown format {format}: update this board"
+    )]
+    Format {
+        /// Which segment.
+        segment: CkptId,
+        /// The number that it names.
+        format: u64,
+    },
+    /// Records that do not continue the inbox.
+    #[error("records at {at} do not continue the write log, which ends at {end}")]
+    Gap {
+        /// Where they begin.
+        at: Position,
+        /// Where the inbox ends.
+        end: Position,
+    },
+    /// The inbox has reached [`INBOX_BYTES_MAX`].
+    #[error("the write log has reached {} MiB: a newer state must arrive first", INBOX_BYTES_MAX >> 20)]
+    Full,
+    /// An earlier write or sync has failed, so nothing is known to be durable.
+    #[error("the write log has had a fault of its disk: open it again")]
+    Failed,
+    /// A change could not be made. The folder has a part of the log.
+    #[error("could not replay the change at {at} on {path}: {source}", path = path.display())]
+    Replay {
+        /// Where its record begins.
+        at: Position,
+        /// Which file.
+        path: PathBuf,
+        /// The system's words.
+        source: io::Error,
+    },
+}
+
+pub(super) fn name(doing: &'static str, segment: CkptId) -> impl FnOnce(io::Error) -> LogError {
+    move |source| LogError::Io { doing, segment, source }
+}

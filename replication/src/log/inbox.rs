@@ -1,0 +1,303 @@
+//! The log of a target board: verified, contiguous, and durable after each sync.
+//!
+//! An fsync of the service waits for [`Inbox::append`] and [`Inbox::sync`], so they mostly cost one write and one
+//! `fdatasync`. A file that grows needs a commit of the file system's journal too, so zeros are written ahead of the records.
+//!
+//! A failed sync may leave bytes and names that can be read, but never reach the disk (module [`vfs`](crate::vfs)). Two
+//! rules let the next [`Inbox::open`] repair that:
+//!
+//! - The name of a segment is durable before its first byte is written. So only an empty file is in doubt, and is made anew.
+//! - At most [`UNSYNCED_BYTES_MAX`] of a segment are not synced. So only that much at its end is in doubt, and is written again.
+
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use super::error::name;
+use super::record::{self, Record};
+use super::segment::{Segment, id_of, unless_missing};
+use super::{INBOX_BYTES_MAX, LogError, Position};
+use crate::manifest::CkptId;
+use crate::vfs::{OsVfs, Vfs};
+
+/// Keeps the log that the active board sends. Only one inbox may use a folder at a time.
+#[derive(Debug)]
+pub struct Inbox {
+    disk: Arc<dyn Vfs>,
+    end: Position,
+    /// The segment of `end`, once it has a file.
+    tail: Option<Tail>,
+    /// The lengths of all other segments.
+    closed: BTreeMap<CkptId, u64>,
+    dropped_bytes: u64,
+    failed: bool,
+}
+
+/// The segment that is being written.
+#[derive(Debug)]
+struct Tail {
+    segment: Segment,
+    unsynced_bytes: usize,
+    /// Whether the file has grown since the last sync.
+    has_grown: bool,
+    /// So many zeros are written ahead the next time.
+    ahead_bytes: u64,
+}
+
+impl Inbox {
+    /// Opens the inbox of a board whose newest state is `held`, and creates its folder if necessary. It continues at the end
+    /// of what is contiguous from that state, and makes all that durable.
+    ///
+    /// # Errors
+    /// The disk refuses, or a segment has an unknown format.
+    pub fn open(folder: &Path, held: CkptId) -> Result<Self, LogError> {
+        let failed = |source| LogError::Folder { doing: "create", path: folder.to_owned(), source };
+        create_durably(folder).map_err(failed)?;
+        Self::open_on(Arc::new(OsVfs::at(folder)), held)
+    }
+
+    /// As [`Inbox::open`], with the segments at the root of `disk`.
+    ///
+    /// # Errors
+    /// As for [`Inbox::open`].
+    pub fn open_on(disk: Arc<dyn Vfs>, held: CkptId) -> Result<Self, LogError> {
+        let files = disk.list("").map_err(name("look for", held))?.into_iter();
+        let closed = files.filter_map(|it| Some((id_of(&it.name)?, it.len_bytes))).collect();
+        let end = Position::of(held);
+        let mut inbox = Self { disk, end, tail: None, closed, dropped_bytes: 0, failed: false };
+        inbox.enter(held)?;
+        Ok(inbox)
+    }
+
+    /// The position behind all that was appended. Only [`Inbox::sync`] says what is durable.
+    pub fn end(&self) -> Position {
+        self.end
+    }
+
+    /// Bytes that were found behind the last sound record, and erased. A power cut leaves some that were never confirmed.
+    /// Without one, the disk has damaged a record.
+    pub fn dropped_bytes(&self) -> u64 {
+        self.dropped_bytes
+    }
+
+    /// The board has stored the state `held`. If the log ends before that state, it continues there.
+    pub fn skip_to(&mut self, held: CkptId) {
+        if self.end < Position::of(held) {
+            // The next append or sync reports a failure.
+            _ = self.on_disk(|inbox| inbox.enter(held));
+        }
+    }
+
+    /// Verifies and appends whole records that begin at `at`. Those before the end of the inbox are ignored.
+    ///
+    /// # Errors
+    /// The records leave a gap or are damaged, the inbox is full, or the disk refuses. Open the inbox again then.
+    pub fn append(&mut self, mut at: Position, mut bytes: &[u8]) -> Result<(), LogError> {
+        loop {
+            if at > self.end {
+                return Err(LogError::Gap { at, end: self.end });
+            }
+            let (length, next) = verify(at, bytes)?;
+            let known = match at.state == self.end.state {
+                true => usize::try_from(self.end.offset - at.offset).unwrap_or(length).min(length),
+                false => length,
+            };
+            let new = &bytes[known..length];
+            if known > 0 && !new.is_empty() {
+                // The end of the inbox must be between two of these records.
+                verify(self.end, new)?;
+            }
+            if new.len() as u64 > self.room_bytes() {
+                return Err(LogError::Full);
+            }
+            self.on_disk(|inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) })?;
+            match next {
+                Some(id) if length < bytes.len() => {
+                    (at, bytes) = (Position::of(id), &bytes[length..])
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Makes all that was appended durable, and returns the position behind it.
+    ///
+    /// # Errors
+    /// The disk refuses. Open the inbox again then.
+    pub fn sync(&mut self) -> Result<Position, LogError> {
+        self.on_disk(|inbox| {
+            if inbox.tail.as_ref().is_some_and(Tail::wants_zeros) {
+                let room_bytes = inbox.room_bytes();
+                inbox.tail.iter_mut().for_each(|tail| tail.fill_ahead(room_bytes));
+            }
+            inbox.tail.as_mut().map_or(Ok(()), Tail::sync)
+        })?;
+        Ok(self.end)
+    }
+
+    /// Removes the segments before the state `id`, which the board must have stored. What cannot be removed stays until the
+    /// next call.
+    pub fn remove_before(&mut self, id: CkptId) {
+        let remove = |old: &CkptId| unless_missing(self.disk.remove(&old.to_string())).is_ok();
+        self.closed.retain(|old, _| *old >= id || !remove(old));
+    }
+
+    /// Runs `act`, unless the disk has failed before.
+    fn on_disk(
+        &mut self,
+        act: impl FnOnce(&mut Self) -> Result<(), LogError>,
+    ) -> Result<(), LogError> {
+        if self.failed {
+            return Err(LogError::Failed);
+        }
+        act(self).inspect_err(|_| self.failed = true)
+    }
+
+    /// Continues behind the state `id`, and behind all that the disk already has from there on.
+    fn enter(&mut self, mut id: CkptId) -> Result<(), LogError> {
+        loop {
+            self.closed.extend(self.tail.take().map(|it| (it.segment.id, it.segment.len_bytes)));
+            self.end = Position::of(id);
+            let Some(segment) = Segment::open(&*self.disk, id)? else { return Ok(()) };
+            self.closed.remove(&id);
+            if segment.len_bytes == 0 {
+                return self.disk.remove(&id.to_string()).map_err(name("remove", id));
+            }
+            let found = segment.scan(0, u64::MAX, |_, _| Ok(()))?;
+            let stray_bytes = segment.stray_bytes(found.offset)?;
+            let tail = self.tail.insert(Tail::new(segment));
+            tail.repair(found.offset, stray_bytes).map_err(name("repair", id))?;
+            self.dropped_bytes += stray_bytes;
+            self.end.offset = found.offset;
+            let Some(next) = found.next else { return Ok(()) };
+            id = next;
+        }
+    }
+
+    /// Writes verified records at the end. `next` is the state that the last one names.
+    fn write(&mut self, bytes: &[u8], next: Option<CkptId>) -> Result<(), LogError> {
+        let id = self.end.state;
+        let tail = match &mut self.tail {
+            Some(tail) => tail,
+            none => {
+                let file = self.disk.create(&id.to_string()).map_err(name("create", id))?;
+                self.disk.sync_folder("").map_err(name("create", id))?;
+                none.insert(Tail::new(Segment { id, file, len_bytes: 0 }))
+            }
+        };
+        for piece in bytes.chunks(UNSYNCED_BYTES_MAX) {
+            if tail.unsynced_bytes + piece.len() > UNSYNCED_BYTES_MAX {
+                tail.sync()?;
+            }
+            tail.write(self.end.offset, piece).map_err(name("write", id))?;
+            self.end = self.end.after(piece.len());
+        }
+        let Some(next) = next else { return Ok(()) };
+        tail.sync()?;
+        self.enter(next)
+    }
+
+    /// How many bytes may be appended.
+    fn room_bytes(&self) -> u64 {
+        let closed = self.closed.values().map(|len| FILE_BYTES_MIN.max(*len));
+        INBOX_BYTES_MAX.saturating_sub(closed.fold(self.end.offset, u64::saturating_add))
+    }
+}
+
+impl Tail {
+    fn new(segment: Segment) -> Self {
+        Self { segment, unsynced_bytes: 0, has_grown: false, ahead_bytes: ZEROS.len() as u64 }
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.segment.file.write_at(offset, bytes)?;
+        let end = offset + bytes.len() as u64;
+        self.has_grown |= end > self.segment.len_bytes;
+        self.segment.len_bytes = self.segment.len_bytes.max(end);
+        self.unsynced_bytes += bytes.len();
+        Ok(())
+    }
+
+    /// Zeros pay off for many small syncs. Bulk data would only be written twice.
+    fn wants_zeros(&self) -> bool {
+        self.has_grown && self.unsynced_bytes < BULK_BYTES_MIN
+    }
+
+    fn fill_ahead(&mut self, room_bytes: u64) {
+        // They only save time, so a full disk is no failure yet.
+        _ = self.write_zeros(self.segment.len_bytes, self.ahead_bytes.min(room_bytes));
+        self.ahead_bytes = AHEAD_BYTES_MAX.min(self.ahead_bytes * 2);
+    }
+
+    fn write_zeros(&mut self, offset: u64, length: u64) -> io::Result<()> {
+        let end = offset + length;
+        for at in (offset..end).step_by(ZEROS.len()) {
+            self.write(at, &ZEROS[..(end - at).min(ZEROS.len() as u64) as usize])?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), LogError> {
+        if self.unsynced_bytes > 0 {
+            self.segment.file.sync_data().map_err(name("sync", self.segment.id))?;
+        }
+        (self.unsynced_bytes, self.has_grown) = (0, false);
+        Ok(())
+    }
+
+    /// Makes the records before `end` durable. What is behind them is erased, so that it never joins later records.
+    fn repair(&mut self, end: u64, stray_bytes: u64) -> io::Result<()> {
+        let start = end.saturating_sub(UNSYNCED_BYTES_MAX as u64);
+        let mut doubted = vec![0; (end - start) as usize];
+        self.segment.file.read_at(start, &mut doubted)?;
+        self.write(start, &doubted)?;
+        self.write_zeros(end, stray_bytes)?;
+        self.unsynced_bytes = 0;
+        self.segment.file.sync_data()
+    }
+}
+
+/// Checks records up to the end of their segment. Returns their length, and the state that the last one names.
+fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogError> {
+    let mut length = 0;
+    while length < bytes.len() {
+        let at = from.after(length);
+        let whole = record::first(&bytes[length..]).filter(|whole| record::verifies(whole, at));
+        let whole = whole.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
+        length += whole.len();
+        if let Record::Next(id) = record::decode(whole, at)? {
+            return Ok((length, Some(id)));
+        }
+    }
+    Ok((length, None))
+}
+
+/// Any folder on the way may be new, also if an earlier process has made it.
+fn create_durably(folder: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let real = folder.canonicalize()?;
+    let device = real.metadata()?.dev();
+    for above in real.ancestors().skip(1) {
+        match File::open(above) {
+            Ok(above) if above.metadata()?.dev() == device => above.sync_all()?,
+            // This user has made nothing on another disk, or in a folder that is closed to it.
+            Ok(_) => break,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => break,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// An append syncs by itself before more than this is unsynced.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
+/// No zeros are written ahead of a sync of this size.
+const BULK_BYTES_MIN: usize = 128 << 10;
+/// Most zeros that are written at once. One fsync of the service waits for them.
+const AHEAD_BYTES_MAX: u64 = 1 << 20;
+/// A segment counts as at least this long, which limits the number of files.
+const FILE_BYTES_MIN: u64 = 256 << 10;
+static ZEROS: [u8; 16 << 10] = [0; 16 << 10];

@@ -1,0 +1,269 @@
+//! The bytes of a record: length, body, checksum. `docs/design/log-format.md` has the tables.
+
+use super::{Change, LogError, NewEntry, Position, RECORD_BYTES_MAX, Stamp};
+use crate::manifest::CkptId;
+
+/// What a segment consists of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Record<'a> {
+    /// The first record of a segment, and no other. It names the format.
+    Begin,
+    Change(Change<'a>),
+    /// The last record of a segment: this state was captured here.
+    Next(CkptId),
+}
+
+/// Appends the record for the position `at`.
+pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
+    let start = into.len();
+    into.extend([0; LENGTH_BYTES]);
+    let mut body = Out(into);
+    match record {
+        Record::Begin => body.tag(BEGIN).number(FORMAT),
+        Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
+        Record::Change(change) => body.change(change),
+    };
+    let length = (into.len() - start - LENGTH_BYTES) as u32;
+    into[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    let sum = checksum(at, &into[start..]);
+    into.extend(sum);
+}
+
+/// The length of the whole record with which `bytes` begin. `None` if they do not begin with a possible length.
+pub(super) fn length(bytes: &[u8]) -> Option<usize> {
+    let body = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
+    (1..=RECORD_BYTES_MAX - FRAME_BYTES).contains(&body).then(|| body + FRAME_BYTES)
+}
+
+/// The whole record with which `bytes` begin, not verified.
+pub(super) fn first(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(..length(bytes)?)
+}
+
+/// Whether a whole record was written for the position `at`, and is undamaged.
+pub(super) fn verifies(whole: &[u8], at: Position) -> bool {
+    whole.split_last_chunk().is_some_and(|(rest, sum)| checksum(at, rest) == *sum)
+}
+
+/// The state that a whole record names, if it is a [`Record::Next`].
+pub(super) fn next_of(whole: &[u8]) -> Option<CkptId> {
+    let mut body = In::body_of(whole);
+    (body.byte()? == NEXT).then(|| body.id())?
+}
+
+/// Decodes and checks a whole record that [`verifies`].
+pub(super) fn decode(whole: &[u8], at: Position) -> Result<Record<'_>, LogError> {
+    let damaged = |why| Err(LogError::Damaged { at, why });
+    let mut body = In::body_of(whole);
+    let record = match body.byte() {
+        Some(BEGIN) => match body.number() {
+            Some(FORMAT) => Some(Record::Begin),
+            Some(format) => return Err(LogError::Format { segment: at.state, format }),
+            None => None,
+        },
+        Some(NEXT) => body.id().map(Record::Next),
+        tag => tag.and_then(|tag| body.change(tag)).map(Record::Change),
+    };
+    let Some(record) = record.filter(|_| body.0.is_empty()) else {
+        return damaged("cannot be decoded");
+    };
+    match record {
+        _ if (record == Record::Begin) != (at.offset == 0) => damaged("is out of place"),
+        // So every chain of segments has an end.
+        Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
+        Record::Change(change) => change.flaw().map_or(Ok(record), damaged),
+        Record::Begin | Record::Next(_) => Ok(record),
+    }
+}
+
+fn checksum(at: Position, length_and_body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    let place = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes);
+    let mut hasher = blake3::Hasher::new();
+    // The body is first, since BLAKE3 is fastest on input that begins at one of its own chunks.
+    let hash = hasher.update(length_and_body).update(place.as_flattened()).finalize();
+    core::array::from_fn(|index| hash.as_bytes()[index])
+}
+
+struct Out<'a>(&'a mut Vec<u8>);
+
+impl Out<'_> {
+    fn change(&mut self, change: &Change<'_>) -> &mut Self {
+        match *change {
+            Change::Write { path, inode, offset, bytes, mtime_ns } => {
+                self.tag(WRITE).bytes(path).number(inode).number(offset).bytes(bytes).time(mtime_ns)
+            }
+            Change::Resize { path, inode, size, mtime_ns } => {
+                self.tag(RESIZE).bytes(path).number(inode).number(size).time(mtime_ns)
+            }
+            Change::Hole { path, inode, offset, length, mtime_ns } => self
+                .tag(HOLE)
+                .bytes(path)
+                .number(inode)
+                .number(offset)
+                .number(length)
+                .time(mtime_ns),
+            Change::Create { path, inode, entry, stamp } => {
+                self.tag(CREATE).bytes(path).number(inode);
+                match entry {
+                    NewEntry::File => self.tag(0),
+                    NewEntry::Folder => self.tag(1),
+                    NewEntry::Symlink(text) => self.tag(2).bytes(text),
+                    NewEntry::Whiteout => self.tag(3),
+                }
+                .stamp(stamp)
+            }
+            Change::Link { from, to } => self.tag(LINK).bytes(from).bytes(to),
+            Change::Rename { from, to, exchange } => {
+                self.tag(RENAME).bytes(from).bytes(to).tag(exchange.into())
+            }
+            Change::Remove { path } => self.tag(REMOVE).bytes(path),
+            Change::Stamp { path, stamp } => self.tag(STAMP).bytes(path).stamp(stamp),
+            Change::Xattr { path, name, value } => {
+                self.tag(XATTR).bytes(path).bytes(name);
+                match value {
+                    Some(value) => self.tag(1).bytes(value),
+                    None => self.tag(0),
+                }
+            }
+            Change::Touch { inode } => self.tag(TOUCH).number(inode),
+        }
+    }
+
+    fn stamp(&mut self, Stamp { mode, uid, gid, mtime_ns }: Stamp) -> &mut Self {
+        self.number((mode & MODE_BITS).into()).number(uid.into()).number(gid.into()).time(mtime_ns)
+    }
+
+    fn tag(&mut self, tag: u8) -> &mut Self {
+        self.0.push(tag);
+        self
+    }
+
+    /// LEB128.
+    fn number(&mut self, mut number: u64) -> &mut Self {
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.tag(number as u8)
+    }
+
+    fn time(&mut self, ns: i64) -> &mut Self {
+        self.0.extend(ns.to_le_bytes());
+        self
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.number(bytes.len() as u64).0.extend_from_slice(bytes);
+        self
+    }
+}
+
+/// The rest of a body.
+struct In<'a>(&'a [u8]);
+
+impl<'a> In<'a> {
+    fn body_of(whole: &'a [u8]) -> Self {
+        let end = whole.len().saturating_sub(CHECKSUM_BYTES);
+        Self(whole.get(LENGTH_BYTES..end).unwrap_or_default())
+    }
+
+    fn change(&mut self, tag: u8) -> Option<Change<'a>> {
+        if tag == TOUCH {
+            return Some(Change::Touch { inode: self.number()? });
+        }
+        let path = self.bytes()?;
+        Some(match tag {
+            WRITE => {
+                let (inode, offset, bytes) = (self.number()?, self.number()?, self.bytes()?);
+                Change::Write { path, inode, offset, bytes, mtime_ns: self.time()? }
+            }
+            RESIZE => {
+                let (inode, size) = (self.number()?, self.number()?);
+                Change::Resize { path, inode, size, mtime_ns: self.time()? }
+            }
+            HOLE => {
+                let (inode, offset, length) = (self.number()?, self.number()?, self.number()?);
+                Change::Hole { path, inode, offset, length, mtime_ns: self.time()? }
+            }
+            CREATE => {
+                let inode = self.number()?;
+                let entry = match self.byte()? {
+                    0 => NewEntry::File,
+                    1 => NewEntry::Folder,
+                    2 => NewEntry::Symlink(self.bytes()?),
+                    3 => NewEntry::Whiteout,
+                    _ => return None,
+                };
+                Change::Create { path, inode, entry, stamp: self.stamp()? }
+            }
+            LINK => Change::Link { from: path, to: self.bytes()? },
+            RENAME => Change::Rename { from: path, to: self.bytes()?, exchange: self.flag()? },
+            REMOVE => Change::Remove { path },
+            STAMP => Change::Stamp { path, stamp: self.stamp()? },
+            XATTR => {
+                let name = self.bytes()?;
+                let value = if self.flag()? { Some(self.bytes()?) } else { None };
+                Change::Xattr { path, name, value }
+            }
+            _ => return None,
+        })
+    }
+
+    fn stamp(&mut self) -> Option<Stamp> {
+        let mut small = || u32::try_from(self.number()?).ok();
+        let (mode, uid, gid) = (small().filter(|mode| *mode <= MODE_BITS)?, small()?, small()?);
+        Some(Stamp { mode, uid, gid, mtime_ns: self.time()? })
+    }
+
+    fn id(&mut self) -> Option<CkptId> {
+        Some(CkptId { epoch: self.number()?, seq: self.number()? })
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        self.byte().filter(|byte| *byte <= 1).map(|byte| byte == 1)
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        let mut number = 0u128;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.byte()?;
+            number |= u128::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return number.try_into().ok();
+            }
+        }
+        None
+    }
+
+    fn time(&mut self) -> Option<i64> {
+        Some(i64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?))
+    }
+
+    fn bytes(&mut self) -> Option<&'a [u8]> {
+        let len = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..len)
+    }
+}
+
+const FORMAT: u64 = 1;
+pub(super) const LENGTH_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 8;
+const FRAME_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
+const MODE_BITS: u32 = 0o7777;
+
+const BEGIN: u8 = 1;
+const NEXT: u8 = 2;
+const WRITE: u8 = 3;
+const RESIZE: u8 = 4;
+const HOLE: u8 = 5;
+const CREATE: u8 = 6;
+const LINK: u8 = 7;
+const RENAME: u8 = 8;
+const REMOVE: u8 = 9;
+const STAMP: u8 = 10;
+const XATTR: u8 = 11;
+const TOUCH: u8 = 12;

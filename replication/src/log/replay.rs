@@ -1,0 +1,215 @@
+//! Applies a log to a folder that holds the state before it.
+//!
+//! The records come from a peer, and this may run as root. Each path is checked when its record is decoded, no link is
+//! followed, and only plain files are opened.
+
+#![warn(clippy::disallowed_methods)]
+
+mod files;
+mod rights;
+
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{FileType, Mode, XattrFlags};
+use rustix::io::Errno;
+
+use self::files::{Files, punch};
+use self::rights::{above, with_rights};
+use super::segment::Segment;
+use super::{Change, LogError, NewEntry, Position, Stamp};
+use crate::cursor::Spot;
+use crate::manifest::{CkptId, Meta};
+use crate::restore::{RestoreError, RestoreOptions, set_meta};
+use crate::vfs::{OsVfs, Vfs};
+
+/// What a replay has applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Replayed {
+    /// How many changes.
+    pub changes: u64,
+    /// The length of their records.
+    pub bytes: u64,
+    /// The position at which the folder is now.
+    pub end: Position,
+    /// Bytes behind `end` that are no sound records, as for [`Inbox::dropped_bytes`](super::Inbox::dropped_bytes).
+    pub dropped_bytes: u64,
+}
+
+/// Applies all that the log in `folder` has behind the state `from` to `root`, and makes it durable.
+///
+/// `root` must hold exactly that state, and nothing else may use it. Without a segment of that state nothing happens. The log
+/// ends at the first record that is torn or rotten, so the folder is always as it was at some moment.
+///
+/// # Errors
+/// A disk refuses, the format is unknown, or a change does not fit the folder. After an error or a crash, restore the state
+/// before the next replay.
+pub fn replay(
+    folder: &Path,
+    from: CkptId,
+    root: &Path,
+    options: RestoreOptions,
+) -> Result<Replayed, LogError> {
+    replay_from(&OsVfs::at(folder), from, root, options)
+}
+
+/// As [`replay`], with the segments at the root of `disk`.
+///
+/// # Errors
+/// As for [`replay`].
+pub fn replay_from(
+    disk: &dyn Vfs,
+    from: CkptId,
+    root: &Path,
+    options: RestoreOptions,
+) -> Result<Replayed, LogError> {
+    let mut done = Replayed { changes: 0, bytes: 0, end: Position::of(from), dropped_bytes: 0 };
+    let Some(mut segment) = Segment::open(disk, from)? else { return Ok(done) };
+    let failed = |doing| move |source| LogError::Folder { doing, path: root.to_owned(), source };
+    let top = Folder::open(root).map_err(failed("open"))?;
+    let mut target = Target { root: top, files: Files::default(), options };
+    loop {
+        let found = segment.scan(0, u64::MAX, |at, change| {
+            done.changes += 1;
+            target.apply(change).map_err(|source| {
+                let path = root.join(os(change.paths().next().unwrap_or_default()));
+                LogError::Replay { at, path, source }
+            })
+        })?;
+        done.bytes += found.offset;
+        let Some(id) = found.next else {
+            done.end.offset = found.offset;
+            done.dropped_bytes = segment.stray_bytes(found.offset)?;
+            break;
+        };
+        done.end = Position::of(id);
+        let Some(next) = Segment::open(disk, id)? else { break };
+        segment = next;
+    }
+    if done.changes > 0 {
+        target.finish().map_err(failed("sync"))?;
+    }
+    Ok(done)
+}
+
+struct Target {
+    root: Folder,
+    files: Files,
+    options: RestoreOptions,
+}
+
+impl Target {
+    fn apply(&mut self, change: Change<'_>) -> io::Result<()> {
+        let Self { root, files, .. } = self;
+        match change {
+            Change::Write { path, offset, bytes, mtime_ns, .. } => {
+                files.open(root, path, mtime_ns)?.write_all_at(bytes, offset)
+            }
+            Change::Resize { path, size, mtime_ns, .. } => {
+                files.open(root, path, mtime_ns)?.set_len(size)
+            }
+            Change::Hole { path, offset, length, mtime_ns, .. } => {
+                punch(files.open(root, path, mtime_ns)?, offset, length)
+            }
+            Change::Create { path, entry, stamp, .. } => {
+                with_rights(root, &[path], || create(root, os(path), entry))?;
+                self.stamp(path, stamp)
+            }
+            Change::Link { from, to } => {
+                with_rights(root, &[from, to], || root.hard_link(os(from), root, os(to)))
+            }
+            Change::Rename { from, to, exchange } => {
+                files.forget_names();
+                with_rights(root, &[from, to], || match exchange {
+                    true => root.exchange(os(from), root, os(to)),
+                    false => root.rename(os(from), root, os(to)),
+                })
+            }
+            Change::Remove { path } => {
+                files.forget_names();
+                with_rights(root, &[path], || match root.remove_file(os(path)) {
+                    Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                        root.remove_folder(os(path))
+                    }
+                    removed => removed,
+                })
+            }
+            Change::Stamp { path, stamp } => self.stamp(path, stamp),
+            Change::Xattr { path, name, value } => self.xattr(path, name, value),
+            Change::Touch { .. } => Ok(()),
+        }
+    }
+
+    fn stamp(&mut self, path: &[u8], Stamp { mode, uid, gid, mtime_ns }: Stamp) -> io::Result<()> {
+        let (meta, options) = (Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() }, self.options);
+        self.at(path, above(path), |spot| {
+            // The new mode may forbid the look-up that comes after it, if the entry is the root.
+            let open = path.is_empty().then(|| spot.folder.open_itself().ok()).flatten();
+            set_meta(&meta, spot, open.as_ref(), options).map_err(|error| match error {
+                RestoreError::Io { source, .. } => source,
+                other => io::Error::other(other),
+            })
+        })
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
+    fn xattr(&mut self, path: &[u8], name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        // Only these need the right to write. An access list sets the mode, which must not be put back then.
+        let needs = if name.starts_with(b"user.") { Some(path) } else { above(path) };
+        self.at(path, needs, |spot| {
+            let set = match value {
+                Some(it) => rustix::fs::lsetxattr(spot.proc_path(), name, it, XattrFlags::empty()),
+                None => rustix::fs::lremovexattr(spot.proc_path(), name),
+            };
+            match set {
+                // The kernel removes some by itself, such as the capabilities of a file that is written to.
+                Err(Errno::NODATA) if value.is_none() => Ok(()),
+                set => Ok(set?),
+            }
+        })
+    }
+
+    /// Changes the metadata at `path`, with all rights on the way to `needs`.
+    fn at(
+        &mut self,
+        path: &[u8],
+        needs: Option<&[u8]>,
+        act: impl Fn(&Spot<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Self { root, files, .. } = self;
+        let parent = above(path).unwrap_or_default();
+        let name = os(path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+        // An earlier write must not set its time and its mode afterwards.
+        files.close(&with_rights(root, above(path).as_slice(), || root.status(os(path)))?)?;
+        with_rights(root, needs.as_slice(), || {
+            act(&Spot { folder: &root.folder(os(parent))?, name, shown: PathBuf::new() })
+        })
+    }
+
+    /// One sync of the file system is much cheaper than one for each of many files.
+    fn finish(&mut self) -> io::Result<()> {
+        self.files.close_all()?;
+        Ok(rustix::fs::syncfs(with_rights(&self.root, &[b""], || self.root.open_itself())?)?)
+    }
+}
+
+/// The entry is private until it gets its stamp.
+fn create(root: &Folder, path: &OsStr, entry: NewEntry<'_>) -> io::Result<()> {
+    match entry {
+        NewEntry::File => root.create(path, 0o600).map(drop),
+        NewEntry::Folder => root.create_folder(path, 0o700),
+        NewEntry::Symlink(text) => root.symlink(os(text), path),
+        NewEntry::Whiteout => root.at(path.as_ref(), |folder, name| {
+            rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0)
+        }),
+    }
+}
+
+fn os(path: &[u8]) -> &OsStr {
+    OsStr::from_bytes(path)
+}

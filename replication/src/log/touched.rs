@@ -1,0 +1,152 @@
+//! What a stretch of the log has changed, so that a capture reads nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use super::segment::{Segment, limit};
+use super::{Change, Position};
+use crate::chunk::CHUNK_BYTES;
+use crate::path::RelPath;
+use crate::vfs::OsVfs;
+
+/// Which parts of which files have changed between two positions, and which names. Its memory is bounded: beyond a limit it
+/// says "the whole file" or "any name".
+#[derive(Clone, Debug)]
+pub struct Touched {
+    pub(crate) from: Position,
+    pub(crate) to: Position,
+    /// By inode number.
+    pub(crate) files: BTreeMap<u64, Parts>,
+    /// `None` if any name may have changed.
+    pub(crate) names: Option<Names>,
+    ranges: usize,
+}
+
+/// Paths, each as it was at the time of its change.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Names {
+    /// The entry may have other metadata.
+    pub(crate) changed: BTreeSet<RelPath>,
+    /// The name may stand for something else, or for nothing. So may all below it.
+    pub(crate) replaced: BTreeSet<RelPath>,
+    bytes: usize,
+}
+
+/// Parts of a file: the ends of ranges by their starts, in bytes. No two of them touch.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Parts(BTreeMap<u64, u64>);
+
+impl Touched {
+    /// Reads the log of a [`Writer`](super::Writer), which must have flushed `to`.
+    ///
+    /// `None` if anything may have changed: the log between the two is broken, removed or damaged, or names too many files.
+    pub fn between(folder: &Path, from: Position, to: Position) -> Option<Self> {
+        let names = Some(Names::default());
+        let mut touched = Self { from, to, files: BTreeMap::new(), names, ranges: 0 };
+        let (disk, mut at) = (OsVfs::at(folder), from);
+        while at < to {
+            let segment = Segment::open(&disk, at.state).ok()??;
+            let found = segment.scan(at.offset, limit(at.state, to), |_, change| {
+                if touched.files.len() <= FILES_MAX {
+                    touched.add(change);
+                }
+                Ok(())
+            });
+            let found = found.ok()?;
+            at = match found.next {
+                Some(id) => Position::of(id),
+                None => Some(Position { offset: found.offset, ..at }).filter(|end| *end == to)?,
+            };
+        }
+        (at == to && touched.files.len() <= FILES_MAX).then_some(touched)
+    }
+
+    /// Whether the stretch has no change.
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.names.as_ref().is_some_and(|names| names.bytes == 0)
+    }
+
+    fn add(&mut self, change: Change<'_>) {
+        match change {
+            Change::Write { inode, offset, bytes, .. } => {
+                self.add_part(inode, offset..offset + bytes.len() as u64);
+            }
+            Change::Hole { inode, offset, length, .. } => {
+                self.add_part(inode, offset..offset + length);
+            }
+            // The file may grow again, and has zeros there then.
+            Change::Resize { inode, size, .. } => self.add_part(inode, size..u64::MAX),
+            Change::Create { path, inode, .. } => {
+                self.add_part(inode, WHOLE);
+                self.add_name(path, true);
+            }
+            Change::Touch { inode } => self.add_part(inode, WHOLE),
+            Change::Link { from, to } => {
+                self.add_name(from, false);
+                self.add_name(to, true);
+            }
+            Change::Rename { .. } | Change::Remove { .. } => {
+                change.paths().for_each(|path| self.add_name(path, true));
+            }
+            Change::Stamp { path, .. } | Change::Xattr { path, .. } => self.add_name(path, false),
+        }
+    }
+
+    fn add_part(&mut self, inode: u64, range: Range<u64>) {
+        let parts = self.files.entry(inode).or_default();
+        self.ranges -= parts.0.len();
+        parts.add(range);
+        if self.ranges + parts.0.len() > RANGES_MAX {
+            parts.add(WHOLE);
+        }
+        self.ranges += parts.0.len();
+    }
+
+    fn add_name(&mut self, path: &[u8], is_replaced: bool) {
+        // Each look is at the root itself.
+        let (Some(names), Ok(path)) = (&mut self.names, RelPath::new(path)) else { return };
+        let cost = path.as_bytes().len() + NAME_OVERHEAD_BYTES;
+        if is_replaced && path.parent().is_some_and(|parent| names.changed.insert(parent)) {
+            names.bytes += cost;
+        }
+        let set = if is_replaced { &mut names.replaced } else { &mut names.changed };
+        if set.insert(path) {
+            names.bytes += cost;
+        }
+        self.names.take_if(|names| names.bytes > NAMES_BYTES_MAX);
+    }
+}
+
+impl Parts {
+    /// Adds the chunks in which `range` lies.
+    pub(crate) fn add(&mut self, range: Range<u64>) {
+        if range.is_empty() {
+            return;
+        }
+        let chunk = u64::from(CHUNK_BYTES);
+        let mut start = range.start - range.start % chunk;
+        let mut end = range.end.checked_next_multiple_of(chunk).unwrap_or(u64::MAX);
+        while let Some((&from, &to)) = self.0.range(..=end).next_back().filter(|it| *it.1 >= start)
+        {
+            self.0.remove(&from);
+            (start, end) = (start.min(from), end.max(to));
+        }
+        self.0.insert(start, end);
+    }
+
+    /// Ascending.
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        self.0.iter().map(|(start, end)| *start..*end)
+    }
+}
+
+const WHOLE: Range<u64> = 0..u64::MAX;
+/// Most files whose content has changed. Each costs about 250 bytes.
+const FILES_MAX: usize = 1 << 17;
+/// Most ranges of all files together. Beyond that, a file that gets one more counts as changed everywhere.
+const RANGES_MAX: usize = 1 << 19;
+/// Most memory for names.
+const NAMES_BYTES_MAX: usize = 16 << 20;
+/// What a name costs beside its bytes.
+const NAME_OVERHEAD_BYTES: usize = 64;

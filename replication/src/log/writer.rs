@@ -1,0 +1,130 @@
+//! The log of the active board: plain files, buffered, never synced.
+//!
+//! The folder itself is what the active keeps durable. This log only feeds the targets and the next capture, so it may be
+//! lost at any time: it is *broken* then, and the next state repairs it.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::record::{self, Record};
+use super::segment::{segments, unless_missing};
+use super::{Change, Position, SEGMENT_BYTES_MAX, is_copied_xattr};
+use crate::capture::LOST_AND_FOUND;
+use crate::manifest::CkptId;
+
+/// Appends the changes of one folder to its log.
+#[derive(Debug)]
+pub struct Writer {
+    folder: PathBuf,
+    /// `None` while the log is broken.
+    open: Option<Open>,
+    last_cut: Option<CkptId>,
+}
+
+#[derive(Debug)]
+struct Open {
+    file: File,
+    flushed: Position,
+    buffer: Vec<u8>,
+}
+
+impl Writer {
+    /// A log that is broken until its first cut. It creates the folder, and removes the segments of earlier writers.
+    ///
+    /// # Errors
+    /// The disk refuses.
+    pub fn new(folder: &Path) -> io::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        for (id, _) in segments(folder)? {
+            unless_missing(fs::remove_file(folder.join(id.to_string())))?;
+        }
+        Ok(Self { folder: folder.to_owned(), open: None, last_cut: None })
+    }
+
+    /// Logs a change that was made. What is no part of a state is left out: attributes of the board, and `lost+found`.
+    ///
+    /// A fault of the disk, a full segment, or a change that no record can hold breaks the log.
+    pub fn append(&mut self, change: &Change<'_>) {
+        let Some(open) = &mut self.open else { return };
+        if matches!(change, Change::Xattr { name, .. } if !is_copied_xattr(name)) {
+            return;
+        }
+        let is_logged = match change.paths().any(is_lost_and_found) {
+            // No target has the entry that a link or a rename brings from there.
+            true => !matches!(change, Change::Link { .. } | Change::Rename { .. }),
+            false => change.flaw().is_none() && open.push(&Record::Change(*change)),
+        };
+        if !is_logged {
+            self.abandon();
+        }
+    }
+
+    /// Writes all changes to the files, and returns the position behind them. `None` if the log is broken.
+    pub fn flush(&mut self) -> Option<Position> {
+        self.open.take_if(|open| !open.flush());
+        self.flushed()
+    }
+
+    /// The position up to which the changes are in the files. `None` if the log is broken.
+    pub fn flushed(&self) -> Option<Position> {
+        self.open.as_ref().map(|open| open.flushed)
+    }
+
+    /// The folder is in the state `id` now: ends the open segment, and begins that of `id`. This repairs a broken log.
+    ///
+    /// An `id` that is not greater than the last one breaks the log, since a position must never have two meanings.
+    pub fn cut(&mut self, id: CkptId) {
+        let before = self.open.take();
+        if self.last_cut.is_some_and(|last| id <= last) {
+            return;
+        }
+        self.last_cut = Some(id);
+        if let Some(mut before) = before {
+            // After a failure the segment has no end, so readers see that the log broke there.
+            _ = before.push(&Record::Next(id)) && before.flush();
+        }
+        // The changes may hold the service's secrets: for this user only.
+        let mut options = OpenOptions::new();
+        let file = options.write(true).create_new(true).mode(0o600);
+        let file = file.open(self.folder.join(id.to_string())).ok();
+        self.open = file.map(|file| Open { file, flushed: Position::of(id), buffer: Vec::new() });
+    }
+
+    /// Breaks the log. Call it after a change that cannot be logged.
+    pub fn abandon(&mut self) {
+        self.open = None;
+    }
+}
+
+impl Open {
+    /// False if the log breaks.
+    fn push(&mut self, record: &Record<'_>) -> bool {
+        // An empty segment stays empty, so that its start means "no change since the state".
+        if self.end().offset == 0 {
+            record::encode(&Record::Begin, self.end(), &mut self.buffer);
+        }
+        record::encode(record, self.end(), &mut self.buffer);
+        self.end().offset <= SEGMENT_BYTES_MAX && (self.buffer.len() < BUFFER_BYTES || self.flush())
+    }
+
+    /// False if the log breaks.
+    fn flush(&mut self) -> bool {
+        let is_written = self.file.write_all(&self.buffer).is_ok();
+        self.flushed = self.end();
+        self.buffer.clear();
+        is_written
+    }
+
+    fn end(&self) -> Position {
+        self.flushed.after(self.buffer.len())
+    }
+}
+
+fn is_lost_and_found(path: &[u8]) -> bool {
+    path.split(|byte| *byte == b'/').next() == Some(LOST_AND_FOUND.as_bytes())
+}
+
+/// A buffer of this size is written without a call of [`Writer::flush`].
+const BUFFER_BYTES: usize = 256 << 10;
