@@ -1,0 +1,226 @@
+//! Makes, finds and removes the mounts of file servers. Nothing here sends a request to a server.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags};
+
+/// Whether this process could run a file server. The error says what to do.
+pub fn check() -> Result<(), String> {
+    if !rustix::process::geteuid().is_root() {
+        return Err("the file server needs root: run the agent as root".into());
+    }
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|n| n.parse().unwrap_or(0));
+    if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < LINUX_MIN {
+        let (major, minor) = LINUX_MIN;
+        return Err(format!(
+            "the file server needs Linux {major}.{minor}, and this is {release}: update the kernel"
+        ));
+    }
+    open_device().map_err(|error| {
+        format!(
+            "could not open /dev/fuse: {error}; run `modprobe fuse`, or give the container of the \
+             agent this device"
+        )
+    })?;
+    // This mounts nothing, but needs the same right.
+    rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).map(drop).map_err(|error| {
+        format!("mounting is not allowed here: {error}; give the agent CAP_SYS_ADMIN")
+    })
+}
+
+/// Whether the mount of a file server, alive or dead, is at `state`. That path is absolute and has no links.
+pub fn is_mounted(state: &Path) -> bool {
+    mounts().is_ok_and(|all| all.iter().any(|mount| mount.is_at(state) && mount.ours))
+}
+
+/// Removes all mounts of file servers at `state`, and says whether there was one.
+///
+/// It aborts their connections first, so it never waits. A server that still lives ends by that.
+pub fn unmount_dead(state: &Path) -> io::Result<bool> {
+    for layer in 0..LAYERS_MAX {
+        let mut here = mounts()?;
+        here.retain(|mount| mount.is_at(state));
+        if !here.iter().any(|mount| mount.ours) {
+            return Ok(layer > 0);
+        }
+        if !top(&here).is_some_and(|mount| mount.ours) {
+            let text = format!("something else is mounted over {}: unmount it", state.display());
+            return Err(io::Error::new(ErrorKind::ResourceBusy, text));
+        }
+        let (parent, name) =
+            state.parent().zip(state.file_name()).ok_or(ErrorKind::InvalidInput)?;
+        let parent = Folder::open_real(parent)?;
+        match rustix::mount::unmount(
+            parent.proc_path().join(name),
+            AT_ONCE | UnmountFlags::NOFOLLOW,
+        ) {
+            // A server that ends removes its mount, too.
+            Ok(()) | Err(rustix::io::Errno::INVAL) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(io::Error::other(format!("the mounts at {} do not go away", state.display())))
+}
+
+/// Opens the file that aborts a connection: write anything to it. Each call that waits for the server then fails.
+pub fn open_abort(connection: u32) -> io::Result<File> {
+    let name = format!("{connection}/abort");
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+    if let Ok(fd) = rustix::fs::open(format!("{CONNECTIONS}/{name}"), flags, Mode::empty()) {
+        return Ok(fd.into());
+    }
+    // This mount is attached nowhere, and lives as long as the file.
+    let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    rustix::mount::fsconfig_create(&context)?;
+    let root =
+        rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
+    Ok(rustix::fs::openat(&root, name, flags, Mode::empty())?.into())
+}
+
+/// The mount of this server. Dropping it aborts the connection and unmounts.
+pub(crate) struct Mounted {
+    /// It names this very mount, whatever is at its path later. It also keeps `connection` from being used again.
+    pub(crate) root: Folder,
+    pub(crate) connection: u32,
+}
+
+impl Mounted {
+    /// Mounts over `backing`, which is at `state`. Also returns the device on which the requests come.
+    pub(crate) fn new(state: &Path, backing: &Folder) -> io::Result<(Mounted, OwnedFd)> {
+        let device = open_device()?;
+        let options = format!(
+            "fd={},rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other",
+            device.as_raw_fd()
+        );
+        let options = std::ffi::CString::new(options)?;
+        let below = rustix::fs::fstatvfs(backing.as_fd())?.f_flag;
+        let mut flags = MountFlags::NOATIME;
+        flags.set(MountFlags::NOSUID, below.contains(StatVfsMountFlags::NOSUID));
+        flags.set(MountFlags::NODEV, below.contains(StatVfsMountFlags::NODEV));
+        flags.set(MountFlags::NOEXEC, below.contains(StatVfsMountFlags::NOEXEC));
+        rustix::mount::mount("hedgerow", backing.proc_path(), KIND, flags, options.as_c_str())?;
+        let found = mounts().and_then(|mut here| {
+            here.retain(|mount| mount.is_at(state));
+            let mount = top(&here).filter(|mount| mount.ours).ok_or(ErrorKind::NotFound)?;
+            Ok(Mounted { root: Folder::open_real(state)?, connection: mount.minor })
+        });
+        if found.is_err() {
+            let _ = unmount_dead(state);
+        }
+        Ok((found?, device))
+    }
+}
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        // It fails if somebody else was quicker.
+        let _ = rustix::mount::unmount(self.root.proc_path(), AT_ONCE);
+    }
+}
+
+/// Fails if a server is at `state` already, or if a new mount would hide another one.
+pub(crate) fn check_place(state: &Path) -> io::Result<()> {
+    for mount in mounts()? {
+        if mount.is_at(state) && mount.ours {
+            return Err(io::Error::other("the mount of another file server is there"));
+        }
+        if !mount.is_at(state) && mount.place().starts_with(state) {
+            let text = format!("{} is a mount point: unmount it", mount.place().display());
+            return Err(io::Error::other(text));
+        }
+    }
+    Ok(())
+}
+
+fn open_device() -> io::Result<OwnedFd> {
+    Ok(rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?)
+}
+
+/// A line of `mountinfo`.
+#[derive(PartialEq, Debug)]
+struct Mount {
+    id: u32,
+    parent: u32,
+    minor: u32,
+    place: Vec<u8>,
+    ours: bool,
+}
+
+impl Mount {
+    fn parse(line: &[u8]) -> Option<Mount> {
+        let number = |field: &[u8]| str::from_utf8(field).ok()?.parse().ok();
+        let mut fields = line.split(|&byte| byte == b' ');
+        Some(Mount {
+            id: number(fields.next()?)?,
+            parent: number(fields.next()?)?,
+            minor: number(fields.next()?.rsplit(|&byte| byte == b':').next()?)?,
+            place: unescape(fields.nth(1)?),
+            ours: fields.skip_while(|field| *field != b"-").nth(1)? == KIND.as_bytes(),
+        })
+    }
+
+    fn place(&self) -> &Path {
+        Path::new(std::ffi::OsStr::from_bytes(&self.place))
+    }
+
+    fn is_at(&self, path: &Path) -> bool {
+        self.place() == path
+    }
+}
+
+fn mounts() -> io::Result<Vec<Mount>> {
+    let table = fs::read("/proc/thread-self/mountinfo")?;
+    Ok(table.split(|&byte| byte == b'\n').filter_map(Mount::parse).collect())
+}
+
+/// Of the mounts at one path, that which covers the others.
+fn top(layers: &[Mount]) -> Option<&Mount> {
+    layers.iter().rfind(|mount| !layers.iter().any(|other| other.parent == mount.id))
+}
+
+/// The kernel writes blanks and backslashes as `\` and three octal digits.
+fn unescape(mut field: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::with_capacity(field.len());
+    loop {
+        field = match field {
+            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
+                plain.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
+                rest
+            }
+            [byte, rest @ ..] => {
+                plain.push(*byte);
+                rest
+            }
+            [] => return plain,
+        };
+    }
+}
+
+const KIND: &str = "fuse.hedgerow";
+const CONNECTIONS: &str = "/sys/fs/fuse/connections";
+const LINUX_MIN: (u32, u32) = (5, 10);
+const LAYERS_MAX: u32 = 64;
+/// `FORCE` aborts the connection. Without it, the kernel may wait for pages that are on their way to the server.
+const AT_ONCE: UnmountFlags = UnmountFlags::DETACH.union(UnmountFlags::FORCE);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_the_mount_table_is_read() {
+        let line = br"91 30 0:57 / /a\040b\134c rw,noatime shared:4 - fuse.hedgerow hedgerow rw";
+        let mount = Mount { id: 91, parent: 30, minor: 57, place: br"/a b\c".into(), ours: true };
+        assert_eq!(Mount::parse(line), Some(mount));
+        assert!(!Mount::parse(b"9 3 0:5 / /a rw - tmpfs fuse.hedgerow rw").unwrap().ours);
+        assert_eq!(Mount::parse(b""), None);
+    }
+}

@@ -1,0 +1,224 @@
+//! What an agent and a file server say to each other.
+//!
+//! The socket is of the type `SOCK_SEQPACKET`. Each packet is one JSON value, because a server may be older than its
+//! agent. A connection is used in one of two ways:
+//!
+//! - The *follower* ([`follow`]) receives each [`Progress`], and sends [`Request::Answer`].
+//! - A capture uses a [`Control`]: one request, one reply.
+
+use std::io::{self, ErrorKind, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+use std::time::Duration;
+
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Position;
+use hedgerow_sys::beneath::Folder;
+use rustix::io::retry_on_intr;
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
+use rustix::net::{
+    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendFlags, Shutdown,
+    SocketAddrUnix, SocketFlags, SocketType,
+};
+use serde::{Deserialize, Serialize};
+
+/// What a server is asked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Request {
+    /// Makes this connection the follower. The server closes that of the follower before.
+    Follow,
+    /// Lets the fsyncs up to this one return. It has no reply, and no effect on fsyncs that come later.
+    Answer {
+        /// From [`Progress::ticket`].
+        ticket: u64,
+    },
+    /// Asks for a descriptor of the backing folder.
+    Backing,
+    /// Has the kernel write the dirty pages of mappings, waits a second for them at most, and flushes the log.
+    Flush,
+    /// Lets changes wait until [`Request::Release`], or until this connection ends.
+    Hold,
+    /// Ends the open segment, and opens that of this state. The same connection must hold.
+    Cut(CkptId),
+    /// Ends the hold of this connection, if it has one.
+    Release,
+}
+
+impl Request {
+    /// Its packet.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+}
+
+/// How far a server is. Each one is complete, so only the newest matters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Progress {
+    /// The log is in its files up to here. None: the log is broken.
+    pub end: Option<Position>,
+    /// The newest fsync, counted from 1. All changes before it lie before `end`.
+    pub ticket: u64,
+    /// The newest fsync that has its answer.
+    pub answered: u64,
+    /// Grows with each change, logged or not.
+    pub changes: u64,
+}
+
+impl Progress {
+    /// Reads a packet that the follower has received. An empty one is the end of the connection: `UnexpectedEof`.
+    pub fn decode(packet: &[u8]) -> io::Result<Progress> {
+        if packet.is_empty() {
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, "the file server has hung up"));
+        }
+        match serde_json::from_slice(packet)? {
+            Reply::Progress(progress) => Ok(progress),
+            Reply::Refused { refused } => {
+                Err(io::Error::other(format!("the file server refuses: {refused}")))
+            }
+        }
+    }
+}
+
+/// Each packet of a server.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Reply {
+    Progress(Progress),
+    Refused { refused: String },
+}
+
+/// Connects as the follower. The result does not block, and the first [`Progress`] comes at once.
+pub fn follow(socket: impl AsRef<Path>) -> io::Result<OwnedFd> {
+    let fd = connect(socket.as_ref(), SocketFlags::NONBLOCK)?;
+    rustix::net::send(&fd, &Request::Follow.encode(), SendFlags::NOSIGNAL)?;
+    Ok(fd)
+}
+
+/// A connection for a capture. Each call blocks, for [`TIMEOUT`] at most.
+///
+/// A call that gets no reply closes the connection, which ends its hold.
+#[derive(Debug)]
+pub struct Control(OwnedFd);
+
+impl Control {
+    /// Connects to the server that listens at `socket`.
+    pub fn connect(socket: impl AsRef<Path>) -> io::Result<Control> {
+        connect(socket.as_ref(), SocketFlags::empty()).map(Control)
+    }
+
+    /// The folder under the mount. Only read it: the server must see each change.
+    pub fn backing(&self) -> io::Result<Folder> {
+        let (_, fd) = self.ask(Request::Backing)?;
+        let fd = fd.ok_or_else(|| io::Error::other("no folder came from the file server"))?;
+        Folder::open(format!("/proc/thread-self/fd/{}", fd.as_raw_fd()))
+    }
+
+    /// See [`Request::Flush`]. Call it before a hold, since the pages are changes.
+    pub fn flush(&self) -> io::Result<Progress> {
+        Ok(self.ask(Request::Flush)?.0)
+    }
+
+    /// Returns when no change is under way and the log is flushed. See [`Request::Hold`].
+    pub fn hold(&self) -> io::Result<Progress> {
+        Ok(self.ask(Request::Hold)?.0)
+    }
+
+    /// See [`Request::Cut`].
+    pub fn cut(&self, id: CkptId) -> io::Result<Progress> {
+        Ok(self.ask(Request::Cut(id))?.0)
+    }
+
+    /// Lets changes go on.
+    pub fn release(&self) -> io::Result<()> {
+        self.ask(Request::Release).map(drop)
+    }
+
+    fn ask(&self, request: Request) -> io::Result<(Progress, Option<OwnedFd>)> {
+        let mut packet = [0; PACKET_BYTES_MAX];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let received =
+            retry_on_intr(|| rustix::net::send(&self.0, &request.encode(), SendFlags::NOSIGNAL))
+                .and_then(|_| {
+                    retry_on_intr(|| {
+                        let into = &mut [IoSliceMut::new(&mut packet)];
+                        rustix::net::recvmsg(&self.0, into, &mut beside, RecvFlags::CMSG_CLOEXEC)
+                    })
+                });
+        let received = received.map_err(|error| {
+            // A late reply would be taken for that to the next request.
+            let _ = rustix::net::shutdown(&self.0, Shutdown::Both);
+            match error {
+                rustix::io::Errno::AGAIN => {
+                    io::Error::new(ErrorKind::TimedOut, "the file server does not reply")
+                }
+                error => error.into(),
+            }
+        })?;
+        let fd = beside.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
+            _ => None,
+        });
+        Ok((Progress::decode(&packet[..received.bytes])?, fd))
+    }
+}
+
+fn connect(socket: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {
+    let fd = new_socket(flags)?;
+    set_socket_timeout(&fd, Timeout::Send, Some(TIMEOUT))?;
+    set_socket_timeout(&fd, Timeout::Recv, Some(TIMEOUT))?;
+    with_address(socket, |address| retry_on_intr(|| rustix::net::connect(&fd, address)))?;
+    Ok(fd)
+}
+
+pub(crate) fn new_socket(flags: SocketFlags) -> io::Result<OwnedFd> {
+    let flags = flags | SocketFlags::CLOEXEC;
+    Ok(rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?)
+}
+
+/// An address holds 108 bytes. A longer path is reached through a descriptor of its folder.
+pub(crate) fn with_address(
+    socket: &Path,
+    act: impl FnOnce(&SocketAddrUnix) -> rustix::io::Result<()>,
+) -> io::Result<()> {
+    match (SocketAddrUnix::new(socket), socket.parent().zip(socket.file_name())) {
+        (Err(_), Some((parent, name))) => {
+            let parent = Folder::open(parent)?;
+            Ok(act(&SocketAddrUnix::new(parent.proc_path().join(name))?)?)
+        }
+        (address, _) => Ok(act(&address?)?),
+    }
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("packets hold only numbers and text")
+}
+
+/// No packet is longer.
+pub const PACKET_BYTES_MAX: usize = 1024;
+/// How long a [`Control`] waits for a reply. A hold waits for the change under way, and so for the disk.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_packets_stay_as_older_servers_know_them() {
+        let text = |request: Request| String::from_utf8(request.encode()).unwrap();
+        let state = CkptId { epoch: 1, seq: 2 };
+        assert_eq!(text(Request::Follow), r#""follow""#);
+        assert_eq!(text(Request::Answer { ticket: 7 }), r#"{"answer":{"ticket":7}}"#);
+        assert_eq!(text(Request::Cut(state)), r#"{"cut":{"epoch":1,"seq":2}}"#);
+        let packet = br#"{"end":{"state":{"epoch":1,"seq":2},"offset":3},
+            "ticket":5,"answered":4,"changes":6,"of_a_later_release":0}"#;
+        let end = Some(Position { state, offset: 3 });
+        let progress = Progress { end, ticket: 5, answered: 4, changes: 6 };
+        assert_eq!(Progress::decode(packet).unwrap(), progress);
+        assert!(Progress::decode(br#"{"refused":"no"}"#).is_err());
+        assert_eq!(Progress::decode(b"").unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    }
+}
