@@ -148,9 +148,7 @@ impl Target {
     fn stamp(&mut self, path: &[u8], Stamp { mode, uid, gid, mtime_ns }: Stamp) -> io::Result<()> {
         let (meta, options) = (Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() }, self.options);
         self.at(path, above(path), |spot| {
-            // The new mode may forbid the look-up that comes after it, if the entry is the root.
-            let open = path.is_empty().then(|| spot.folder.open_itself().ok()).flatten();
-            set_meta(&meta, spot, open.as_ref(), options).map_err(|error| match error {
+            set_meta(&meta, spot, None, options).map_err(|error| match error {
                 RestoreError::Io { source, .. } => source,
                 other => io::Error::other(other),
             })
