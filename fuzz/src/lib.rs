@@ -19,6 +19,7 @@
 
 mod bytes;
 mod delta;
+mod log;
 mod node;
 mod records;
 mod restore;
@@ -28,6 +29,7 @@ mod updates;
 mod wire;
 
 pub use delta::{delta, pack};
+pub use log::log;
 pub use node::node;
 pub use records::records;
 pub use restore::restore;
@@ -52,10 +54,11 @@ pub struct Target {
 }
 
 /// Every target.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "delta", run: delta, seeds: delta::delta_seeds, mutations: 20_000 },
     Target { name: "frame", run: frame, seeds: wire::frame_seeds, mutations: 100_000 },
     Target { name: "journal", run: journal, seeds: wire::journal_seeds, mutations: 10_000 },
+    Target { name: "log", run: log, seeds: log::seeds, mutations: 10_000 },
     Target { name: "manifest", run: manifest, seeds: state::manifest_seeds, mutations: 100_000 },
     Target { name: "node", run: node, seeds: node::seeds, mutations: 4_000 },
     Target { name: "pack", run: pack, seeds: delta::pack_seeds, mutations: 20_000 },

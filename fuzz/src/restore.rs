@@ -111,10 +111,10 @@ fn all_below(folder: &Path) -> BTreeSet<PathBuf> {
 }
 
 /// A folder with a file that must not change. It is in memory if the system has such a place.
-struct Scratch(PathBuf);
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let memory = Path::new("/dev/shm");
         let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
@@ -126,7 +126,7 @@ impl Scratch {
         Self(folder)
     }
 
-    fn nothing_else(&self, target: &Path) {
+    pub(crate) fn nothing_else(&self, target: &Path) {
         let outside: BTreeSet<PathBuf> =
             all_below(&self.0).into_iter().filter(|path| !path.starts_with(target)).collect();
         let canaries = [self.0.join("canary"), self.0.join("in/canary")];

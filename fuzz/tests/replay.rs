@@ -51,7 +51,7 @@ macro_rules! mutations {
     };
 }
 
-mutations!(delta frame journal manifest node pack records restore ticket transfer updates);
+mutations!(delta frame journal log manifest node pack records restore ticket transfer updates);
 
 fn mutate(target: Target) {
     let seeds: Vec<Vec<u8>> = (target.seeds)().into_iter().map(|(_, bytes)| bytes).collect();
