@@ -1,0 +1,110 @@
+//! The server's side of the [wire]. Each connection has a thread, so that no request delays the follower's answers.
+
+use std::io::IoSlice;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+
+use rustix::io::{Result, retry_on_intr};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
+
+use crate::server::Server;
+use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
+
+/// Serves a new connection, or closes it if there are too many.
+pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
+    let before = server.connections.fetch_add(1, Ordering::SeqCst);
+    let mut connection =
+        Connection { server: server.clone(), socket: Arc::new(socket), holds: false };
+    if before < CONNECTIONS_MAX {
+        // Without a thread, the connection is dropped.
+        let _ = thread::Builder::new().name("control".into()).spawn(move || connection.run());
+    } else {
+        let _ = connection.refuse("it has too many connections");
+    }
+}
+
+struct Connection {
+    server: Arc<Server>,
+    socket: Arc<OwnedFd>,
+    holds: bool,
+}
+
+impl Connection {
+    fn run(&mut self) {
+        let mut packet = [0; PACKET_BYTES_MAX];
+        while let Ok((length @ 1.., _)) =
+            retry_on_intr(|| rustix::net::recv(&self.socket, &mut packet, RecvFlags::empty()))
+        {
+            let done = match serde_json::from_slice(&packet[..length]) {
+                Ok(request) => self.serve(request),
+                Err(_) => self.refuse("it does not know this request; restart the service"),
+            };
+            if done.is_err() {
+                break;
+            }
+        }
+        self.release();
+        self.server.look(|tree| tree.journal.hang_up(&self.socket));
+    }
+
+    fn serve(&mut self, request: Request) -> Result<()> {
+        match request {
+            Request::Follow => {
+                self.server.look(|tree| tree.journal.follow(self.socket.clone()));
+                return Ok(());
+            }
+            Request::Answer { ticket } => {
+                self.server.syncs.answer(ticket);
+                return Ok(());
+            }
+            Request::Cut(_) if !self.holds => return self.refuse("a cut needs a hold"),
+            Request::Cut(id) => self.server.look(|tree| tree.journal.cut(id)),
+            Request::Backing => {}
+            Request::Flush => self.server.pages.flush(),
+            Request::Hold if self.holds => {}
+            Request::Hold => {
+                self.server.hold();
+                self.holds = true;
+            }
+            Request::Release => self.release(),
+        }
+        let progress = self.server.look(|tree| tree.journal.publish());
+        self.send(&Reply::Progress(progress), request == Request::Backing)
+    }
+
+    fn release(&mut self) {
+        if std::mem::take(&mut self.holds) {
+            self.server.release();
+        }
+    }
+
+    fn refuse(&self, why: &str) -> Result<()> {
+        self.send(&Reply::Refused { refused: why.into() }, false)
+    }
+
+    /// It never waits: a client that reads no replies loses its connection.
+    fn send(&self, reply: &Reply, with_backing: bool) -> Result<()> {
+        let fds = [self.server.backing.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut beside = SendAncillaryBuffer::new(&mut space);
+        if with_backing {
+            beside.push(SendAncillaryMessage::ScmRights(&fds));
+        }
+        let packet = wire::encode(reply);
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut beside, flags).map(drop)
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // The ticker may still have the descriptor.
+        let _ = rustix::net::shutdown(&self.socket, Shutdown::Both);
+        self.server.connections.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+const CONNECTIONS_MAX: usize = 16;

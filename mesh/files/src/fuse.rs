@@ -1,0 +1,443 @@
+//! Turns the kernel's requests into calls of the tree.
+//!
+//! What is missing here stays in the kernel: locks, `poll`, the checks of rights, and `copy_file_range`, which becomes
+//! reads and writes.
+
+mod convert;
+
+use std::cell::RefCell;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use fuser::{
+    BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    TimeOrNow, WriteFlags,
+};
+use rustix::fs::{SeekFrom, XattrFlags};
+use rustix::io::Errno;
+
+pub(crate) use self::convert::errno;
+use self::convert::{VALID, attributes, caller, done, entry, maker, named, purpose, timespec};
+use crate::opened::{Purpose, read_at};
+use crate::server::Server;
+use crate::syncs;
+use crate::tree::{New, NewAttributes};
+
+pub(crate) struct Requests(pub(crate) Arc<Server>);
+
+impl Filesystem for Requests {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let wanted = InitFlags::FUSE_HANDLE_KILLPRIV_V2
+            | InitFlags::FUSE_POSIX_ACL
+            | InitFlags::FUSE_DONT_MASK
+            | InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_CACHE_SYMLINKS;
+        let refused = |_| io::Error::other("the kernel refuses the settings of the mount");
+        config.add_capabilities(wanted & config.capabilities()).map_err(drop).map_err(refused)?;
+        config.set_max_write(REQUEST_BYTES_MAX).map(drop).map_err(drop).map_err(refused)
+    }
+
+    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        match self.0.look(|tree| tree.lookup(named(parent, name))) {
+            Err(Errno::NOENT) => convert::no_entry(reply),
+            result => entry(reply)(result),
+        }
+    }
+
+    fn forget(&self, _: &Request, id: INodeNo, lookups: u64) {
+        drop(self.0.look(|tree| tree.forget(id.0, lookups)));
+    }
+
+    fn getattr(&self, _: &Request, id: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        convert::status(id.0, reply)(self.0.look(|tree| tree.status(id.0)));
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        id: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _: Option<BsdFileFlags>,
+        drops_privileges: bool,
+        reply: ReplyAttr,
+    ) {
+        let (atime, mtime) = (atime.map(timespec), mtime.map(timespec));
+        let caller = caller(request);
+        let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
+        let reply = convert::status(id.0, reply);
+        self.0.change(&[], move |tree, _| tree.set_attributes(id.0, &new), reply);
+    }
+
+    fn readlink(&self, _: &Request, id: INodeNo, reply: ReplyData) {
+        match self.0.look(|tree| tree.read_link(id.0)) {
+            Ok(target) => reply.data(&target),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn mknod(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        device: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (name, new, maker) =
+            (named(parent, name), New::Node(device.into()), maker(owner, umask));
+        self.0.change(&[], move |tree, _| tree.create(name, new, mode, maker), entry(reply));
+    }
+
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (name, maker) = (named(parent, name), maker(owner, umask));
+        self.0.change(
+            &[],
+            move |tree, _| tree.create(name, New::Folder, mode, maker),
+            entry(reply),
+        );
+    }
+
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (name, maker) = (named(parent, name), maker(owner, 0));
+        self.0.change(
+            target.as_os_str().as_bytes(),
+            move |tree, target| tree.create(name, New::Symlink(target), 0o777, maker),
+            entry(reply),
+        );
+    }
+
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _drops_privileges: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (name, maker) = (named(parent, name), maker(owner, umask));
+        let (server, purpose) = (self.0.clone(), purpose(OpenFlags(flags)));
+        self.0.change(
+            &[],
+            move |tree, _| tree.create(name, New::Open(purpose), mode, maker),
+            move |result| match result {
+                Ok((id, status)) => {
+                    let handle = handle(&server, purpose);
+                    reply.created(&VALID, &attributes(id, &status), Generation(0), handle, OPEN);
+                }
+                Err(error) => reply.error(errno(error)),
+            },
+        );
+    }
+
+    fn link(&self, _: &Request, id: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = named(parent, name);
+        self.0.change(&[], move |tree, _| tree.link(id.0, name), entry(reply));
+    }
+
+    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let name = named(parent, name);
+        self.0.change(&[], move |tree, _| tree.remove(&name, false), done(reply));
+    }
+
+    fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let name = named(parent, name);
+        self.0.change(&[], move |tree, _| tree.remove(&name, true), done(reply));
+    }
+
+    fn rename(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        flags: RenameFlags,
+        _: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let (from, to, caller) =
+            (named(parent, name), named(new_parent, new_name), caller(request));
+        let flags = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
+        self.0.change(&[], move |tree, _| tree.rename(&from, &to, flags, caller), done(reply));
+    }
+
+    fn open(&self, request: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        let purpose = purpose(flags);
+        // Without `NOFLUSH`, a close waits for the file's dirty pages.
+        let own = self.0.pages.is_own(request.pid());
+        let flags = if own { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
+        match self.0.look(|tree| tree.open(id.0, purpose)) {
+            Ok(()) => reply.opened(handle(&self.0, purpose), flags),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn release(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.0.opened.release(id.0, handle.0 == Purpose::Both as u64);
+        reply.ok();
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        with_buffer(size, |into| {
+            match self.0.opened.file(id.0).and_then(|file| read_at(&file, offset, into)) {
+                Ok(length) => reply.data(&into[..length]),
+                Err(error) => reply.error(errno(error)),
+            }
+        });
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        id: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        bytes: &[u8],
+        flags: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let unprivileged =
+            flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| caller(request));
+        // For the pages of a mapping, the kernel would take a part for the whole.
+        let whole = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        self.0.change(
+            bytes,
+            move |tree, bytes| tree.write(id.0, offset, bytes, unprivileged),
+            move |(written, result)| match result {
+                Err(error) if whole || written == 0 => reply.error(errno(error)),
+                _ => reply.written(written as u32),
+            },
+        );
+    }
+
+    fn fallocate(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let mode = mode.cast_unsigned();
+        self.0.change(&[], move |tree, _| tree.allocate(id.0, offset, length, mode), done(reply));
+    }
+
+    fn lseek(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        _: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        let to = match (u64::try_from(offset), whence) {
+            (Ok(offset), SEEK_DATA) => SeekFrom::Data(offset),
+            (Ok(offset), SEEK_HOLE) => SeekFrom::Hole(offset),
+            _ => return reply.error(errno(Errno::NXIO)),
+        };
+        match self.0.opened.file(id.0).and_then(|file| rustix::fs::seek(file, to)) {
+            Ok(offset) => reply.offset(offset.cast_signed()),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn fsync(&self, _: &Request, id: INodeNo, _: FileHandle, only_data: bool, reply: ReplyEmpty) {
+        match self.0.opened.file(id.0) {
+            Ok(file) => syncs::fsync(&self.0, file, only_data, reply),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn opendir(&self, _: &Request, id: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        match self.0.look(|tree| tree.open_folder(id.0)) {
+            Ok(fd) => reply.opened(FileHandle(self.0.listings.insert(fd)), FopenFlags::empty()),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn readdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let numbers = self.0.look(|tree| tree.numbers);
+        let folder = self.0.listings.folder(handle.0);
+        match folder.and_then(|folder| convert::list(&folder, offset, numbers, &mut reply)) {
+            Ok(()) => reply.ok(),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn releasedir(&self, _: &Request, _: INodeNo, it: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.0.listings.release(it.0);
+        reply.ok();
+    }
+
+    fn fsyncdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        it: FileHandle,
+        only_data: bool,
+        reply: ReplyEmpty,
+    ) {
+        match self.0.listings.folder(it.0) {
+            Ok(folder) => syncs::fsync(&self.0, folder, only_data, reply),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        match rustix::fs::fstatvfs(&self.0.backing) {
+            Ok(disk) => reply.statfs(
+                disk.f_blocks,
+                disk.f_bfree,
+                disk.f_bavail,
+                disk.f_files,
+                disk.f_ffree,
+                disk.f_bsize as u32,
+                disk.f_namemax as u32,
+                disk.f_frsize as u32,
+            ),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn getxattr(&self, _: &Request, id: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        with_buffer(size, |into| {
+            match self.0.look(|tree| tree.xattr(id.0, name.as_bytes(), into)) {
+                Ok(length) if size == 0 => reply.size(length as u32),
+                Ok(length) => reply.data(&into[..length]),
+                Err(error) => reply.error(errno(error)),
+            }
+        });
+    }
+
+    fn listxattr(&self, request: &Request, id: INodeNo, size: u32, reply: ReplyXattr) {
+        match self.0.look(|tree| tree.xattr_names(id.0, request.uid() == Some(0))) {
+            Ok(names) if size == 0 => reply.size(names.len() as u32),
+            Ok(names) if names.len() > size as usize => reply.error(errno(Errno::RANGE)),
+            Ok(names) => reply.data(&names),
+            Err(error) => reply.error(errno(error)),
+        }
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        id: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (name, caller) = (name.as_bytes().to_vec(), caller(request));
+        let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
+        self.0.change(
+            value,
+            move |tree, value| tree.set_xattr(id.0, &name, Some((value, flags)), caller),
+            done(reply),
+        );
+    }
+
+    fn removexattr(&self, request: &Request, id: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let (name, caller) = (name.as_bytes().to_vec(), caller(request));
+        self.0.change(&[], move |tree, _| tree.set_xattr(id.0, &name, None, caller), done(reply));
+    }
+}
+
+/// The handle of a file that was just opened.
+fn handle(server: &Server, purpose: Purpose) -> FileHandle {
+    if purpose == Purpose::Both {
+        server.pages.arm();
+    }
+    FileHandle(purpose as u64)
+}
+
+/// The kernel asks for [`REQUEST_BYTES_MAX`] at most.
+fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
+    thread_local! {
+        static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    }
+    BUFFER.with_borrow_mut(|buffer| {
+        let size = size as usize;
+        if buffer.len() < size {
+            buffer.resize(size, 0);
+        }
+        act(&mut buffer[..size]);
+    });
+}
+
+/// The longest read or write. Each worker keeps twice this much memory once it has seen both.
+const REQUEST_BYTES_MAX: u32 = 256 << 10;
+const OPEN: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
+const SEEK_DATA: i32 = 3;
+const SEEK_HOLE: i32 = 4;

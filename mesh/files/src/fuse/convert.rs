@@ -1,0 +1,166 @@
+//! Between the types of `fuser` and those of the tree.
+
+use std::ffi::OsStr;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{
+    FileAttr, FileType, Generation, INodeNo, OpenAccMode, OpenFlags, Owner, ReplyAttr,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, Request, TimeOrNow,
+};
+use rustix::fs::{RawDir, SeekFrom, Timespec, UTIME_NOW};
+use rustix::io::{Errno, Result};
+
+use crate::nodes::Name;
+use crate::opened::Purpose;
+use crate::tree::{Caller, Numbers, Status};
+
+pub(crate) fn errno(error: Errno) -> fuser::Errno {
+    // The kernel would never send this kind of request again, and would take each later fsync for done.
+    let error = if error == Errno::NOSYS { Errno::IO } else { error };
+    fuser::Errno::from_i32(error.raw_os_error())
+}
+
+pub(super) fn named(parent: INodeNo, name: &OsStr) -> Name {
+    Name { parent: parent.0, text: name.as_bytes().into() }
+}
+
+pub(super) fn maker(owner: Owner, umask: u32) -> Caller {
+    Caller { uid: owner.uid, gid: owner.gid, pid: 0, umask }
+}
+
+pub(super) fn caller(request: &Request) -> Caller {
+    let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
+    Caller { uid, gid, pid: request.pid(), umask: 0 }
+}
+
+pub(super) fn purpose(flags: OpenFlags) -> Purpose {
+    match flags.acc_mode() {
+        OpenAccMode::O_RDONLY => Purpose::Read,
+        OpenAccMode::O_WRONLY => Purpose::Write,
+        OpenAccMode::O_RDWR => Purpose::Both,
+    }
+}
+
+pub(super) fn done(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
+    |result| match result {
+        Ok(()) => reply.ok(),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn entry(reply: ReplyEntry) -> impl FnOnce(Result<(u64, Status)>) {
+    |result| match result {
+        Ok((id, status)) => reply.entry(&VALID, &attributes(id, &status), Generation(0)),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+/// Unlike an error, the kernel remembers this.
+pub(super) fn no_entry(reply: ReplyEntry) {
+    reply.entry(&VALID, &attributes(0, &Status::default()), Generation(0));
+}
+
+pub(super) fn status(id: u64, reply: ReplyAttr) -> impl FnOnce(Result<Status>) {
+    move |result| match result {
+        Ok(status) => reply.attr(&VALID, &attributes(id, &status)),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn attributes(id: u64, status: &Status) -> FileAttr {
+    FileAttr {
+        ino: INodeNo(id),
+        size: status.size,
+        blocks: status.blocks,
+        atime: system_time(status.atime),
+        mtime: system_time(status.mtime),
+        ctime: system_time(status.ctime),
+        crtime: UNIX_EPOCH,
+        kind: kind(rustix::fs::FileType::from_raw_mode(status.mode)),
+        perm: (status.mode & 0o7777) as u16,
+        nlink: status.links,
+        uid: status.uid,
+        gid: status.gid,
+        rdev: status.special as u32,
+        blksize: status.block_bytes,
+        flags: 0,
+    }
+}
+
+/// Adds the entries from `offset` on, as many as fit. The kernel lists one handle at a time.
+pub(super) fn list(
+    folder: &OwnedFd,
+    offset: u64,
+    numbers: Numbers,
+    reply: &mut ReplyDirectory,
+) -> Result<()> {
+    rustix::fs::seek(folder, SeekFrom::Start(offset))?;
+    let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
+    let mut entries = RawDir::new(folder, &mut buffer);
+    while let Some(entry) = entries.next() {
+        let entry = match entry {
+            // The folder was removed.
+            Err(Errno::NOENT) => break,
+            entry => entry?,
+        };
+        let mut sort = entry.file_type();
+        if sort == rustix::fs::FileType::Unknown {
+            let flags = rustix::fs::AtFlags::SYMLINK_NOFOLLOW;
+            sort = match entry.file_name().to_bytes() {
+                // Above a folder at the top lies the mount, so a look at it would come back as a request.
+                b".." => rustix::fs::FileType::Directory,
+                name => match rustix::fs::statat(folder, name, flags) {
+                    Ok(stat) => rustix::fs::FileType::from_raw_mode(stat.st_mode),
+                    Err(_) => continue,
+                },
+            };
+        }
+        let (id, name) = (numbers.swap(entry.ino()), entry.file_name().to_bytes());
+        if reply.add(INodeNo(id), entry.next_entry_cookie(), kind(sort), OsStr::from_bytes(name)) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn kind(kind: rustix::fs::FileType) -> FileType {
+    use rustix::fs::FileType as Backing;
+    match kind {
+        Backing::RegularFile | Backing::Unknown => FileType::RegularFile,
+        Backing::Directory => FileType::Directory,
+        Backing::Symlink => FileType::Symlink,
+        Backing::Fifo => FileType::NamedPipe,
+        Backing::Socket => FileType::Socket,
+        Backing::CharacterDevice => FileType::CharDevice,
+        Backing::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {
+    let whole = Duration::from_secs(seconds.unsigned_abs());
+    let time =
+        if seconds < 0 { UNIX_EPOCH.checked_sub(whole) } else { UNIX_EPOCH.checked_add(whole) };
+    time.and_then(|time| time.checked_add(Duration::from_nanos(nanoseconds.into())))
+        .unwrap_or(UNIX_EPOCH)
+}
+
+pub(super) fn timespec(time: TimeOrNow) -> Timespec {
+    let TimeOrNow::SpecificTime(time) = time else {
+        return Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    };
+    let nanoseconds = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos() as i128,
+        Err(before) => -(before.duration().as_nanos() as i128),
+    };
+    Timespec {
+        tv_sec: nanoseconds.div_euclid(1_000_000_000) as i64,
+        tv_nsec: nanoseconds.rem_euclid(1_000_000_000) as _,
+    }
+}
+
+/// How long the kernel keeps names and attributes. Each change passes through it, so they never go stale.
+pub(super) const VALID: Duration = Duration::from_secs(365 * 24 * 3600);
+const LISTING_BYTES: usize = 4096;

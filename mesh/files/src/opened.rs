@@ -1,0 +1,138 @@
+//! The files and folders that the service has open. Their locks are held only for a look into a table.
+
+use std::collections::HashMap;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rustix::io::{Errno, Result, retry_on_intr};
+
+use crate::lock;
+
+/// One descriptor for each open file, however often it is open. The service's own limits bound their number.
+#[derive(Default)]
+pub(crate) struct Opened(Mutex<Files>);
+
+#[derive(Default)]
+struct Files {
+    by_id: HashMap<u64, Open>,
+    /// How often each file is open to read and write.
+    mappable: HashMap<u64, u32>,
+}
+
+struct Open {
+    fd: Arc<OwnedFd>,
+    writable: bool,
+    handles: u32,
+    /// Each change keeps it up to date, so that an append need not read. `u64::MAX`: not known.
+    size: u64,
+}
+
+/// What a file is opened for. Its number is the handle that the kernel gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Read,
+    Write,
+    Both,
+}
+
+impl Opened {
+    /// Counts one more handle, if the file has a descriptor that will do.
+    pub(crate) fn share(&self, id: u64, purpose: Purpose) -> bool {
+        let files = &mut *lock(&self.0);
+        let fits = |open: &&mut Open| open.writable || purpose == Purpose::Read;
+        let Some(open) = files.by_id.get_mut(&id).filter(fits) else { return false };
+        open.handles += 1;
+        if purpose == Purpose::Both {
+            *files.mappable.entry(id).or_default() += 1;
+        }
+        true
+    }
+
+    /// Counts one more handle. Those that the file has already use `fd` from now on.
+    pub(crate) fn insert(&self, id: u64, purpose: Purpose, fd: Arc<OwnedFd>, size: u64) {
+        let files = &mut *lock(&self.0);
+        let handles = files.by_id.get(&id).map_or(0, |open| open.handles) + 1;
+        files.by_id.insert(id, Open { fd, writable: purpose != Purpose::Read, handles, size });
+        if purpose == Purpose::Both {
+            *files.mappable.entry(id).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn release(&self, id: u64, mappable: bool) {
+        let mut files = lock(&self.0);
+        if mappable && let Some(count) = files.mappable.get_mut(&id) {
+            *count -= 1;
+            if *count == 0 {
+                files.mappable.remove(&id);
+            }
+        }
+        let Some(open) = files.by_id.get_mut(&id) else { return };
+        open.handles -= 1;
+        let closed = if open.handles == 0 { files.by_id.remove(&id) } else { None };
+        // Closing a removed file frees its blocks, which takes time.
+        drop(files);
+        drop(closed);
+    }
+
+    pub(crate) fn file(&self, id: u64) -> Result<Arc<OwnedFd>> {
+        Ok(self.file_and_size(id)?.0)
+    }
+
+    pub(crate) fn file_and_size(&self, id: u64) -> Result<(Arc<OwnedFd>, u64)> {
+        lock(&self.0).by_id.get(&id).map(|open| (open.fd.clone(), open.size)).ok_or(Errno::BADF)
+    }
+
+    pub(crate) fn writable(&self, id: u64) -> Option<Arc<OwnedFd>> {
+        lock(&self.0).by_id.get(&id).filter(|open| open.writable).map(|open| open.fd.clone())
+    }
+
+    pub(crate) fn set_size(&self, id: u64, size: u64) {
+        if let Some(open) = lock(&self.0).by_id.get_mut(&id) {
+            open.size = size;
+        }
+    }
+
+    pub(crate) fn any_mappable(&self) -> bool {
+        !lock(&self.0).mappable.is_empty()
+    }
+
+    pub(crate) fn mappable(&self) -> Vec<u64> {
+        lock(&self.0).mappable.keys().copied().collect()
+    }
+}
+
+/// One descriptor for each time that a folder is open, since some file systems keep the places in a listing with it.
+#[derive(Default)]
+pub(crate) struct Listings {
+    by_handle: Mutex<HashMap<u64, Arc<OwnedFd>>>,
+    next: AtomicU64,
+}
+
+impl Listings {
+    pub(crate) fn insert(&self, fd: OwnedFd) -> u64 {
+        let handle = self.next.fetch_add(1, Ordering::Relaxed);
+        lock(&self.by_handle).insert(handle, Arc::new(fd));
+        handle
+    }
+
+    pub(crate) fn folder(&self, handle: u64) -> Result<Arc<OwnedFd>> {
+        lock(&self.by_handle).get(&handle).cloned().ok_or(Errno::BADF)
+    }
+
+    pub(crate) fn release(&self, handle: u64) {
+        lock(&self.by_handle).remove(&handle);
+    }
+}
+
+/// Fills `into`, unless the file ends before. Returns how much was read.
+pub(crate) fn read_at(fd: &OwnedFd, offset: u64, into: &mut [u8]) -> Result<usize> {
+    let mut done = 0;
+    while done < into.len() {
+        match retry_on_intr(|| rustix::io::pread(fd, &mut into[done..], offset + done as u64))? {
+            0 => break,
+            count => done += count,
+        }
+    }
+    Ok(done)
+}

@@ -1,0 +1,183 @@
+//! The start and the end of a server's process.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use fuser::{Config, Session, SessionACL};
+use hedgerow_replication::log::Writer;
+use hedgerow_sys::beneath::Folder;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::Mode;
+use rustix::io::retry_on_intr;
+use rustix::net::SocketFlags;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
+
+use crate::fuse::Requests;
+use crate::journal::{self, Bell, Journal};
+use crate::mount::{self, Mounted};
+use crate::pages::Flusher;
+use crate::server::Server;
+use crate::{Settings, control, syncs, wire};
+
+/// The main function of a file server's process. The process must exit when it returns.
+///
+/// It mounts, listens, and then writes one line on stdout: `ready N` or `failed TEXT`. `N` is the number of the
+/// connection, for [`open_abort`](crate::open_abort). It ends when stdin closes or the connection is aborted. Then it
+/// unmounts, and removes its socket.
+pub fn serve(settings: &Settings) -> ExitCode {
+    let running = match Running::start(settings) {
+        Ok(running) => running,
+        Err(text) => {
+            let _ = writeln!(io::stdout(), "failed {}", text.replace('\n', " "));
+            return ExitCode::FAILURE;
+        }
+    };
+    let told = writeln!(io::stdout(), "ready {}", running.mounted.connection);
+    match told.and_then(|()| io::stdout().flush()).and_then(|()| running.run()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(io::stderr(), "the file server ends: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The socket goes before the mount, since the next server may start as soon as the mount is gone.
+struct Running {
+    listener: Listener,
+    mounted: Mounted,
+    server: Arc<Server>,
+    /// Rings when the connection to the kernel has ended.
+    ended: Arc<Bell>,
+}
+
+impl Running {
+    fn start(settings: &Settings) -> Result<Running, String> {
+        let Settings { state, log, socket, .. } = settings;
+        let could_not = |doing: &'static str, path: &Path| {
+            let path = path.display().to_string();
+            move |error: io::Error| format!("could not {doing} {path}: {error}")
+        };
+        mount::check()?;
+        if log.starts_with(state) || socket.starts_with(state) {
+            return Err("the log and the socket must lie outside of the state folder".into());
+        }
+        prepare_process();
+        let flusher = Flusher::start().map_err(could_not("start a server for", state))?;
+        mount::check_place(state).map_err(could_not("mount over", state))?;
+        let backing = Folder::open_real(state).map_err(could_not("open", state))?;
+        let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
+        let every = Duration::from_millis(settings.every_ms.max(EVERY_MS_MIN).into());
+        let server = Journal::new(writer, every / 4)
+            .and_then(|journal| Server::new(backing, journal, settings.waits))
+            .map_err(could_not("open", state))?;
+        let (mounted, device) =
+            Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;
+        let listener = Listener::new(socket).map_err(could_not("listen at", socket))?;
+        let server = Arc::new(server);
+        let ended = spawn_threads(&server, device).map_err(could_not("serve", state))?;
+        flusher.begin(server.clone(), mounted.root.proc_path(), every);
+        Ok(Running { listener, mounted, server, ended })
+    }
+
+    fn run(&self) -> io::Result<()> {
+        let stdin = io::stdin();
+        loop {
+            let mut fds = [stdin.as_fd(), self.ended.as_fd(), self.listener.fd.as_fd()]
+                .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+            retry_on_intr(|| poll(&mut fds, None))?;
+            let [input, ended, connection] = fds.map(|fd| !fd.revents().is_empty());
+            if ended || input && !matches!(rustix::io::read(&stdin, &mut [0; 64]), Ok(1..)) {
+                self.server.finish();
+                return Ok(());
+            }
+            if connection {
+                match rustix::net::accept_with(&self.listener.fd, SocketFlags::CLOEXEC) {
+                    Ok(fd) => control::spawn(&self.server, fd),
+                    // The service may have used up the descriptors.
+                    Err(_) => thread::sleep(ACCEPT_PAUSE),
+                }
+            }
+        }
+    }
+}
+
+fn prepare_process() {
+    // Without one of its threads, the server would let the service wait for ever.
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
+    let limit = |count| Rlimit { current: count, maximum: count };
+    let allowed = getrlimit(Resource::Nofile).maximum;
+    if setrlimit(Resource::Nofile, limit(allowed.max(Some(DESCRIPTORS)))).is_err() {
+        let _ = setrlimit(Resource::Nofile, limit(allowed));
+    }
+    // Each worker has a buffer of 16 MiB, and touches only its start.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Bell>> {
+    let mut config = Config::default();
+    config.acl = SessionACL::All;
+    config.n_threads = Some(WORKERS);
+    let session = Session::from_fd(Requests(server.clone()), device, SessionACL::All, config)?;
+    let ended = Arc::new(Bell::new()?);
+    let bell = ended.clone();
+    thread::Builder::new().name("session".into()).spawn(move || {
+        if let Err(error) = session.run() {
+            let _ = writeln!(io::stderr(), "the file server has lost the kernel: {error}");
+        }
+        bell.ring();
+    })?;
+    let server = server.clone();
+    thread::Builder::new().name("ticker".into()).spawn(move || journal::tick(&server))?;
+    Ok(ended)
+}
+
+/// Dropping it removes the socket.
+struct Listener {
+    fd: OwnedFd,
+    path: PathBuf,
+    inode: u64,
+}
+
+impl Listener {
+    fn new(path: &Path) -> io::Result<Listener> {
+        let fd = wire::new_socket(SocketFlags::NONBLOCK)?;
+        // A server that was killed has left it.
+        let _ = fs::remove_file(path);
+        umask(Mode::from_raw_mode(0o177));
+        let bound = wire::with_address(path, |address| rustix::net::bind(&fd, address));
+        // From here on, the umask of each caller counts.
+        umask(Mode::empty());
+        bound?;
+        let listener = Listener { fd, path: path.into(), inode: fs::symlink_metadata(path)?.ino() };
+        rustix::net::listen(&listener.fd, BACKLOG)?;
+        Ok(listener)
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // The next server may listen there already.
+        if fs::symlink_metadata(&self.path).is_ok_and(|found| found.ino() == self.inode) {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Two workers are left for other requests, however slow the disk syncs.
+const WORKERS: usize = syncs::PARALLEL_MAX + 2;
+const DESCRIPTORS: u64 = 1 << 20;
+const BACKLOG: i32 = 16;
+const EVERY_MS_MIN: u32 = 4;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -1,0 +1,122 @@
+//! What all threads share, and the hold.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use hedgerow_sys::beneath::Folder;
+
+use crate::journal::Journal;
+use crate::lock;
+use crate::opened::{Listings, Opened};
+use crate::pages::Pages;
+use crate::syncs::Syncs;
+use crate::tree::Tree;
+
+pub(crate) struct Server {
+    pub(crate) backing: Folder,
+    pub(crate) opened: Arc<Opened>,
+    pub(crate) listings: Listings,
+    pub(crate) pages: Pages,
+    pub(crate) syncs: Syncs,
+    pub(crate) connections: AtomicUsize,
+    /// It is taken before any other lock.
+    ordered: Mutex<Ordered>,
+    released: Condvar,
+}
+
+pub(crate) struct Ordered {
+    pub(crate) tree: Tree,
+    /// How many connections hold.
+    holds: usize,
+    /// The changes that came under the hold. They wait here, so that their workers are free for reads.
+    held: VecDeque<Box<dyn FnOnce(&mut Tree) + Send>>,
+    held_bytes: usize,
+}
+
+impl Server {
+    pub(crate) fn new(backing: Folder, journal: Journal, waits: bool) -> io::Result<Server> {
+        let opened = Arc::new(Opened::default());
+        let syncs = Syncs::new(waits, journal.tickets());
+        let tree = Tree::new(&backing, opened.clone(), journal)?;
+        Ok(Server {
+            backing,
+            opened,
+            listings: Listings::default(),
+            pages: Pages::default(),
+            syncs,
+            connections: AtomicUsize::new(0),
+            ordered: Mutex::new(Ordered { tree, holds: 0, held: VecDeque::new(), held_bytes: 0 }),
+            released: Condvar::new(),
+        })
+    }
+
+    /// For whatever changes nothing in the backing folder.
+    pub(crate) fn look<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
+        act(&mut lock(&self.ordered).tree)
+    }
+
+    /// Makes a change now, or after the hold. `bytes` is its content, which is copied only if it must wait.
+    pub(crate) fn change<T>(
+        &self,
+        bytes: &[u8],
+        act: impl FnOnce(&mut Tree, &[u8]) -> T + Send + 'static,
+        reply: impl FnOnce(T) + Send + 'static,
+    ) {
+        let cost = bytes.len() + HELD_CHANGE_BYTES;
+        let mut ordered = self.wait_for_room(cost);
+        if ordered.holds > 0 {
+            let bytes = bytes.to_vec();
+            ordered.held_bytes += cost;
+            ordered.held.push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
+            return;
+        }
+        let result = ordered.tree.change(|tree| act(tree, bytes));
+        // The reply wakes the caller, whose next request should find the lock free.
+        drop(ordered);
+        reply(result);
+    }
+
+    fn wait_for_room(&self, cost: usize) -> MutexGuard<'_, Ordered> {
+        let full = |it: &mut Ordered| it.holds > 0 && it.held_bytes + cost > HELD_BYTES_MAX;
+        self.released.wait_while(lock(&self.ordered), full).expect("a panic ends the process")
+    }
+
+    /// When it returns, no change is under way. Each call needs one of [`Server::release`].
+    pub(crate) fn hold(&self) {
+        lock(&self.ordered).holds += 1;
+    }
+
+    pub(crate) fn release(&self) {
+        let mut ordered = lock(&self.ordered);
+        ordered.holds -= 1;
+        if ordered.holds == 0 {
+            for change in std::mem::take(&mut ordered.held) {
+                change(&mut ordered.tree);
+            }
+            ordered.held_bytes = 0;
+            self.released.notify_all();
+        }
+    }
+
+    /// Stops all changes for good, and flushes the log. A change that is stuck on the disk does not delay the end.
+    pub(crate) fn finish(&self) {
+        let deadline = Instant::now() + FINISH_WAIT;
+        while Instant::now() < deadline {
+            if let Ok(mut ordered) = self.ordered.try_lock() {
+                ordered.holds += 1;
+                ordered.tree.journal.publish();
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// With more than this waiting under a hold, further changes keep their workers.
+const HELD_BYTES_MAX: usize = 16 << 20;
+/// What a waiting change costs beside its content: two names and a reply.
+const HELD_CHANGE_BYTES: usize = 1024;
+const FINISH_WAIT: Duration = Duration::from_millis(200);

@@ -1,0 +1,95 @@
+//! Fsyncs. Each one returns when the own disk has synced and the agent has answered, in either order.
+//!
+//! The worker that got the request syncs, so a commit passes through no other thread but the follower's. No thread waits
+//! for an answer.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use fuser::ReplyEmpty;
+
+use crate::fuse::errno;
+use crate::journal::Tickets;
+use crate::lock;
+use crate::server::Server;
+
+/// The kernel sends one fsync at a time for each open file or folder. That limits both lists.
+pub(crate) struct Syncs {
+    waits: bool,
+    tickets: Arc<Tickets>,
+    disk: Mutex<Disk>,
+    /// By ticket: synced, but without an answer.
+    unanswered: Mutex<BTreeMap<u64, ReplyEmpty>>,
+}
+
+#[derive(Default)]
+struct Disk {
+    /// How many workers sync. They empty `queue` before they take other requests.
+    busy: usize,
+    queue: VecDeque<Fsync>,
+}
+
+struct Fsync {
+    file: Arc<OwnedFd>,
+    only_data: bool,
+    ticket: u64,
+    reply: ReplyEmpty,
+}
+
+pub(crate) fn fsync(server: &Server, file: Arc<OwnedFd>, only_data: bool, reply: ReplyEmpty) {
+    // The follower hears of it first, so that the other boards sync while this one does.
+    let ticket = server.look(|tree| tree.journal.ticket());
+    let syncs = &server.syncs;
+    let mut disk = lock(&syncs.disk);
+    disk.queue.push_back(Fsync { file, only_data, ticket, reply });
+    if disk.busy == PARALLEL_MAX {
+        return;
+    }
+    disk.busy += 1;
+    while let Some(Fsync { file, only_data, ticket, reply }) = disk.queue.pop_front() {
+        drop(disk);
+        let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
+        match sync(file) {
+            Ok(()) => syncs.synced(ticket, reply),
+            Err(error) => {
+                // The backing file may have lost writes that are in the log.
+                server.look(|tree| tree.change(|tree| tree.journal.abandon()));
+                reply.error(errno(error));
+            }
+        }
+        disk = lock(&syncs.disk);
+    }
+    disk.busy -= 1;
+}
+
+impl Syncs {
+    pub(crate) fn new(waits: bool, tickets: Arc<Tickets>) -> Syncs {
+        Syncs { waits, tickets, disk: Mutex::default(), unanswered: Mutex::default() }
+    }
+
+    pub(crate) fn answer(&self, ticket: u64) {
+        // Nobody can have confirmed an fsync that is still to come.
+        let ticket = ticket.min(self.tickets.issued.load(Ordering::SeqCst));
+        let mut unanswered = lock(&self.unanswered);
+        self.tickets.answered.fetch_max(ticket, Ordering::SeqCst);
+        let later = unanswered.split_off(&(ticket + 1));
+        let answered = std::mem::replace(&mut *unanswered, later);
+        drop(unanswered);
+        answered.into_values().for_each(ReplyEmpty::ok);
+    }
+
+    fn synced(&self, ticket: u64, reply: ReplyEmpty) {
+        let mut unanswered = lock(&self.unanswered);
+        if self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst) {
+            unanswered.insert(ticket, reply);
+            return;
+        }
+        drop(unanswered);
+        reply.ok();
+    }
+}
+
+/// How many files are synced at once.
+pub(crate) const PARALLEL_MAX: usize = 6;

@@ -1,0 +1,269 @@
+//! The backing folder: finds its inodes, changes them, and logs each change.
+//!
+//! The server is root, and the service may be hostile. So each call here takes a descriptor, with at most one name that
+//! is not followed. The kernel has checked the caller's rights before a request comes.
+
+mod attributes;
+mod caller;
+mod content;
+mod entries;
+mod search;
+mod xattrs;
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+use hedgerow_replication::log::Change;
+use hedgerow_replication::path::PATH_BYTES_MAX;
+use hedgerow_sys::beneath::Folder;
+use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::io::{Errno, Result};
+
+pub(crate) use self::attributes::{NewAttributes, Status};
+pub(crate) use self::caller::Caller;
+pub(crate) use self::entries::New;
+use crate::journal::Journal;
+use crate::nodes::{Name, Nodes, ROOT, Sort};
+use crate::opened::Opened;
+
+pub(crate) struct Tree {
+    pub(crate) journal: Journal,
+    pub(crate) numbers: Numbers,
+    nodes: Nodes,
+    opened: Arc<Opened>,
+    root: Arc<OwnedFd>,
+    device: u64,
+    /// Folders that were used lately.
+    folders: HashMap<u64, Arc<OwnedFd>>,
+    /// Nodes that have lost their last known name, until the kernel forgets them. Their numbers are not used again so long.
+    orphans: HashMap<u64, Arc<OwnedFd>>,
+    /// Orphans that have no name in the whole folder.
+    nameless: HashSet<u64>,
+    /// What a write overwrites.
+    old: Vec<u8>,
+}
+
+/// Turns the number of a backing inode into the id of its node, and back.
+#[derive(Clone, Copy)]
+pub(crate) struct Numbers {
+    root: u64,
+}
+
+impl Numbers {
+    pub(crate) fn swap(self, number: u64) -> u64 {
+        match number {
+            ROOT => self.root,
+            _ if number == self.root => ROOT,
+            _ => number,
+        }
+    }
+}
+
+impl Tree {
+    pub(crate) fn new(backing: &Folder, opened: Arc<Opened>, journal: Journal) -> io::Result<Tree> {
+        let root = Arc::new(OwnedFd::from(backing.open_itself()?));
+        let status = Status::of(&root)?;
+        Ok(Tree {
+            journal,
+            numbers: Numbers { root: status.inode },
+            nodes: Nodes::new(),
+            opened,
+            root,
+            device: status.device,
+            folders: HashMap::new(),
+            orphans: HashMap::new(),
+            nameless: HashSet::new(),
+            old: Vec::new(),
+        })
+    }
+
+    /// Each call that may append to the log runs in this.
+    pub(crate) fn change<T>(&mut self, act: impl FnOnce(&mut Tree) -> T) -> T {
+        let result = act(self);
+        self.journal.settle();
+        result
+    }
+
+    /// The kernel must later forget each node that this returns.
+    pub(crate) fn lookup(&mut self, name: Name) -> Result<(u64, Status)> {
+        let status = self.status_at(&name)?;
+        let id = self.numbers.swap(status.inode);
+        // The inodes of another file system or subvolume may have the same numbers.
+        if id == ROOT || status.sort() == Sort::Folder && status.device != self.device {
+            return Err(Errno::XDEV);
+        }
+        self.learn(id, status.sort(), name, 1);
+        Ok((id, status))
+    }
+
+    /// Returns descriptors that the caller closes without the lock: that frees the blocks of removed files.
+    pub(crate) fn forget(&mut self, id: u64, lookups: u64) -> Vec<Arc<OwnedFd>> {
+        let gone = self.nodes.forget(id, lookups);
+        self.drop_nodes(&gone)
+    }
+
+    pub(crate) fn status(&mut self, id: u64) -> Result<Status> {
+        Status::of(&*self.reach(id)?)
+    }
+
+    pub(crate) fn read_link(&mut self, id: u64) -> Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(self.reach(id)?, c"", [])?.into_bytes())
+    }
+
+    /// A new descriptor, for a listing.
+    pub(crate) fn open_folder(&mut self, id: u64) -> Result<OwnedFd> {
+        open_folder(&*self.reach(id)?, b".")
+    }
+
+    /// It uses no descriptor, so the thread with a table of its own may call it.
+    pub(crate) fn known_path(&self, id: u64) -> Option<Vec<u8>> {
+        self.nodes.path(id)
+    }
+
+    fn learn(&mut self, id: u64, sort: Sort, name: Name, uses: u64) {
+        self.nodes.learn(id, sort, name, uses);
+        self.orphans.remove(&id);
+        self.nameless.remove(&id);
+    }
+
+    fn unlearn(&mut self, id: u64, name: &Name) {
+        let gone = self.nodes.unlearn(id, name);
+        self.drop_nodes(&gone);
+    }
+
+    fn drop_nodes(&mut self, gone: &[u64]) -> Vec<Arc<OwnedFd>> {
+        let mut fds = Vec::new();
+        for id in gone {
+            self.nameless.remove(id);
+            fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
+        }
+        fds
+    }
+
+    fn status_at(&mut self, name: &Name) -> Result<Status> {
+        if matches!(&*name.text, b"" | b"." | b"..") || name.text.contains(&b'/') {
+            return Err(Errno::INVAL);
+        }
+        let parent = self.reach(name.parent)?;
+        rustix::fs::statat(&parent, &*name.text, AtFlags::SYMLINK_NOFOLLOW).map(Status::from)
+    }
+
+    /// A descriptor of a node. It may be one with `O_PATH`.
+    fn reach(&mut self, id: u64) -> Result<Arc<OwnedFd>> {
+        let mut missing = Vec::new();
+        let mut at = id;
+        let mut fd = loop {
+            match self.at_hand(at) {
+                Some(fd) => break fd,
+                None if missing.len() == DEPTH_MAX => return Err(Errno::NAMETOOLONG),
+                None => missing.push(at),
+            }
+            at = self.nodes.name(at).ok_or(Errno::STALE)?.parent;
+        };
+        for id in missing.into_iter().rev() {
+            let name = &*self.nodes.name(id).ok_or(Errno::STALE)?.text;
+            if self.nodes.sort(id) != Some(Sort::Folder) {
+                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                fd = Arc::new(rustix::fs::openat(&fd, name, flags, Mode::empty())?);
+                continue;
+            }
+            fd = Arc::new(open_folder(&fd, name)?);
+            if self.folders.len() == FOLDERS_MAX {
+                self.folders.clear();
+            }
+            self.folders.insert(id, fd.clone());
+        }
+        Ok(fd)
+    }
+
+    fn at_hand(&self, id: u64) -> Option<Arc<OwnedFd>> {
+        if id == ROOT {
+            return Some(self.root.clone());
+        }
+        let held = self.folders.get(&id).or_else(|| self.orphans.get(&id));
+        held.cloned().or_else(|| self.opened.file(id).ok())
+    }
+
+    /// The path under which a change of this node is logged. None: it gets no record, and if it needs one, the log is broken
+    /// now.
+    fn logged_path(&mut self, id: u64) -> Option<Vec<u8>> {
+        if self.journal.is_broken() || self.nodes.sort(id) == Some(Sort::Special) {
+            return None;
+        }
+        if id != ROOT && self.nodes.name(id).is_none() {
+            match self.find_name(id) {
+                Ok(true) => {}
+                Ok(false) => return None,
+                Err(_) => return self.loggable(None),
+            }
+        }
+        self.loggable(self.nodes.path(id))
+    }
+
+    /// As [`Tree::logged_path`], for a name.
+    fn logged_name(&mut self, name: &Name) -> Option<Vec<u8>> {
+        let path = self.nodes.path(name.parent).map(|parent| match parent.is_empty() {
+            true => name.text.to_vec(),
+            false => [&parent[..], b"/", &name.text].concat(),
+        });
+        self.loggable(path)
+    }
+
+    fn loggable(&mut self, path: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        let path = path.filter(|path| path.len() <= PATH_BYTES_MAX);
+        if path.is_none() {
+            self.journal.abandon();
+        }
+        path
+    }
+
+    /// Logs the mode, the owner and the time that a node has now.
+    fn log_stamp(&mut self, id: u64) {
+        match self.status(id) {
+            Ok(status) => self.log_status(id, &status),
+            Err(_) => self.journal.abandon(),
+        }
+    }
+
+    fn log_status(&mut self, id: u64, status: &Status) {
+        match self.logged_path(id) {
+            Some(_) if status.is_split_in_copies() => self.journal.abandon(),
+            Some(path) => {
+                self.journal.append(&Change::Stamp { path: &path, stamp: status.stamp() })
+            }
+            None => self.journal.count(),
+        }
+    }
+
+    /// For a step after which the backing folder has changed already: if it fails, the log cannot be exact.
+    fn or_abandon<T>(&mut self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|_| self.journal.abandon())
+    }
+}
+
+fn open_folder(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    rustix::fs::openat(parent, name, flags | OFlags::NOATIME, Mode::empty())
+}
+
+/// Leads to this very inode, and no further if it is a link.
+fn proc_path(fd: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", fd.as_raw_fd())
+}
+
+/// Many calls refuse a descriptor with `O_PATH`. Their forms with a path are slower.
+fn or_by_path<T>(
+    direct: Result<T>,
+    fd: &OwnedFd,
+    by_path: impl FnOnce(String) -> Result<T>,
+) -> Result<T> {
+    match direct {
+        Err(Errno::BADF) => by_path(proc_path(fd)),
+        result => result,
+    }
+}
+
+const FOLDERS_MAX: usize = 256;
+const DEPTH_MAX: usize = 1 << 16;

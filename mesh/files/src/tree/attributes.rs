@@ -1,0 +1,141 @@
+//! Modes, owners, times and sizes.
+
+use std::os::fd::OwnedFd;
+
+use hedgerow_replication::log::Stamp;
+use rustix::fs::{AtFlags, CWD, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::io::Result;
+
+use super::{Caller, Tree, or_by_path};
+use crate::nodes::Sort;
+
+/// What `stat` says, in types that are the same on all processors.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Status {
+    pub(crate) device: u64,
+    pub(crate) inode: u64,
+    pub(crate) mode: u32,
+    pub(crate) links: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) special: u64,
+    pub(crate) size: u64,
+    pub(crate) blocks: u64,
+    pub(crate) block_bytes: u32,
+    pub(crate) atime: (i64, u32),
+    pub(crate) mtime: (i64, u32),
+    pub(crate) ctime: (i64, u32),
+}
+
+impl From<Stat> for Status {
+    #[allow(clippy::unnecessary_cast, reason = "the types differ between processors")]
+    fn from(stat: Stat) -> Status {
+        Status {
+            device: stat.st_dev as u64,
+            inode: stat.st_ino as u64,
+            mode: stat.st_mode as u32,
+            links: stat.st_nlink as u32,
+            uid: stat.st_uid,
+            gid: stat.st_gid,
+            special: stat.st_rdev as u64,
+            size: stat.st_size as u64,
+            blocks: stat.st_blocks as u64,
+            block_bytes: stat.st_blksize as u32,
+            atime: (stat.st_atime as i64, stat.st_atime_nsec as u32),
+            mtime: (stat.st_mtime as i64, stat.st_mtime_nsec as u32),
+            ctime: (stat.st_ctime as i64, stat.st_ctime_nsec as u32),
+        }
+    }
+}
+
+impl Status {
+    pub(super) fn of(fd: &OwnedFd) -> Result<Status> {
+        rustix::fs::fstat(fd).map(Status::from)
+    }
+
+    pub(super) fn sort(&self) -> Sort {
+        Sort::of(self.mode, self.special)
+    }
+
+    pub(super) fn mtime_ns(&self) -> i64 {
+        self.mtime.0.saturating_mul(1_000_000_000).saturating_add(self.mtime.1.into())
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        Stamp { mode: self.mode & 0o7777, uid: self.uid, gid: self.gid, mtime_ns: self.mtime_ns() }
+    }
+
+    /// A state keeps only the hard links of files. One record would change only one of the other names.
+    pub(super) fn is_split_in_copies(&self) -> bool {
+        self.links > 1 && matches!(self.sort(), Sort::Symlink | Sort::Whiteout)
+    }
+}
+
+/// What one request sets.
+pub(crate) struct NewAttributes {
+    pub(crate) mode: Option<u32>,
+    pub(crate) uid: Option<u32>,
+    pub(crate) gid: Option<u32>,
+    pub(crate) size: Option<u64>,
+    pub(crate) atime: Option<Timespec>,
+    pub(crate) mtime: Option<Timespec>,
+    pub(crate) drops_privileges: bool,
+    pub(crate) caller: Caller,
+}
+
+impl Tree {
+    pub(crate) fn set_attributes(&mut self, id: u64, new: &NewAttributes) -> Result<Status> {
+        let fd = self.reach(id)?;
+        if let Some(size) = new.size {
+            self.resize(id, size)?;
+        }
+        // Each step is whole or not at all, so the stamp is exact even if a later one fails.
+        let result = apply(&fd, new);
+        let status = self.or_abandon(Status::of(&fd))?;
+        self.log_status(id, &status);
+        result.map(|()| status)
+    }
+}
+
+fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
+    let owner = new.uid.is_some() || new.gid.is_some();
+    let times = new.atime.is_some() || new.mtime.is_some();
+    // The kernel sends an empty request before a write or a `fallocate` that must clear the bits, and for a `chown`
+    // without an owner.
+    let empty = !owner && !times && new.mode.is_none() && new.size.is_none();
+    let cleared = match new.mode.is_none() && (new.drops_privileges || empty) {
+        true => new.caller.clears(&Status::of(fd)?),
+        false => 0,
+    };
+    if owner || empty {
+        set_owner(fd, new.uid, new.gid)?;
+    }
+    if let Some(mode) = new.mode {
+        set_mode(fd, mode)?;
+    } else if cleared != 0 {
+        set_mode(fd, Status::of(fd)?.mode & !cleared)?;
+    }
+    if times {
+        let omit = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
+        let times = Timestamps {
+            last_access: new.atime.unwrap_or(omit),
+            last_modification: new.mtime.unwrap_or(omit),
+        };
+        or_by_path(rustix::fs::futimens(fd, &times), fd, |path| {
+            rustix::fs::utimensat(CWD, path, &times, AtFlags::empty())
+        })?;
+    }
+    Ok(())
+}
+
+/// It also clears the setuid and setgid bits of a file.
+pub(super) fn set_owner(fd: &OwnedFd, uid: Option<u32>, gid: Option<u32>) -> Result<()> {
+    let real = |id: &u32| *id != u32::MAX;
+    let (uid, gid) = (uid.filter(real).map(Uid::from_raw), gid.filter(real).map(Gid::from_raw));
+    rustix::fs::chownat(fd, c"", uid, gid, AtFlags::EMPTY_PATH)
+}
+
+pub(super) fn set_mode(fd: &OwnedFd, mode: u32) -> Result<()> {
+    let mode = Mode::from_raw_mode(mode & 0o7777);
+    or_by_path(rustix::fs::fchmod(fd, mode), fd, |path| rustix::fs::chmod(path, mode))
+}

@@ -1,0 +1,171 @@
+//! Opens files, and changes what is in them.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use hedgerow_replication::log::Change;
+use rustix::fs::{FallocateFlags, Mode, OFlags};
+use rustix::io::{Errno, Result, retry_on_intr};
+
+use super::attributes::set_mode;
+use super::{Caller, Status, Tree, proc_path};
+use crate::nodes::Sort;
+use crate::opened::Purpose;
+use crate::trim::differences;
+
+impl Tree {
+    pub(crate) fn open(&mut self, id: u64, purpose: Purpose) -> Result<()> {
+        if !self.opened.share(id, purpose) {
+            let (fd, status) = self.open_file(id, purpose != Purpose::Read)?;
+            self.opened.insert(id, purpose, fd, status.size);
+        }
+        Ok(())
+    }
+
+    /// None of the caller's flags counts: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
+    fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
+        let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
+        let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let pinned = self.reach(id)?;
+        let status = Status::of(&pinned)?;
+        // A process that was in the folder before the mount can put a device there.
+        if status.sort() != Sort::File || self.numbers.swap(status.inode) != id {
+            return Err(Errno::STALE);
+        }
+        Ok((Arc::new(rustix::fs::open(proc_path(&pinned), flags, Mode::empty())?), status))
+    }
+
+    /// Returns how many bytes were written. If they are not all, the error says why.
+    pub(crate) fn write(
+        &mut self,
+        id: u64,
+        offset: u64,
+        bytes: &[u8],
+        unprivileged: Option<Caller>,
+    ) -> (usize, Result<()>) {
+        let (fd, size) = match self.opened.file_and_size(id) {
+            Ok(found) => found,
+            Err(error) => return (0, Err(error)),
+        };
+        let path = self.logged_path(id);
+        let mut old = std::mem::take(&mut self.old);
+        let overwrites = path.is_some() && offset < size;
+        let known = if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
+        let (written, result) = write_all(&fd, offset, bytes);
+        let clean = matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG));
+        match (Status::of(&fd), known) {
+            (Ok(status), Ok(known)) if clean => {
+                let write = Written { offset, old: &old[..known], new: &bytes[..written], size };
+                self.log_write(path.as_deref(), &write, &status);
+                self.opened.set_size(id, status.size);
+                if let Some(bits @ 1..) = unprivileged.map(|caller| caller.clears(&status)) {
+                    let _ = set_mode(&fd, status.mode & !bits);
+                    self.log_stamp(id);
+                }
+            }
+            (status, _) => {
+                self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
+                self.journal.abandon();
+            }
+        }
+        self.old = old;
+        (written, result)
+    }
+
+    fn log_write(&mut self, path: Option<&[u8]>, write: &Written<'_>, after: &Status) {
+        let (inode, mtime_ns) = (after.inode, after.mtime_ns());
+        let Some(path) = path else { return self.journal.append(&Change::Touch { inode }) };
+        let ranges = differences(write.old, write.new);
+        let end = ranges.last().map_or(0, |range| write.offset + range.end as u64);
+        if after.size != write.size.max(end) {
+            self.journal.append(&Change::Resize { path, inode, size: after.size, mtime_ns });
+        } else if ranges.is_empty() {
+            self.journal.append(&Change::Stamp { path, stamp: after.stamp() });
+        }
+        for range in ranges {
+            let (offset, bytes) = (write.offset + range.start as u64, &write.new[range]);
+            self.journal.append(&Change::Write { path, inode, offset, bytes, mtime_ns });
+        }
+    }
+
+    pub(super) fn resize(&mut self, id: u64, size: u64) -> Result<()> {
+        let fd = match self.opened.writable(id) {
+            Some(fd) => fd,
+            None => self.open_file(id, true)?.0,
+        };
+        match retry_on_intr(|| rustix::fs::ftruncate(&fd, size)) {
+            Err(error @ (Errno::FBIG | Errno::INVAL | Errno::PERM)) => Err(error),
+            result => self.after_resize(id, &fd, result, None),
+        }
+    }
+
+    pub(crate) fn allocate(&mut self, id: u64, offset: u64, length: u64, mode: u32) -> Result<()> {
+        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        let mode = FallocateFlags::from_bits_retain(mode);
+        if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {
+            return Err(Errno::OPNOTSUPP);
+        }
+        let fd = self.opened.file(id)?;
+        let hole = mode.intersects(zeroing).then_some((offset, length));
+        match retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length)) {
+            Err(error @ (Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)) => Err(error),
+            // The file may have grown by a part, which its size tells.
+            Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) if hole.is_none() => {
+                self.after_resize(id, &fd, Ok(()), None).and(Err(error))
+            }
+            result => self.after_resize(id, &fd, result, hole),
+        }
+    }
+
+    /// Logs the size that the file has now, and the range that has become zeros.
+    fn after_resize(
+        &mut self,
+        id: u64,
+        fd: &OwnedFd,
+        result: Result<()>,
+        hole: Option<(u64, u64)>,
+    ) -> Result<()> {
+        let status = Status::of(fd);
+        self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
+        let status = self.or_abandon(result.and(status))?;
+        let (inode, size, mtime_ns) = (status.inode, status.size, status.mtime_ns());
+        let Some(path) = &self.logged_path(id) else {
+            self.journal.append(&Change::Touch { inode });
+            return Ok(());
+        };
+        self.journal.append(&Change::Resize { path, inode, size, mtime_ns });
+        if let Some((offset, length)) = hole.filter(|(offset, _)| *offset < size) {
+            let length = length.min(size - offset);
+            self.journal.append(&Change::Hole { path, inode, offset, length, mtime_ns });
+        }
+        Ok(())
+    }
+}
+
+struct Written<'a> {
+    offset: u64,
+    /// It is shorter than `new` if the file ended there.
+    old: &'a [u8],
+    new: &'a [u8],
+    /// Of the file before.
+    size: u64,
+}
+
+fn read_old(fd: &OwnedFd, offset: u64, length: usize, old: &mut Vec<u8>) -> Result<usize> {
+    if old.len() < length {
+        old.resize(length, 0);
+    }
+    crate::opened::read_at(fd, offset, &mut old[..length])
+}
+
+fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> (usize, Result<()>) {
+    let mut done = 0;
+    while done < bytes.len() {
+        match retry_on_intr(|| rustix::io::pwrite(fd, &bytes[done..], offset + done as u64)) {
+            Ok(0) => return (done, Err(Errno::IO)),
+            Ok(count) => done += count,
+            Err(error) => return (done, Err(error)),
+        }
+    }
+    (done, Ok(()))
+}

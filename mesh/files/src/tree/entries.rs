@@ -1,0 +1,233 @@
+//! Makes, moves and removes names.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use hedgerow_replication::log::{Change, NewEntry};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags};
+use rustix::io::{Errno, Result};
+
+use super::attributes::{set_mode, set_owner};
+use super::caller::{SETGID, SETUID};
+use super::{Caller, Status, Tree, proc_path, xattrs};
+use crate::nodes::{Name, Sort};
+use crate::opened::Purpose;
+
+#[derive(Clone, Copy)]
+pub(crate) enum New<'a> {
+    /// A file that is open afterwards.
+    Open(Purpose),
+    Folder,
+    Symlink(&'a [u8]),
+    /// Whatever the mode says, with this number of a device.
+    Node(u64),
+}
+
+/// An entry that is about to lose its name.
+struct Leaving {
+    id: u64,
+    sort: Sort,
+    /// Only if that is the last name by which its node can be reached.
+    fd: Option<Arc<OwnedFd>>,
+}
+
+impl Tree {
+    /// The kernel must later forget the node.
+    pub(crate) fn create(
+        &mut self,
+        name: Name,
+        new: New<'_>,
+        mode: u32,
+        caller: Caller,
+    ) -> Result<(u64, Status)> {
+        let parent = self.reach(name.parent)?;
+        let inherits = xattrs::has_default_list(&parent);
+        let mode = if inherits { mode } else { mode & !(caller.umask & 0o777) };
+        let opened = make(&parent, &name.text, new, mode)?;
+        let owned = own(&parent, &name.text, opened, mode, caller);
+        let (fd, status, above) = self.or_abandon(owned).inspect_err(|_| {
+            let folder = matches!(new, New::Folder);
+            let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+            let _ = rustix::fs::unlinkat(&parent, &*name.text, flags);
+        })?;
+        let (id, parent) = (self.numbers.swap(status.inode), name.parent);
+        self.log_create(&name, &status, if let New::Symlink(target) = new { target } else { b"" });
+        self.learn(id, status.sort(), name, 1);
+        if inherits {
+            self.log_access_lists(id, &fd);
+        }
+        self.log_status(parent, &above);
+        if let New::Open(purpose) = new {
+            self.opened.insert(id, purpose, Arc::new(fd), 0);
+        }
+        Ok((id, status))
+    }
+
+    fn log_create(&mut self, name: &Name, status: &Status, target: &[u8]) {
+        let entry = match status.sort() {
+            Sort::File => NewEntry::File,
+            Sort::Folder => NewEntry::Folder,
+            Sort::Symlink => NewEntry::Symlink(target),
+            Sort::Whiteout => NewEntry::Whiteout,
+            Sort::Special => return,
+        };
+        if let Some(path) = &self.logged_name(name) {
+            let (inode, stamp) = (status.inode, status.stamp());
+            self.journal.append(&Change::Create { path, inode, entry, stamp });
+        }
+    }
+
+    /// The kernel must later forget the node once more.
+    pub(crate) fn link(&mut self, id: u64, name: Name) -> Result<(u64, Status)> {
+        let (fd, parent) = (self.reach(id)?, self.reach(name.parent)?);
+        let from = self.logged_path(id);
+        // This follows the link in `/proc`, and no other.
+        rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)?;
+        let status = self.or_abandon(Status::of(&fd))?;
+        if status.sort() != Sort::Special {
+            match (&from, &self.logged_name(&name)) {
+                (Some(from), Some(to)) => self.journal.append(&Change::Link { from, to }),
+                _ => self.journal.abandon(),
+            }
+        }
+        self.log_stamp(name.parent);
+        self.learn(id, status.sort(), name, 1);
+        Ok((id, status))
+    }
+
+    pub(crate) fn remove(&mut self, name: &Name, folder: bool) -> Result<()> {
+        let leaving = self.leaving(name)?;
+        let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        rustix::fs::unlinkat(self.reach(name.parent)?, &*name.text, flags)?;
+        if leaving.sort != Sort::Special
+            && let Some(path) = &self.logged_name(name)
+        {
+            self.journal.append(&Change::Remove { path });
+        }
+        self.log_stamp(name.parent);
+        self.leave(leaving, name);
+        Ok(())
+    }
+
+    pub(crate) fn rename(
+        &mut self,
+        from: &Name,
+        to: &Name,
+        flags: RenameFlags,
+        caller: Caller,
+    ) -> Result<()> {
+        if !(RenameFlags::EXCHANGE | RenameFlags::NOREPLACE | RenameFlags::WHITEOUT).contains(flags)
+        {
+            return Err(Errno::INVAL);
+        }
+        let moved = self.status_at(from)?;
+        let (id, sort) = (self.numbers.swap(moved.inode), moved.sort());
+        let other = match self.leaving(to) {
+            Err(Errno::NOENT) => None,
+            found => Some(found?),
+        };
+        let (source, target) = (self.reach(from.parent)?, self.reach(to.parent)?);
+        rustix::fs::renameat_with(&source, &*from.text, &target, &*to.text, flags)?;
+        if other.as_ref().is_some_and(|other| other.id == id) {
+            // Two names of one file: nothing has happened.
+            return Ok(());
+        }
+        let exchange = flags.contains(RenameFlags::EXCHANGE);
+        let is_logged = |sort| sort != Sort::Special;
+        let over_logged = other.as_ref().is_some_and(|other| is_logged(other.sort));
+        self.log_rename((from, is_logged(sort)), (to, over_logged), exchange);
+        if flags.contains(RenameFlags::WHITEOUT) {
+            match own(&source, &from.text, None, 0, caller) {
+                Ok((_, status, _)) => self.log_create(from, &status, b""),
+                Err(_) => self.journal.abandon(),
+            }
+        }
+        self.log_stamp(from.parent);
+        if to.parent != from.parent {
+            self.log_stamp(to.parent);
+        }
+        self.move_name(id, from, to);
+        match other {
+            Some(other) if exchange => self.move_name(other.id, to, from),
+            Some(other) => self.leave(other, to),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Each name comes with whether a copy has an entry there.
+    fn log_rename(&mut self, from: (&Name, bool), to: (&Name, bool), exchange: bool) {
+        let (Some(source), Some(target)) = (&self.logged_name(from.0), &self.logged_name(to.0))
+        else {
+            return;
+        };
+        self.journal.append(&match (from.1, to.1) {
+            (true, both) => Change::Rename { from: source, to: target, exchange: exchange && both },
+            (false, true) if exchange => {
+                Change::Rename { from: target, to: source, exchange: false }
+            }
+            (false, true) => Change::Remove { path: target },
+            (false, false) => return,
+        });
+    }
+
+    fn move_name(&mut self, id: u64, from: &Name, to: &Name) {
+        if let Some(sort) = self.nodes.sort(id) {
+            self.learn(id, sort, to.clone(), 0);
+            self.unlearn(id, from);
+        }
+    }
+
+    fn leaving(&mut self, name: &Name) -> Result<Leaving> {
+        let status = self.status_at(name)?;
+        let id = self.numbers.swap(status.inode);
+        let fd = if self.nodes.is_last_name(id, name) { Some(self.reach(id)?) } else { None };
+        Ok(Leaving { id, sort: status.sort(), fd })
+    }
+
+    fn leave(&mut self, leaving: Leaving, name: &Name) {
+        self.orphans.extend(leaving.fd.map(|fd| (leaving.id, fd)));
+        self.unlearn(leaving.id, name);
+    }
+}
+
+/// The entry belongs to root at first, so it gets no setuid or setgid bit yet.
+fn make(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Result<Option<OwnedFd>> {
+    let rights = Mode::from_raw_mode(mode & 0o1777);
+    match new {
+        New::Open(_) => {
+            let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOATIME;
+            return rustix::fs::openat(parent, name, flags | OFlags::CLOEXEC, rights).map(Some);
+        }
+        New::Folder => rustix::fs::mkdirat(parent, name, rights)?,
+        New::Symlink(target) => rustix::fs::symlinkat(target, parent, name)?,
+        New::Node(device) => {
+            rustix::fs::mknodat(parent, name, FileType::from_raw_mode(mode), rights, device)?;
+        }
+    }
+    Ok(None)
+}
+
+/// Gives a new entry to its maker. Returns it with its status, and that of its folder.
+fn own(
+    parent: &OwnedFd,
+    name: &[u8],
+    opened: Option<OwnedFd>,
+    mode: u32,
+    caller: Caller,
+) -> Result<(OwnedFd, Status, Status)> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let fd = opened.map_or_else(|| rustix::fs::openat(parent, name, flags, Mode::empty()), Ok)?;
+    let (mut status, above) = (Status::of(&fd)?, Status::of(parent)?);
+    let gid = if above.mode & SETGID == 0 { caller.gid } else { above.gid };
+    if (status.uid, status.gid) != (caller.uid, gid) {
+        set_owner(&fd, Some(caller.uid), Some(gid))?;
+        status = Status::of(&fd)?;
+    }
+    let privileges = mode & (SETUID | SETGID);
+    if privileges != 0 && status.sort() != Sort::Folder {
+        set_mode(&fd, status.mode | privileges)?;
+        status = Status::of(&fd)?;
+    }
+    Ok((fd, status, above))
+}

@@ -1,0 +1,74 @@
+//! Finds another name of a file whose known names were all removed.
+//!
+//! That reads the whole folder. It is rare: the file must have a hard link that nobody has looked up, and change after
+//! the removal.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use hedgerow_replication::path::PATH_BYTES_MAX;
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags};
+use rustix::io::{Errno, Result};
+
+use super::{Status, Tree};
+use crate::nodes::{Name, ROOT, Sort};
+
+impl Tree {
+    /// Whether the node has a known name afterwards.
+    pub(super) fn find_name(&mut self, id: u64) -> Result<bool> {
+        if self.nameless.contains(&id) {
+            return Ok(false);
+        }
+        let status = self.status(id)?;
+        let may_have_one = status.links > 0 && status.sort() != Sort::Folder;
+        let Some(path) = (if may_have_one { self.search(status.inode)? } else { None }) else {
+            self.nameless.insert(id);
+            return Ok(false);
+        };
+        // Each step is a lookup, which is forgotten again when the next one uses it.
+        let mut at = ROOT;
+        for text in path.split(|&byte| byte == b'/') {
+            let found = self.lookup(Name { parent: at, text: text.into() });
+            if at != ROOT {
+                self.forget(at, 1);
+            }
+            at = found?.0;
+        }
+        self.forget(at, 1);
+        if at == id { Ok(true) } else { Err(Errno::STALE) }
+    }
+
+    fn search(&self, inode: u64) -> Result<Option<Vec<u8>>> {
+        // Each path ends with a slash, or is empty.
+        let mut ahead = vec![Vec::new()];
+        while let Some(folder) = ahead.pop() {
+            let here = [&folder[..], b"."].concat();
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let how = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+            let here = OsStr::from_bytes(&here);
+            let mut entries =
+                Dir::new(rustix::fs::openat2(&self.root, here, flags, Mode::empty(), how)?)?;
+            while let Some(entry) = entries.read().transpose()? {
+                let name = entry.file_name().to_bytes();
+                let mut kind = entry.file_type();
+                if kind == FileType::Unknown {
+                    let stat = rustix::fs::statat(entries.fd()?, name, AtFlags::SYMLINK_NOFOLLOW)?;
+                    kind = FileType::from_raw_mode(Status::from(stat).mode);
+                }
+                if kind != FileType::Directory && entry.ino() == inode {
+                    return Ok(Some([&folder, name].concat()));
+                }
+                if kind == FileType::Directory && name != b"." && name != b".." {
+                    if folder.len() + name.len() > PATH_BYTES_MAX || ahead.len() == AHEAD_MAX {
+                        return Err(Errno::NAMETOOLONG);
+                    }
+                    ahead.push([&folder, name, b"/"].concat());
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// With more folders waiting, the search fails, and a new state is cheaper.
+const AHEAD_MAX: usize = 1 << 16;

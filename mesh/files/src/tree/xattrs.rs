@@ -1,0 +1,106 @@
+//! Extended attributes. Access lists are such attributes; the backing file system keeps them in step with the mode.
+
+use std::os::fd::OwnedFd;
+
+use hedgerow_replication::log::{Change, is_copied_xattr};
+use rustix::fs::XattrFlags;
+use rustix::io::{Errno, Result};
+
+use super::attributes::set_mode;
+use super::caller::SETGID;
+use super::{Caller, Status, Tree, or_by_path};
+
+impl Tree {
+    /// Returns the length of the value. With an empty `into`, it only measures.
+    pub(crate) fn xattr(&mut self, id: u64, name: &[u8], into: &mut [u8]) -> Result<usize> {
+        read(&*self.reach(id)?, name, into)
+    }
+
+    /// The names, each with a NUL behind it.
+    pub(crate) fn xattr_names(&mut self, id: u64, for_root: bool) -> Result<Vec<u8>> {
+        let fd = self.reach(id)?;
+        let mut all = vec![0; BYTES_MAX];
+        let length = or_by_path(rustix::fs::flistxattr(&fd, &mut all[..]), &fd, |path| {
+            rustix::fs::listxattr(path, &mut all[..])
+        })?;
+        let names = all[..length].split_inclusive(|&byte| byte == 0);
+        Ok(names
+            .filter(|name| for_root || !name.starts_with(b"trusted."))
+            .flatten()
+            .copied()
+            .collect())
+    }
+
+    /// Without a value, it removes the attribute.
+    pub(crate) fn set_xattr(
+        &mut self,
+        id: u64,
+        name: &[u8],
+        value: Option<(&[u8], XattrFlags)>,
+        caller: Caller,
+    ) -> Result<()> {
+        let fd = self.reach(id)?;
+        match value {
+            Some((value, flags)) => {
+                or_by_path(rustix::fs::fsetxattr(&fd, name, value, flags), &fd, |path| {
+                    rustix::fs::setxattr(path, name, value, flags)
+                })?;
+            }
+            None => or_by_path(rustix::fs::fremovexattr(&fd, name), &fd, |path| {
+                rustix::fs::removexattr(path, name)
+            })?,
+        }
+        let status = self.or_abandon(Status::of(&fd))?;
+        match is_copied_xattr(name).then(|| self.logged_path(id)).flatten() {
+            Some(_) if status.is_split_in_copies() => self.journal.abandon(),
+            Some(path) => {
+                let value = value.map(|(value, _)| value);
+                self.journal.append(&Change::Xattr { path: &path, name, value });
+            }
+            None => self.journal.count(),
+        }
+        if name == ACCESS_LIST && value.is_some() {
+            // As with `chmod`, only the group keeps this bit.
+            if status.mode & SETGID != 0 && !caller.may_keep_setgid(&status) {
+                let _ = set_mode(&fd, status.mode & !SETGID);
+            }
+            self.log_stamp(id);
+        }
+        Ok(())
+    }
+
+    /// Logs the lists that a new entry has inherited.
+    pub(super) fn log_access_lists(&mut self, id: u64, fd: &OwnedFd) {
+        let Some(path) = &self.logged_path(id) else { return };
+        let mut value = vec![0; BYTES_MAX];
+        for name in [ACCESS_LIST, DEFAULT_LIST] {
+            match read(fd, name, &mut value) {
+                Ok(length) => {
+                    self.journal.append(&Change::Xattr {
+                        path,
+                        name,
+                        value: Some(&value[..length]),
+                    });
+                }
+                Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
+                Err(_) => self.journal.abandon(),
+            }
+        }
+    }
+}
+
+/// In such a folder, the list takes the place of the umask.
+pub(super) fn has_default_list(folder: &OwnedFd) -> bool {
+    read(folder, DEFAULT_LIST, &mut []).is_ok_and(|length| length > 0)
+}
+
+fn read(fd: &OwnedFd, name: &[u8], into: &mut [u8]) -> Result<usize> {
+    or_by_path(rustix::fs::fgetxattr(fd, name, &mut *into), fd, |path| {
+        rustix::fs::getxattr(path, name, into)
+    })
+}
+
+const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
+const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
+/// The kernel's limit for a value, and for a list of names.
+const BYTES_MAX: usize = 64 << 10;

@@ -1,0 +1,59 @@
+//! Finds the parts of a write that change something. A database writes 8 KiB to change 150 bytes.
+
+use std::ops::Range;
+
+/// The ranges in which `new` differs from `old`, in order. Behind its end, `old` counts as zeros.
+pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    let old_at = |at: usize| old.get(at).copied().unwrap_or(0);
+    for (index, block) in new.chunks(BLOCK_BYTES).enumerate() {
+        let (start, end) = (index * BLOCK_BYTES, index * BLOCK_BYTES + block.len());
+        let before = old.get(start..end.min(old.len())).unwrap_or_default();
+        let (over, behind) = block.split_at(before.len());
+        if over == before && behind == &[0; BLOCK_BYTES][..behind.len()] {
+            continue;
+        }
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end = end,
+            _ => ranges.push(start..end),
+        }
+    }
+    for range in &mut ranges {
+        while new[range.start] == old_at(range.start) {
+            range.start += 1;
+        }
+        while new[range.end - 1] == old_at(range.end - 1) {
+            range.end -= 1;
+        }
+    }
+    ranges
+}
+
+/// An equal block of this size parts two ranges. A further record costs less than that.
+const BLOCK_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_differs_is_left() {
+        let old = [7; 8192];
+        let mut new = old;
+        assert_eq!(differences(&old, &new), []);
+        for at in [3, 300, 5000] {
+            new[at] = 0;
+        }
+        assert_eq!(differences(&old, &new), [3..301, 5000..5001]);
+    }
+
+    #[test]
+    fn zeros_behind_the_end_are_no_difference() {
+        assert_eq!(differences(&[], &[0; 1000]), []);
+        assert_eq!(
+            differences(&[1, 2], &[1, 2, 0, 4, 0]).as_slice(),
+            std::slice::from_ref(&(3..4))
+        );
+        assert_eq!(differences(&[1, 2], &[1, 0, 0]).as_slice(), std::slice::from_ref(&(1..2)));
+    }
+}

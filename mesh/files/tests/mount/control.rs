@@ -1,0 +1,169 @@
+//! Fsyncs, the follower, holds and mappings.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use hedgerow_files::wire::Control;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Position;
+
+use crate::harness::{FIRST, Place, Served, assert_wait, eventually, map, open};
+
+const SECOND: CkptId = CkptId { epoch: 1, seq: 2 };
+
+#[test]
+fn each_kind_of_fsync_waits_for_its_own_answer() {
+    let Some(served) = Served::new() else { return };
+    let follower = served.follow();
+    let calls: [fn(&std::path::Path); 4] = [
+        |path| open(path).unwrap().sync_all().unwrap(),
+        |path| open(path).unwrap().sync_data().unwrap(),
+        |path| File::open(path.parent().unwrap()).unwrap().sync_all().unwrap(),
+        |path| {
+            let flags = rustix::fs::OFlags::SYNC.bits().cast_signed();
+            let file = File::options().write(true).custom_flags(flags).open(path);
+            file.unwrap().write_all(b"x").unwrap();
+        },
+    ];
+    for (ticket, call) in (1..).zip(calls) {
+        let path = served.path("file");
+        fs::write(&path, ticket.to_string()).unwrap();
+        let waiting = [thread::spawn(move || call(&path))];
+        let told = follower.until(|progress| progress.ticket == ticket);
+        assert_eq!(told.end, served.control.flush().unwrap().end, "a change was not flushed");
+        follower.answer(ticket - 1);
+        assert_wait(&waiting);
+        // This must not count for the next fsync.
+        follower.answer(u64::MAX);
+        eventually(|| waiting[0].is_finished());
+    }
+}
+
+#[test]
+fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_go_on() {
+    let Some(served) = Served::new() else { return };
+    let files = (0..200).map(|number| open(served.path(&number.to_string())).unwrap());
+    let waiting: Vec<_> = files.map(|file| thread::spawn(move || file.sync_data())).collect();
+    eventually(|| served.control.hold().unwrap().ticket == 200);
+    served.control.release().unwrap();
+    fs::write(served.path("other"), "x").unwrap();
+    assert_wait(&waiting);
+    let old = served.follow();
+    assert_eq!(old.next().unwrap().ticket, 200);
+    old.answer(50);
+    eventually(|| waiting.iter().filter(|thread| thread.is_finished()).count() == 50);
+    let new = served.follow();
+    assert_eq!(new.next().unwrap().answered, 50);
+    while old.next().is_ok() {}
+    new.answer(200);
+    waiting.into_iter().for_each(|thread| thread.join().unwrap().unwrap());
+}
+
+#[test]
+fn a_follower_that_does_not_read_delays_nothing_and_gets_the_newest_progress() {
+    let Some(mut place) = Place::new() else { return };
+    (place.settings.waits, place.settings.every_ms) = (false, 600_000);
+    let served = place.serve();
+    let (follower, file) = (served.follow(), open(served.path("file")).unwrap());
+    (0..1500).for_each(|_| file.sync_data().unwrap());
+    follower.until(|progress| progress.ticket == 1500);
+}
+
+#[test]
+fn the_follower_hears_of_changes_without_an_fsync_and_of_a_broken_log() {
+    let Some(served) = Served::new() else { return };
+    let follower = served.follow();
+    assert_eq!(follower.next().unwrap().end, Some(Position::of(FIRST)));
+    std::os::unix::fs::symlink("target", served.path("link")).unwrap();
+    follower.until(|progress| progress.end > Some(Position::of(FIRST)));
+    // A copy has two separate links here, so no record can change both.
+    fs::hard_link(served.path("link"), served.path("same")).unwrap();
+    std::os::unix::fs::lchown(served.path("link"), Some(1), None).unwrap();
+    let broken = follower.until(|progress| progress.end.is_none());
+    fs::write(served.path("file"), "x").unwrap();
+    follower.until(|progress| progress.changes > broken.changes);
+    served.cut(SECOND);
+    follower.until(|progress| progress.end == Some(Position::of(SECOND)));
+}
+
+#[test]
+fn a_hold_stops_changes_but_neither_reads_nor_answers() {
+    let Some(place) = Place::new() else { return };
+    fs::write(place.settings.state.join("old"), "old").unwrap();
+    let served = place.serve();
+    let files: Vec<_> = (0..30).map(|n| open(served.path(&n.to_string())).unwrap()).collect();
+    assert!(served.control.cut(SECOND).is_err(), "a cut needs a hold");
+    let held = served.control.hold().unwrap();
+    let write = |file: File| thread::spawn(move || file.write_all_at(b"new", 0));
+    let waiting: Vec<_> = files.into_iter().map(write).collect();
+    assert_wait(&waiting);
+    assert_eq!(fs::read(served.path("old")).unwrap(), b"old");
+    let (follower, old) = (served.follow(), File::open(served.path("old")).unwrap());
+    let sync = thread::spawn(move || old.sync_all());
+    follower.answer(follower.until(|progress| progress.ticket == 1).ticket);
+    sync.join().unwrap().unwrap();
+    let cut = served.control.cut(SECOND).unwrap();
+    assert_eq!((cut.end, cut.changes), (Some(Position::of(SECOND)), held.changes));
+    assert_eq!(served.backing().read("0", 9).unwrap(), b"");
+    served.control.release().unwrap();
+    waiting.into_iter().for_each(|thread| thread.join().unwrap().unwrap());
+    served.assert_replays();
+}
+
+#[test]
+fn a_hold_ends_with_its_connection() {
+    let Some(served) = Served::new() else { return };
+    let other = Control::connect(&served.place.settings.socket).unwrap();
+    other.hold().unwrap();
+    assert_eq!(served.control.cut(SECOND).unwrap_err().kind(), ErrorKind::Other);
+    served.control.release().unwrap();
+    let path = served.path("folder");
+    let waiting = [thread::spawn(move || fs::create_dir(path).unwrap())];
+    assert_wait(&waiting);
+    drop(other);
+    eventually(|| waiting[0].is_finished());
+}
+
+#[test]
+fn the_pages_of_a_mapping_come_by_themselves() {
+    let Some(served) = Served::new() else { return };
+    let file = open(served.path("file")).unwrap();
+    file.set_len(8192).unwrap();
+    let mut pages = map(&file);
+    drop(file);
+    for value in 1..=2 {
+        pages[5000] = value;
+        eventually(|| served.backing().read("file", 8192).unwrap()[5000] == value);
+    }
+    served.assert_replays();
+}
+
+#[test]
+fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
+    let Some(mut place) = Place::new() else { return };
+    place.settings.every_ms = 600_000;
+    let served = place.serve();
+    let (file, backing) = (open(served.path("file")).unwrap(), served.backing());
+    file.set_len(1 << 20).unwrap();
+    let mut pages = map(&file);
+    for value in 1..=5 {
+        pages.fill(value);
+        let began = Instant::now();
+        served.control.flush().unwrap();
+        let in_time = began.elapsed() < Duration::from_secs(1);
+        served.control.hold().unwrap();
+        assert!(!in_time || backing.read("file", 1 << 20).unwrap() == pages[..]);
+        served.control.release().unwrap();
+    }
+    let follower = served.follow();
+    let sync = thread::spawn(move || file.sync_all());
+    follower.until(|progress| progress.ticket == 1);
+    served.control.flush().unwrap();
+    served.cut(SECOND);
+    follower.answer(1);
+    sync.join().unwrap().unwrap();
+    served.assert_replays();
+}

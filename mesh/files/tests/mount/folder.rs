@@ -1,0 +1,107 @@
+//! What random calls do not show.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::process::Command;
+
+use rustix::fs::{FlockOperation, OFlags, SeekFrom};
+
+use crate::harness::{Place, Served, eventually, open};
+
+#[test]
+fn a_write_is_logged_as_what_it_changes() {
+    let Some(served) = Served::new() else { return };
+    let end = || served.control.flush().unwrap().end.unwrap().offset;
+    let (file, mut page) = (open(served.path("file")).unwrap(), [7; 8192]);
+    file.write_all_at(&page, 0).unwrap();
+    let before = end();
+    (page[10], page[8000]) = (1, 2);
+    file.write_all_at(&page, 0).unwrap();
+    file.write_all_at(&[0; 100_000], 8192).unwrap();
+    assert!(end() - before < 400, "{} bytes", end() - before);
+    served.assert_replays();
+}
+
+#[test]
+fn a_file_is_logged_under_a_name_that_nobody_has_looked_up() {
+    let Some(place) = Place::new() else { return };
+    let state = &place.settings.state;
+    fs::create_dir_all(state.join("far/away")).unwrap();
+    fs::write(state.join("file"), "old").unwrap();
+    fs::hard_link(state.join("file"), state.join("far/away/same")).unwrap();
+    let served = place.serve();
+    let file = open(served.path("file")).unwrap();
+    fs::remove_file(served.path("file")).unwrap();
+    file.write_all_at(b"new", 0).unwrap();
+    fs::rename(served.path("far"), served.path("near")).unwrap();
+    file.write_all_at(b"er", 3).unwrap();
+    served.assert_replays();
+}
+
+#[test]
+fn a_link_in_the_place_of_a_known_entry_is_not_followed() {
+    let Some(place) = Place::new() else { return };
+    let outside = place.folder.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("file"), "outside").unwrap();
+    fs::create_dir(place.settings.state.join("folder")).unwrap();
+    fs::write(place.settings.state.join("file"), "inside").unwrap();
+    let served = place.serve();
+    let backing = served.backing();
+    for (name, target) in [("folder", outside.clone()), ("file", outside.join("file"))] {
+        assert!(served.path(name).exists());
+        backing.rename(name, &backing, format!("old {name}")).unwrap();
+        symlink(target, backing.proc_path().join(name)).unwrap();
+    }
+    let mode = outside.join("file").metadata().unwrap().mode();
+    // The kernel still takes them for a folder and a file.
+    assert!(fs::write(served.path("folder/new"), "x").is_err());
+    let _ = rustix::fs::chmod(served.path("file"), 0o4777.into());
+    let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW;
+    assert!(rustix::fs::open(served.path("file"), flags, 0.into()).is_err());
+    assert_eq!(outside.join("file").metadata().unwrap().mode(), mode);
+    assert_eq!(fs::read(outside.join("file")).unwrap(), b"outside");
+    assert!(!outside.join("new").exists());
+}
+
+#[test]
+fn programs_sockets_locks_and_holes_work() {
+    let Some(served) = Served::new() else { return };
+    assert!(Command::new("cp").arg("/bin/sh").arg(served.path("sh")).status().unwrap().success());
+    let status = Command::new(served.path("sh")).args(["-c", "exit 7"]).status().unwrap();
+    assert_eq!(status.code(), Some(7));
+    let listener = UnixListener::bind(served.path("socket")).unwrap();
+    UnixStream::connect(served.path("socket")).unwrap().write_all(b"x").unwrap();
+    assert_eq!(listener.accept().unwrap().0.read(&mut [0; 9]).unwrap(), 1);
+    let [one, other] = [(); 2].map(|()| open(served.path("file")).unwrap());
+    rustix::fs::flock(&one, FlockOperation::NonBlockingLockExclusive).unwrap();
+    assert!(rustix::fs::flock(&other, FlockOperation::NonBlockingLockExclusive).is_err());
+    one.write_all_at(b"x", 1 << 20).unwrap();
+    let plain = served.backing().file("file").unwrap();
+    assert_eq!(
+        rustix::fs::seek(&one, SeekFrom::Data(0)),
+        rustix::fs::seek(&plain, SeekFrom::Data(0))
+    );
+    let blocks = |file| rustix::fs::fstatvfs(file).unwrap().f_blocks;
+    assert_eq!(blocks(&one), blocks(&plain));
+    served.assert_replays();
+}
+
+#[test]
+fn many_entries_need_few_descriptors() {
+    let Some(served) = Served::new() else { return };
+    for number in 0..1000 {
+        fs::create_dir(served.path(&number.to_string())).unwrap();
+        fs::write(served.path(&format!("{number}/file")), "x").unwrap();
+    }
+    let descriptors = || fs::read_dir(format!("/proc/{}/fd", served.child.id())).unwrap().count();
+    eventually(|| descriptors() < 300);
+    assert_eq!(fs::read_dir(served.path("")).unwrap().count(), 1000);
+    for entry in fs::read_dir(served.path("")).unwrap() {
+        fs::remove_dir_all(entry.unwrap().path()).unwrap();
+    }
+    eventually(|| descriptors() < 30);
+    served.assert_replays();
+}

@@ -1,0 +1,103 @@
+//! How a server starts and ends.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use hedgerow_files::{is_mounted, open_abort, unmount_dead};
+
+use crate::harness::{Place, Served, eventually, map, open};
+
+#[test]
+fn at_the_end_of_its_input_the_server_leaves_a_plain_folder() {
+    let Some(mut place) = Place::new() else { return };
+    // This is too long for the address of a socket.
+    let far = place.folder.path().join("x".repeat(120));
+    fs::create_dir(&far).unwrap();
+    place.settings.socket = far.join("socket");
+    let mut served = place.serve();
+    let settings = served.place.settings.clone();
+    assert!(is_mounted(&settings.state));
+    assert_eq!(settings.socket.metadata().unwrap().mode() & 0o777, 0o600);
+    assert_eq!(settings.log.metadata().unwrap().mode() & 0o777, 0o700);
+    let mut still_open = open(served.path("file")).unwrap();
+    still_open.write_all(b"x").unwrap();
+    let (mut second, line) = served.place.spawn();
+    assert!(line.contains("another file server") && !second.wait().unwrap().success(), "{line}");
+    drop(served.child.stdin.take());
+    assert!(served.child.wait().unwrap().success());
+    assert!(!is_mounted(&settings.state) && !settings.socket.exists());
+    assert_eq!(fs::read(served.path("file")).unwrap(), b"x");
+}
+
+#[test]
+fn an_abort_frees_a_killed_process_that_waits_in_fsync() {
+    let Some(mut served) = Served::new() else { return };
+    let follower = served.follow();
+    fs::write(served.path("file"), "x").unwrap();
+    let mut service = Command::new("sync").arg(served.path("file")).spawn().unwrap();
+    follower.until(|progress| progress.ticket == 1);
+    service.kill().unwrap();
+    open_abort(served.connection).unwrap().write_all(b"1").unwrap();
+    eventually(|| service.try_wait().unwrap().is_some());
+    eventually(|| served.child.try_wait().unwrap().is_some());
+    assert!(!is_mounted(&served.place.settings.state));
+}
+
+#[test]
+fn a_killed_server_ends_while_it_waits_for_itself_and_its_mount_can_be_removed() {
+    let Some(mut served) = Served::new() else { return };
+    let state = served.place.settings.state.clone();
+    let file = open(served.path("file")).unwrap();
+    file.set_len(4096).unwrap();
+    let mut pages = map(&file);
+    served.control.hold().unwrap();
+    pages[0] = 1;
+    // The server's own thread now waits for a page that is held.
+    served.control.flush().unwrap();
+    served.child.kill().unwrap();
+    eventually(|| served.child.try_wait().unwrap().is_some());
+    assert!(is_mounted(&state));
+    assert!(unmount_dead(&state).unwrap());
+    assert!(!is_mounted(&state) && !unmount_dead(&state).unwrap());
+    let (mut next, line) = served.place.spawn();
+    assert!(line.starts_with("ready "), "{line}");
+    assert!(next.wait().unwrap().success());
+}
+
+#[test]
+fn the_server_mounts_behind_no_link_and_over_no_other_mount() {
+    let Some(mut place) = Place::new() else { return };
+    let (inner, link) = (place.settings.state.join("inner"), place.folder.path().join("link"));
+    fs::create_dir(&inner).unwrap();
+    rustix::mount::mount_bind(&inner, &inner).unwrap();
+    let (mut child, line) = place.spawn();
+    assert!(line.contains("is a mount point") && !child.wait().unwrap().success(), "{line}");
+    assert!(!unmount_dead(&inner).unwrap());
+    rustix::mount::unmount(&inner, rustix::mount::UnmountFlags::empty()).unwrap();
+    std::os::unix::fs::symlink(&place.settings.state, &link).unwrap();
+    place.settings.state = link;
+    let (mut child, line) = place.spawn();
+    assert!(line.contains("link") && !child.wait().unwrap().success(), "{line}");
+}
+
+#[test]
+fn an_idle_server_does_not_wake_up() {
+    let Some(served) = Served::new() else { return };
+    let _follower = served.follow();
+    open(served.path("file")).unwrap().write_all(b"x").unwrap();
+    let switches = || -> Vec<String> {
+        let threads = fs::read_dir(format!("/proc/{}/task", served.child.id())).unwrap();
+        let status =
+            threads.map(|it| fs::read_to_string(it.unwrap().path().join("status")).unwrap());
+        status.map(|text| text.lines().filter(|line| line.contains("ctxt")).collect()).collect()
+    };
+    eventually(|| {
+        let before = switches();
+        thread::sleep(Duration::from_millis(700));
+        before == switches()
+    });
+}

@@ -1,0 +1,10 @@
+//! The file server as a process of its own, with a real mount. These tests need root and `/dev/fuse`.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+mod control;
+mod folder;
+mod harness;
+mod life;
+mod picture;
+mod random;
