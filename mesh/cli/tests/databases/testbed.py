@@ -1,0 +1,212 @@
+"""Three boards on this computer, whose power can be cut. Needs root, util-linux and iproute2.
+
+Each board has process, mount and IPC namespaces of its own. So a power cut leaves no process, mount or shared memory.
+"""
+
+import contextlib
+import ctypes
+import json
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+BOARDS = ("b1", "b2", "b3")
+CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+PATIENCE_S = 120
+# Debian's modules belong to this Python, and every user and container can run it.
+PYTHON = "/usr/bin/python3"
+
+
+class Failure(Exception):
+    """Something that must hold did not."""
+
+
+def isolate() -> None:
+    """Gives this process a network and mounts of its own. Runs side by side then cannot meet."""
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS | CLONE_NEWNET):
+        raise Failure(f"cannot make namespaces, which needs root: {os.strerror(ctypes.get_errno())}")
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+
+
+def until(what: str, condition: Callable[[], T | None], patience_s: float = PATIENCE_S, every_s: float = 0.2) -> T:
+    end = time.monotonic() + patience_s
+    while not (found := condition()):
+        if time.monotonic() > end:
+            raise Failure(f"after {patience_s:.0f} s still not true: {what}")
+        time.sleep(every_s)
+    return found
+
+
+def of_process(pid: int, name: str) -> str:
+    """A file below /proc/PID. Empty if the process is gone."""
+    try:
+        return Path(f"/proc/{pid}/{name}").read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def descendants(pid: int) -> list[int]:
+    found = []
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            for child in map(int, of_process(pid, f"task/{thread}/children").split()):
+                found += [child, *descendants(child)]
+    return found
+
+
+def is_alive(pid: int) -> bool:
+    return of_process(pid, "stat").rpartition(") ")[2][:1] not in ("", "Z")
+
+
+def cgroups(pid: int) -> set[Path]:
+    """The folders of the cgroups of a process."""
+    root = Path("/sys/fs/cgroup")
+    second_version = "unified" if (root / "unified").exists() else ""
+    entries = (line.split(":", 2) for line in of_process(pid, "cgroup").splitlines())
+    return {root / (kind.removeprefix("name=") or second_version) / path[1:] for _, kind, path in entries}
+
+
+class Testbed:
+    def __init__(self, program: Path, place: Path, preset: str) -> None:
+        self.program, self.place, self.preset = program, place, preset
+        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.groups: set[Path] = set()
+
+    def command(self, board: str, *words: str | Path, given: str = "") -> subprocess.CompletedProcess[str]:
+        command = [self.program, "--home", self.place / board, *words]
+        return subprocess.run(command, input=given, capture_output=True, text=True, timeout=PATIENCE_S)
+
+    def order(self, board: str, *words: str | Path, given: str = "") -> str:
+        """A command that must succeed."""
+        ended = self.command(board, *words, given=given)
+        if ended.returncode:
+            raise Failure(f"`{words[0]}` failed on {board}: {ended.stdout}{ended.stderr}")
+        return ended.stdout
+
+    def ask(self, board: str, *words: str) -> Any:
+        """None if the board does not answer."""
+        ended = self.command(board, *words, "-o", "json")
+        return None if ended.returncode else json.loads(ended.stdout)
+
+    def form(self) -> None:
+        self.order("b1", "init", "home")
+        self.up("b1")
+        until("the first board runs", lambda: self.ask("b1", "status"))
+        for board in BOARDS[1:]:
+            ticket = json.loads(self.order("b1", "ticket", "new", "-o", "json"))["ticket"]
+            self.order(board, "join", "-", given=ticket)
+            self.up(board)
+        until("all boards see each other", lambda: (self.ask("b1", "status") or {}).get("up") == len(BOARDS))
+
+    def run_service(self, name: str, command: list[str], replicate: dict[str, str], user: str | None = None) -> None:
+        """Orders a process whose state is the folder `state`."""
+        keys = {"name": name, "command": command, "state": "state"} | ({"user": user} if user else {})
+        keys |= {f"replicate.{key}": value for key, value in replicate.items()}
+        self.order("b1", "run", "-", given="".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
+
+    def up(self, board: str) -> None:
+        listen = f"/ip4/127.0.0.1/udp/{21001 + BOARDS.index(board)}/quic-v1"
+        agent = [str(self.program), "--home", str(self.place / board), "up", "--name", board, "--no-mdns"]
+        agent += ["--preset", self.preset, "--listen", listen]
+        # The first process of a namespace must collect the processes that lost their parent.
+        first = 'mount -t tmpfs shm /dev/shm; "$@" & while :; do wait; sleep 0.1; done'
+        unshare = "setpriv --pdeathsig KILL unshare --pid --ipc --mount --fork --kill-child --mount-proc".split()
+        with open(self.place / f"{board}.log", "a") as log:
+            print("--- power on", file=log, flush=True)
+            command = [*unshare, "sh", "-c", first, "board", *agent]
+            self.running[board] = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def processes(self, board: str) -> list[int]:
+        return descendants(self.running[board].pid)
+
+    def cut(self, board: str) -> float:
+        """Kills all processes of a board at once, and waits for their end. Returns the time of the kill."""
+        processes = self.processes(board)
+        groups = {it for pid in processes for it in cgroups(pid) if "hedgerow" in str(it)} - cgroups(os.getpid())
+        self.groups |= groups
+        unshare = self.running.pop(board)
+        killed = time.monotonic()
+        os.killpg(unshare.pid, signal.SIGKILL)
+        unshare.wait()
+
+        def is_dead() -> bool:
+            # With cgroup v1, a frozen process dies only when it is thawed.
+            for group in groups:
+                with contextlib.suppress(OSError), open(group / "freezer.state", "r+") as state:
+                    state.write("THAWED")
+            # The first process of a namespace ends last.
+            return not any(map(is_alive, processes[:1]))
+
+        time.sleep(0.02)
+        until(f"all processes of {board} have ended", is_dead, every_s=0.02)
+        return killed
+
+    def instance(self, name: str) -> dict[str, Any]:
+        """The service as its own board sees it. Empty while no living board runs it."""
+
+        def seen_by(board: str) -> dict[str, Any]:
+            return next((it for it in self.ask(board, "ps") or [] if it["instance"] == name), {})
+
+        for board in self.running:
+            if active := seen_by(board).get("active"):
+                seen = seen_by(active) if active in self.running else {}
+                if seen.get("active") == active:
+                    return seen
+        return {}
+
+    def protected(self, name: str, engine: str, patience_s: float = PATIENCE_S) -> dict[str, Any]:
+        """Waits until the standby could take over, and the write log promises to lose nothing."""
+
+        def look() -> dict[str, Any] | None:
+            seen = self.instance(name)
+            is_ready = seen.get("state") == "running" and seen["ready"] and seen["standby"] in self.running
+            return seen if is_ready and (engine != "log" or seen.get("fsync") == "protected") else None
+
+        return until(f"{name} is protected", look, patience_s, every_s=0.3)
+
+    def describe(self) -> None:
+        """Writes down what only living boards can tell."""
+        with open(self.place / "last-words.txt", "w") as file, contextlib.suppress(subprocess.TimeoutExpired):
+            for board in self.running:
+                print(f"--- {board}\n{self.command(board, 'ps', '-o', 'json').stdout}", file=file)
+                for seen in self.ask(board, "ps") or []:
+                    print(self.command(board, "why", seen["instance"]).stdout, file=file)
+                    print(self.command(board, "logs", seen["instance"]).stdout[-4000:], file=file)
+
+    def end(self) -> None:
+        for board in list(self.running):
+            self.cut(board)
+        for group in sorted(self.groups, reverse=True):
+            for folder in (it for it in (group, *group.parents) if "hedgerow" in str(it)):
+                with contextlib.suppress(OSError):
+                    folder.rmdir()
+
+
+@contextlib.contextmanager
+def testbed(program: Path, name: str, preset: str) -> Iterator[Testbed]:
+    """Boards that are not formed yet, in a temporary folder. The folder stays after a failure."""
+    place = Path(tempfile.mkdtemp(prefix=f"hedgerow-{name}-"))
+    place.chmod(0o755)
+    boards, has_failed = Testbed(program, place, preset), False
+    try:
+        yield boards
+    except Exception as error:
+        has_failed = True
+        boards.describe()
+        raise Failure(f"{error}\nThe boards, their logs and last-words.txt are in {place}") from error
+    finally:
+        boards.end()
+        if not has_failed:
+            for disk in filter(os.path.ismount, place.iterdir()):
+                subprocess.run(["umount", "--lazy", disk], check=True)
+            shutil.rmtree(place, ignore_errors=True)
