@@ -1,0 +1,238 @@
+"""The parts of `log` whose service is `log_load.py`."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import select
+import shutil
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import log_load
+from log_load import MB, PAGE
+from log_plan import Plan, interleaved
+from testbed import BOARDS, PYTHON, Failure, Testbed, of_process, testbed, until
+
+FILE_SERVER = "hedgerow-files"
+# Enough for a copy of 10 GB on a slow disk.
+PATIENCE_S = 1800
+
+
+def begin(name: str, *job: str | int) -> socket.socket:
+    """Gives a job to the service with this name, as soon as that one listens."""
+    connection = socket.socket(socket.AF_UNIX)
+    until(f"{name} listens", lambda: connection.connect_ex(f"\0{name}") == 0, PATIENCE_S, every_s=0.005)
+    connection.sendall(json.dumps(job).encode() + b"\n")
+    return connection
+
+
+def do(name: str, *job: str | int, meanwhile: Callable[[], None] = lambda: None) -> float:
+    end = time.monotonic() + PATIENCE_S
+    with begin(name, *job) as connection:
+        # At uneven times, so that samples do not keep step with the writes or the copies.
+        while not select.select([connection], [], [], random.uniform(0.05, 0.3))[0]:
+            if time.monotonic() > end:
+                raise Failure(f"{name} does not finish {job}")
+            meanwhile()
+        if not (answer := connection.recv(100)):
+            raise Failure(f"{name} has ended during {job}")
+    return float(answer)
+
+
+def start(boards: Testbed, engine: str) -> None:
+    """Runs the load as a service that is named like its engine."""
+    boards.run_service(engine, [PYTHON, log_load.__file__, engine], {"engine": engine})
+    do(engine, "clear")
+    active = boards.protected(engine, engine)["active"]
+    if engine == "snapshots" and "as snapshots" not in boards.order(active, "why", engine):
+        raise Failure(f"{active} makes no snapshots: ask `hedgerow doctor`")
+
+
+def settle(boards: Testbed, engine: str, quiet_s: float = 2) -> None:
+    """Waits until the boards have done the work that the last job has left."""
+
+    def bytes_moved() -> int:
+        counters = "".join(of_process(pid, "io") for board in boards.running for pid in boards.processes(board))
+        return sum(map(int, re.findall(r"^[rw]char: (\d+)", counters, re.MULTILINE)))
+
+    def is_quiet() -> bool:
+        before = bytes_moved()
+        time.sleep(quiet_s)
+        return abs(bytes_moved() - before) < 200_000 * quiet_s
+
+    until("the boards are quiet", is_quiet, PATIENCE_S, every_s=0)
+    boards.protected(engine, engine, PATIENCE_S)
+
+
+def files(plan: Plan) -> Iterator[str]:
+    size_mib, count = (16, 500) if plan.is_quick else (512, 10_000)
+    with testbed(plan.program, "files", plan.preset) as boards, contextlib.ExitStack() as stack:
+        boards.form()
+        for engine in plan.engines():
+            start(boards, engine)
+        (boards.place / "plain/state").mkdir(parents=True)
+        command = ["setpriv", "--pdeathsig", "KILL", PYTHON, log_load.__file__, "plain"]
+        stack.callback(stack.enter_context(subprocess.Popen(command, cwd=boards.place / "plain")).kill)
+
+        def rate(job: str, amount: int, peer: str) -> float:
+            do(peer, "clear")
+            subprocess.run(["sync", "--file-system", boards.place], check=True)
+            settle(boards, plan.engine if peer == "plain" else peer)
+            result = do(peer, job, amount)
+            if peer == "log" and (seen := boards.instance(peer)).get("fsync") != "protected":
+                raise Failure(f"the service did not stay protected during {job}: {seen}")
+            return result
+
+        for what, unit, job, amount in (
+            (f"{size_mib} MiB and an fsync", "MB/s", "bulk", size_mib),
+            (f"{count} files of 4 KiB", "files/s", "small_files", count),
+        ):
+            rates = interleaved(what, [*plan.engines(), "plain"], plan.rounds or 5, partial(rate, job, amount))
+            for engine in plan.engines():
+                own, plain = rates[engine], rates["plain"]
+                yield f"{what}: {engine} {own:.0f} {unit}, {own / plain:.2f} × the plain folder ({plain:.0f} {unit})"
+
+
+def takeover_s(boards: Testbed, engine: str, size_mb: int) -> float:
+    """From a power cut during five writes a second to the first answer of another board."""
+    settle(boards, engine)
+    active = boards.protected(engine, engine)["active"]
+    with begin(engine, "scatter", 1_000_000, 5, False):
+        time.sleep(2 + random.random())
+        killed = boards.cut(active)
+    size = do(engine, "size")
+    took = time.monotonic() - killed
+    if size != size_mb * MB:
+        raise Failure(f"after a takeover the file has {size:.0f} bytes")
+    boards.up(active)
+    return took
+
+
+def one_file(plan: Plan, engine: str, size_mb: int) -> tuple[str, float]:
+    """What is seen while the service runs, and the median time of a takeover."""
+    with testbed(plan.program, "large", plan.preset) as boards:
+        # Each board may hold the file and a copy in its store.
+        if shutil.disk_usage(boards.place).free < 2 * len(BOARDS) * size_mb * MB:
+            raise Failure(f"a file of {size_mb} MB needs {2 * len(BOARDS) * size_mb} MB of free space")
+        boards.form()
+        start(boards, engine)
+        do(engine, "fill", size_mb)
+        settle(boards, engine)
+        active, ages = boards.protected(engine, engine)["active"], []
+
+        def note_age() -> None:
+            age_ms = (boards.ask(active, "ps") or [{}])[0].get("copy_age_ms")
+            ages.append(float("inf") if age_ms is None else age_ms / 1000)
+
+        pause = do(engine, "scatter", 5 * (plan.seconds or 30), 5, False, meanwhile=note_age)
+        seen = f"the copy is {median(ages):.2f} s old, at most {max(ages):.2f} s; longest pause {pause * 1000:.0f} ms"
+        return seen, median(takeover_s(boards, engine, size_mb) for _ in range(plan.rounds or 3))
+
+
+def large(plan: Plan) -> Iterator[str]:
+    for engine in plan.engines():
+        first = None
+        for size_mb in plan.sizes_mb:
+            seen, takeover = one_file(plan, engine, size_mb)
+            beside = f", {takeover - first:+.2f} s beside {plan.sizes_mb[0]} MB" if first else ""
+            first = first or takeover
+            yield f"{size_mb} MB, {engine}: {seen}; takeover {takeover:.2f} s{beside}"
+
+
+def give_disks(boards: Testbed) -> None:
+    """An ext4 on a loop device for each board. Its counter has all that the board writes, with the journal, and nothing else."""
+    for board in BOARDS:
+        image = boards.place / f"{board}.disk"
+        options = "lazy_itable_init=0,lazy_journal_init=0"
+        subprocess.run(["mkfs.ext4", "-q", "-b", "4096", "-E", options, image, "8G"], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(["mount", "--mkdir", "-o", "loop", image, boards.place / board], check=True)
+        (boards.place / board / "lost+found").rmdir()
+
+
+def disk_bytes(folder: Path) -> int:
+    subprocess.run(["sync", "--file-system", folder], check=True)
+    device = folder.stat().st_dev
+    return int(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[6]) * 512
+
+
+def link_bytes() -> int:
+    """All packets between the boards, with their headers and in both directions."""
+    return int(of_process(os.getpid(), "net/dev").split("lo:")[1].split()[0])
+
+
+def wear_of(plan: Plan, engine: str) -> dict[str, list[float]]:
+    """For each job: the bytes on the disk of the active, on that of the standby, and on the link, for each byte written."""
+    size_mb, seconds, results = 8 if plan.is_quick else 64, plan.seconds or 30, {}
+    with testbed(plan.program, "wear", plan.preset) as boards:
+        give_disks(boards)
+        boards.form()
+        start(boards, engine)
+        seen = boards.protected(engine, engine)
+
+        def counters() -> list[int]:
+            settle(boards, engine, quiet_s=2 if plan.is_quick else 10)
+            return [disk_bytes(boards.place / seen["active"]), disk_bytes(boards.place / seen["standby"]), link_bytes()]
+
+        jobs: list[tuple[str, int, tuple[str | int, ...]]] = [
+            (f"a new file of {size_mb} MB", size_mb * MB, ("fill", size_mb)),
+            ("500 scattered pages a second", 500 * seconds * PAGE, ("scatter", 500 * seconds, 500, False)),
+            ("100 pages a second, each synced", 100 * seconds * PAGE, ("scatter", 100 * seconds, 100, True)),
+        ]
+        before = counters()
+        for what, written, job in jobs:
+            do(engine, *job)
+            after = counters()
+            results[what], before = [(new - old) / written for old, new in zip(before, after)], after
+        if any(boards.instance(engine).get(role) != seen[role] for role in ("active", "standby")):
+            raise Failure("the service has changed its boards")
+    return results
+
+
+def wear(plan: Plan) -> Iterator[str]:
+    results = {engine: wear_of(plan, engine) for engine in plan.engines("folder")}
+    for what in results[plan.engine]:
+        for engine, of_engine in results.items():
+            cells = [f"{place} {value:.2f}" for place, value in zip(("active", "standby", "link"), of_engine[what])]
+            if engine != "folder" and "folder" in results:
+                ratios = (own / max(folder, 1e-9) for own, folder in zip(of_engine[what], results["folder"][what]))
+                cells = [f"{cell} ({ratio:.2f} × folder)" for cell, ratio in zip(cells, ratios)]
+            yield f"{what}, {engine}: {', '.join(cells)}"
+
+
+def memory(plan: Plan) -> Iterator[str]:
+    with testbed(plan.program, "memory", plan.preset) as boards:
+        boards.form()
+        start(boards, "log")
+        settle(boards, "log")
+        processes = boards.processes(boards.protected("log", "log")["active"])
+        names = {pid: (of_process(pid, "comm").strip(), of_process(pid, "cmdline").split("\0")[0]) for pid in processes}
+        if len(servers := [pid for pid in processes if FILE_SERVER in names[pid]]) != 1:
+            raise Failure(f"the active has {len(servers)} processes that are called {FILE_SERVER}")
+
+        def pss_mb(kind: str = "Pss") -> float:
+            if not (found := re.search(rf"^{kind}: +(\d+) kB", of_process(servers[0], "smaps_rollup"), re.MULTILINE)):
+                raise Failure("the file server has ended")
+            return int(found[1]) * 1024 / MB
+
+        # PSS divides the pages of the program among all its processes on this computer. The anonymous part is the server's own.
+        yield f"idle: {pss_mb():.1f} MB (PSS), of which {pss_mb('Pss_Anon'):.1f} MB are anonymous"
+        size_mib, count, pages = (16, 500, 200) if plan.is_quick else (512, 10_000, 10_000)
+        do("log", "fill", 16)
+        jobs: dict[str, tuple[str | int, ...]] = {
+            "bulk writes": ("bulk", size_mib),
+            "synced pages": ("scatter", pages, 1_000_000, True),
+            f"{count} small files": ("small_files", count),
+        }
+        for what, job in jobs.items():
+            samples: list[float] = []
+            do("log", *job, meanwhile=lambda: samples.append(pss_mb()))
+            yield f"{what}: at most {max([*samples, pss_mb()]):.1f} MB"
+        settle(boards, "log", quiet_s=2 if plan.is_quick else 10)
+        yield f"idle again, with these files: {pss_mb():.1f} MB, of which {pss_mb('Pss_Anon'):.1f} MB are anonymous"

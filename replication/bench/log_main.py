@@ -1,0 +1,58 @@
+"""The options of `log`."""
+
+import argparse
+import os
+import sys
+from pathlib import Path
+
+import log_files
+import log_postgres
+from log_plan import Plan
+from testbed import Failure, isolate
+
+PARTS = {
+    "postgres": log_postgres.postgres,
+    "files": log_files.files,
+    "large": log_files.large,
+    "wear": log_files.wear,
+    "memory": log_files.memory,
+}
+
+
+def main(description: str) -> None:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=Path)
+    parser.add_argument("parts", nargs="*", metavar="part", help="default: all")
+    parser.add_argument("--quick", action="store_true", help="short rounds and small files, to try the script")
+    parser.add_argument("--rounds", type=int, help="a figure is the median of so many rounds (default: 5; 3 takeovers)")
+    parser.add_argument("--seconds", type=int, help="the length of a round (default: 5 for pgbench, else 30)")
+    parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 60 GB of free space")
+    parser.add_argument("--jobs", help=f"for `postgres`: some of {','.join(log_postgres.JOBS)}")
+    parser.add_argument("--engine", default="log", choices=["log", "folder", "snapshots"], help="the engine to measure")
+    parser.add_argument("--beside", help="further engines for all parts but `postgres`, such as folder,snapshots")
+    parser.add_argument("--preset", default="lan")
+    args = parser.parse_intermixed_args()
+    plan = Plan(
+        program=args.program.resolve(),
+        engine=args.engine,
+        beside=None if args.beside is None else [it for it in args.beside.split(",") if it],
+        preset=args.preset,
+        is_quick=args.quick,
+        rounds=args.rounds or (1 if args.quick else None),
+        seconds=args.seconds or (2 if args.quick else None),
+        sizes_mb=[int(it) for it in (args.sizes or ("1,20" if args.quick else "1,1000")).split(",")],
+        jobs=args.jobs.split(",") if args.jobs else list(log_postgres.JOBS),
+    )
+    if unknown := (set(args.parts) - set(PARTS)) | (set(plan.jobs) - set(log_postgres.JOBS)):
+        parser.error(f"unknown: {', '.join(sorted(unknown))}")
+    print(f"{os.cpu_count()} cores, Linux {os.uname().release}, load {os.getloadavg()[0]:.1f} before the start", flush=True)
+    has_failed = False
+    for part in args.parts or PARTS:
+        try:
+            isolate()
+            for line in PARTS[part](plan):
+                print(f"{part}: {line}", flush=True)
+        except Failure as failure:
+            has_failed = True
+            print(f"{part}: FAILED: {failure}", file=sys.stderr)
+    sys.exit(has_failed)
