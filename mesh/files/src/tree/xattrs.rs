@@ -95,6 +95,10 @@ pub(super) fn has_default_list(folder: &OwnedFd) -> bool {
 }
 
 fn read(fd: &OwnedFd, name: &[u8], into: &mut [u8]) -> Result<usize> {
+    if into.is_empty() {
+        let length = rustix::fs::fgetxattr_query(fd, name);
+        return or_by_path(length, fd, |path| rustix::fs::getxattr_query(path, name));
+    }
     or_by_path(rustix::fs::fgetxattr(fd, name, &mut *into), fd, |path| {
         rustix::fs::getxattr(path, name, into)
     })

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -79,6 +80,7 @@ impl Place {
     /// Copies the state folder as it is, mounts, and begins the log with the state [`FIRST`].
     pub(crate) fn serve(self) -> Served {
         copy(&self.settings.state, &self.folder.path().join("copy"));
+        remove_pipes(&self.folder.path().join("copy"));
         let (child, line) = self.spawn();
         let connection = line.strip_prefix("ready ").expect(&line).parse().unwrap();
         let (alive, ended) = mpsc::channel();
@@ -173,6 +175,19 @@ impl Follower {
 
 pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+/// A state has none.
+fn remove_pipes(folder: &Path) {
+    let time = folder.metadata().unwrap().modified().unwrap();
+    for entry in fs::read_dir(folder).unwrap().map(Result::unwrap) {
+        match entry.file_type().unwrap() {
+            kind if kind.is_dir() => remove_pipes(&entry.path()),
+            kind if kind.is_fifo() => fs::remove_file(entry.path()).unwrap(),
+            _ => {}
+        }
+    }
+    fs::File::open(folder).unwrap().set_modified(time).unwrap();
 }
 
 #[track_caller]

@@ -85,6 +85,7 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let with_value = |name: &[u8]| {
         let mut value = [0; 1024];
         let length = rustix::fs::lgetxattr(path, name, &mut value).unwrap();
+        assert_eq!(rustix::fs::lgetxattr_query(path, name), Ok(length));
         (name.to_vec(), value[..length].to_vec())
     };
     names.filter(|name| hedgerow_replication::log::is_copied_xattr(name)).map(with_value).collect()
