@@ -199,7 +199,10 @@ impl Node {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
                 copies.make_room(&mut ctx);
             }
-            Input::Log { .. } => {}
+            Input::Log { instance, epoch, report } => {
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.on_log(&mut ctx, &instance, epoch, report);
+            }
             Input::Command { op, command } => self.on_command(now, op, command, out),
         }
         self.act_on_notices(now, out);
@@ -517,6 +520,9 @@ impl Node {
                 }
                 copies::Notice::Final(instance, state) => {
                     failover.on_final(&mut ctx, &instance, state);
+                }
+                copies::Notice::Proof(instance, proof, id) => {
+                    failover.on_proof(&instance, proof, id)
                 }
                 copies::Notice::Trouble(instance, why) => {
                     failover.on_trouble(&ctx, &instance, &why);

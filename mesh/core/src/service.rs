@@ -4,7 +4,7 @@ pub mod address;
 pub mod containers;
 pub mod drill;
 pub mod exit;
-mod fsync;
+pub(crate) mod fsync;
 pub mod health;
 pub mod job;
 pub mod networks;

@@ -67,6 +67,23 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
+/// The body of `serialize` for a struct with several last fields that may be left out. `skip_serializing_if` sees one field only,
+/// and would give its place to the next one.
+macro_rules! serialize_fields {
+    ($value:expr, $to:expr, $name:literal; $($always:ident),*; $($last:ident if $is_written:expr),*) => {{
+        use serde::ser::SerializeStruct as _;
+        let Self { $($always,)* $($last,)* } = $value;
+        let count = [$(stringify!($always)),*].len() $(+ usize::from($is_written))*;
+        let mut fields = $to.serialize_struct($name, count)?;
+        $(fields.serialize_field(stringify!($always), $always)?;)*
+        $(if $is_written {
+            fields.serialize_field(stringify!($last), $last)?;
+        })*
+        fields.end()
+    }};
+}
+pub(crate) use serialize_fields;
+
 /// Stands between a value that can grow and another one. The first one takes its zeros from here, as it would behind the end.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Gap;

@@ -140,6 +140,14 @@ pub enum Record {
     TrialFailed(Instance, FailedTrial),
     /// The order by which a member counts as left, until the next [`Record::Member`] of that board.
     Forgotten(Box<SignedOrder>),
+    /// This board, as the active, may tell the master that its standby can take over. So it answers no fsync without that board
+    /// until the row has changed (rule `vouched-before-claimed`).
+    Vouched {
+        /// The instance.
+        instance: Instance,
+        /// The revision of the row.
+        revision: u64,
+    },
 }
 
 /// A new version whose writes are dropped.
@@ -218,12 +226,21 @@ pub struct KnownAssignment {
     pub switching: Option<u64>,
     /// The last trial that has failed here.
     pub failed_trial: Option<FailedTrial>,
+    /// The revision of the row under which the standby may become ready.
+    pub vouched: Option<u64>,
 }
 
 impl KnownAssignment {
     /// For a row that this board has just learnt.
     pub fn new(row: Row) -> Self {
-        Self { row, began: None, released: None, switching: None, failed_trial: None }
+        Self {
+            row,
+            began: None,
+            released: None,
+            switching: None,
+            failed_trial: None,
+            vouched: None,
+        }
     }
 
     fn records(&self) -> Vec<Record> {
@@ -234,6 +251,9 @@ impl KnownAssignment {
             records.push(Record::Released { instance: instance.clone(), epoch, to, last });
         }
         records.extend(self.failed_trial.map(|it| Record::TrialFailed(instance.clone(), it)));
+        records.extend(
+            self.vouched.map(|revision| Record::Vouched { instance: instance.clone(), revision }),
+        );
         records.extend(self.switching.map(|revision| Record::Switching { instance, revision }));
         records
     }
@@ -286,12 +306,7 @@ impl Durable {
             Record::Belongs { root, credential } => self.belong(root, credential),
             Record::Admission(admission) => self.admission = Some(admission),
             Record::Incarnations { upto } => self.incarnation = self.incarnation.max(upto),
-            Record::Member(joined) => {
-                if let Ok(record) = joined.record.peek() {
-                    self.members.insert(record.node, *joined);
-                    self.forgotten.remove(&record.node);
-                }
-            }
+            Record::Member(joined) => self.remember(*joined),
             Record::Forget(node) => {
                 self.members.remove(&node);
                 self.forgotten.remove(&node);
@@ -335,6 +350,9 @@ impl Durable {
             Record::Switching { instance, revision } => {
                 self.change(&instance, |known| known.switching = Some(revision));
             }
+            Record::Vouched { instance, revision } => {
+                self.change(&instance, |known| known.vouched = Some(revision));
+            }
             Record::TrialFailed(instance, trial) => {
                 self.change(&instance, |known| known.failed_trial = Some(trial));
             }
@@ -351,6 +369,13 @@ impl Durable {
             Record::Voters(known) => self.voters = *known,
             Record::Key(instance, keys) if keys.is_empty() => drop(self.keys.remove(&instance)),
             Record::Key(instance, keys) => drop(self.keys.insert(instance, keys)),
+        }
+    }
+
+    fn remember(&mut self, joined: Joined) {
+        if let Ok(record) = joined.record.peek() {
+            self.members.insert(record.node, joined);
+            self.forgotten.remove(&record.node);
         }
     }
 

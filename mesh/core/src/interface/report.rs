@@ -111,6 +111,12 @@ pub enum Report {
         /// When it ended, unix seconds.
         at: u64,
     },
+    /// The folder of an instance that starts holds its state and the [log](crate::node::Node::replays_log) behind that, and is
+    /// durable and marked. If the start fails after this, the folder is captured for another board.
+    Replayed {
+        /// The epoch that it is to run under.
+        epoch: Epoch,
+    },
 }
 
 /// An instance that was already running under its shim when this node started.

@@ -2,7 +2,12 @@
 
 use super::Node;
 use crate::base::id::{Epoch, NodeId};
-use crate::service::order::Instance;
+use crate::base::machine::Time;
+use crate::parts::copies::Source;
+use crate::parts::failover::active::Assignment;
+use crate::service::order::{FsyncStatus, Instance, Serving};
+use crate::service::spec::Fsync;
+use crate::state::table::Row;
 
 impl Node {
     /// Whether this board takes the log of an instance from `from`: it is standby or fill in that epoch, and `from` is the active.
@@ -14,8 +19,37 @@ impl Node {
         })
     }
 
-    /// Whether a start from a stored state goes on with the log that this board has received behind that state.
+    /// Whether a start from a stored state goes on with the log that this board has received behind that state: after a
+    /// takeover, and after a recovery from this board. That holds also if the present specification has no log.
     pub fn replays_log(&self, instance: &Instance) -> bool {
-        self.was_taken_over(instance)
+        self.failover.assignment(instance).is_some_and(Assignment::replays_log)
+    }
+
+    /// The age of the newest copy on another board, with the log that this board has.
+    pub(super) fn copy_age_ms(&self, now: Time, instance: &Instance) -> Option<u64> {
+        let captured = self.copies.source(instance).and_then(Source::confirmed_at);
+        let state = captured.map(|at| now.since(at).as_millis() as u64);
+        let log = self.failover.assignment(instance).and_then(Assignment::log_behind_ms);
+        state.into_iter().chain(log.map(u64::from)).min()
+    }
+
+    /// What the fsyncs of an instance are worth, by the best source that this board has.
+    pub(super) fn fsync_view(
+        &self,
+        row: &Row,
+        here: Option<&Assignment>,
+        serving: Option<&Serving>,
+    ) -> &'static str {
+        let ordered = || match self.specs.get(&row.spec)?.fsync()? {
+            Fsync::Local => Some(FsyncStatus::Local),
+            Fsync::Standby | Fsync::Strict => Some(FsyncStatus::ByTheRow),
+        };
+        let is_up = self.members.is_up(&row.active);
+        let told = serving.filter(|it| it.spec == row.spec).and_then(|it| it.later.fsync);
+        // Nothing waits on a board that is down.
+        let waits_in_vain = told == Some(FsyncStatus::Waiting) && !is_up;
+        let told = if waits_in_vain { Some(FsyncStatus::ByTheRow) } else { told };
+        let status = here.and_then(Assignment::fsync_status).or(told).or_else(ordered);
+        status.map_or("", |status| status.name(row.ready))
     }
 }

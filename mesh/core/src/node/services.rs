@@ -130,11 +130,7 @@ impl Node {
             ready: told && self.is_ready(row),
             unable: row.able == Some(false),
             fill: row.fill.as_ref().filter(|_| state != Phase::Down).map(|fill| self.name_of(fill)),
-            copy_age_ms: self
-                .copies
-                .source(&instance)
-                .and_then(Source::confirmed_at)
-                .map(|at| now.since(at).as_millis() as u64),
+            copy_age_ms: self.copy_age_ms(now, &instance),
             spec: spec.map(ServiceSpec::digest),
             current: containers.is_some_and(|it| !it.is_starting || job.is_some())
                 && !self.awaits_version(row),
@@ -160,7 +156,7 @@ impl Node {
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
             job,
-            fsync: String::new(),
+            fsync: self.fsync_view(row, here, serving).to_owned(),
         }
     }
 
@@ -437,7 +433,7 @@ impl Node {
 
     /// Whether this instance was taken over from a board that has failed. Then its newest writes may be lost in any case.
     pub fn was_taken_over(&self, instance: &Instance) -> bool {
-        self.rows().get(instance).is_some_and(|row| !row.released && row.previous.0 != 0)
+        self.rows().get(instance).is_some_and(|row| row.is_taken_over())
     }
 
     /// The epoch and the older state with which an operator lets an instance begin on this node (`restore`, `recover`).

@@ -6,6 +6,7 @@
 //! bulk plane moves and verifies the bytes, which never pass through the node.
 //!
 //! - `source`: the active's side: when to capture, which board gets an offer, when a commit is answered.
+//! - `logged`: when a service with the write log is captured.
 //! - `target`: the receiver's side: what to fetch, and whether an arrived state still counts.
 //!
 //! One state at a time is on its way to a board (rule `one-copy-in-flight`), so a slow disk makes copies
@@ -15,6 +16,7 @@
 //! A service may want older states to be kept, too (`history`).
 
 mod history;
+mod logged;
 mod source;
 mod target;
 #[cfg(test)]
@@ -26,7 +28,7 @@ use self::source::Capturing;
 pub use self::source::{COMMITS_MAX, Source};
 use self::target::Fetching;
 use super::call_context::CallContext;
-use crate::base::id::NodeId;
+use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::{Time, Timeout};
 use crate::interface::io::{Effect, STATES_KEPT_MAX};
 use crate::service::order::Instance;
@@ -66,6 +68,8 @@ pub enum Notice {
     Final(Instance, Option<CheckpointId>),
     /// The state of this instance cannot be captured, and why. Empty: it can again.
     Trouble(Instance, String),
+    /// The capture that was asked for under this epoch and number has ended with this state.
+    Proof(Instance, (Epoch, u64), CheckpointId),
 }
 
 impl Copies {

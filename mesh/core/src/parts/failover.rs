@@ -17,6 +17,7 @@
 //! - `serving`: the active tells where the service can be reached.
 //! - [`handover`]: the active gives its epoch up: for a planned move, or because the service does not start.
 //! - [`claims`]: what an active or a standby tells the master about its row.
+//! - `fsyncs`: which boards the fsyncs of a service with the write log need.
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
 //! - `rolling`: a new version reaches the instances of a service one by one.
 //! - `repair`: moves to a chosen board, and the repair of broken rules of placement.
@@ -41,6 +42,7 @@ mod carried_out;
 mod claim_decisions;
 pub mod claims;
 mod forget;
+mod fsyncs;
 pub mod grantor;
 pub mod handover;
 mod jobs;
@@ -86,7 +88,7 @@ use crate::state::change::Change;
 #[doc(hidden)]
 pub use crate::state::holdings::INSTANCES_MAX;
 use crate::state::hosting::Hosting;
-use crate::state::table::Row;
+use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::{WantSpec, WantSupport};
 
 /// The name in release 0.1.0.
@@ -123,6 +125,8 @@ pub struct Failover {
     fills: BTreeMap<Instance, FillingBoard>,
     /// The new versions that this board gets ready for.
     preparations: BTreeMap<Instance, preparation::Preparation>,
+    /// The states from which an operator wants to recover instances on this board.
+    recoveries: BTreeMap<Instance, CheckpointId>,
     /// Whether the computer shuts down, so that nothing starts.
     is_closed: bool,
     watched: without_data::Watched,
@@ -270,6 +274,7 @@ impl Failover {
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
+            recoveries: BTreeMap::new(),
             is_closed: false,
             watched: without_data::Watched::default(),
             proving: BTreeMap::new(),
@@ -290,6 +295,11 @@ impl Failover {
     /// The instances that this board runs or is to run.
     pub fn assignments(&self) -> impl Iterator<Item = (&Instance, &Assignment)> {
         self.assignments.iter()
+    }
+
+    /// An instance that this board runs or is to run.
+    pub(crate) fn assignment(&self, instance: &Instance) -> Option<&Assignment> {
+        self.assignments.get(instance)
     }
 
     /// The board that this board has promised the instance to, and until when; for checkers.
@@ -326,6 +336,7 @@ impl Failover {
         let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
         self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
         self.preparations.retain(|instance, _| exists(instance));
+        self.recoveries.retain(|instance, _| exists(instance));
         ctx.holdings.retain(exists);
         let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);
         let named = |hash: &[u8; 32]| table.rows.iter().any(|row| row.spec == *hash);

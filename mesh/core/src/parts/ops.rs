@@ -58,6 +58,8 @@ pub enum DurablePromise {
     Switching(Instance, u64),
     /// The new version of this epoch has failed its trial.
     TrialFailed(Instance, Epoch),
+    /// Under this revision of the row, this board answers no fsync without its standby.
+    Vouched(Instance, u64),
 }
 
 impl Ops {

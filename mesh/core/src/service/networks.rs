@@ -114,8 +114,8 @@ pub struct Offer {
     pub bindings: List<Binding, BINDINGS_MAX>,
     /// A hash of each network. It only tells boards which orders to ask for: the signed order decides.
     pub networks: List<u32, NETWORKS_MAX>,
-    /// How boards spread its clients.
-    #[serde(default, skip_serializing_if = "Routing::is_empty")]
+    /// How boards spread its clients. It is written also if it is empty, since other fields may follow the offer.
+    #[serde(default)]
     pub routing: Routing,
 }
 

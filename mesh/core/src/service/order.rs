@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{FLOATING_MAX, FloatingAddress};
 use super::drill::Drill;
+pub use super::fsync::FsyncStatus;
 use super::networks::Offer;
 use super::placement::{COUNT_MAX, Need};
 use super::routing::Steering;
@@ -389,7 +390,7 @@ pub struct Serving {
 }
 
 /// The fields of [`Serving`] that wire version 3 added. They are written all or not at all.
-#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Deserialize)]
 pub struct ServingLater {
     /// How clients reach the service wherever it runs.
     pub reach: Reach,
@@ -405,8 +406,23 @@ pub struct ServingLater {
     #[serde(default)]
     pub need: Need,
     /// Its ports and its networks.
-    #[serde(default, skip_serializing_if = "Offer::is_empty")]
+    #[serde(default)]
     pub offer: Offer,
+    /// How its fsyncs do. None: it has no write log.
+    #[serde(default)]
+    pub fsync: Option<FsyncStatus>,
+}
+
+impl Serialize for ServingLater {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let has_fsync = self.fsync.is_some();
+        let has_offer = has_fsync || !self.offer.is_empty();
+        crate::base::codec::serialize_fields!(
+            self, to, "ServingLater";
+            reach, drill, update, without_data, containers, need;
+            offer if has_offer, fsync if has_fsync
+        )
+    }
 }
 
 /// How the containers of a running service do.

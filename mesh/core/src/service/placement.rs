@@ -5,7 +5,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{Commit, ServiceSpec, is_service_name};
+use super::spec::{Commit, Fsync, ServiceSpec, is_service_name};
 use crate::base::bounded::{List, Text};
 use crate::trust::record::{NAME_BYTES_MAX, Name, NodeRecord};
 
@@ -250,6 +250,9 @@ impl ServiceSpec {
             Some(spare) if spare > SPARE_MAX => Err(PlacementError::Spare(spare.into())),
             Some(0) if self.replicate.commit == Commit::Standby => {
                 Err(PlacementError::NeedsStandby("commit = \"standby\""))
+            }
+            Some(0) if self.fsync() == Some(Fsync::Strict) => {
+                Err(PlacementError::NeedsStandby("fsync = \"strict\""))
             }
             Some(0) if self.later.update_by_move => {
                 Err(PlacementError::NeedsStandby("update = \"move\""))

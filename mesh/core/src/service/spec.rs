@@ -3,7 +3,6 @@
 use core::net::IpAddr;
 use core::time::Duration;
 
-use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
@@ -135,19 +134,8 @@ impl Serialize for Later {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let has_log = self.log.is_some();
         let has_routing = has_log || !self.routing.is_empty();
-        macro_rules! fields {
-            ($($always:ident),*; $($last:ident if $is_written:expr),*) => {{
-                let Self { $($always,)* $($last,)* } = self;
-                let count = [$(stringify!($always)),*].len() $(+ usize::from($is_written))*;
-                let mut fields = to.serialize_struct("Later", count)?;
-                $(fields.serialize_field(stringify!($always), $always)?;)*
-                $(if $is_written {
-                    fields.serialize_field(stringify!($last), $last)?;
-                })*
-                fields.end()
-            }};
-        }
-        fields!(
+        codec::serialize_fields!(
+            self, to, "Later";
             about, user, group, keep_states, engine, publish, addresses, containers, health, secrets, drill_ms,
             update_by_move, placement, access, job;
             routing if has_routing, log if has_log
@@ -327,6 +315,11 @@ pub enum SpecError {
     /// A write log of a service that is a part of the program of its board.
     #[error("a hosted service cannot have the write log: let it call `commit`")]
     HostedLog,
+    /// After a power cut, the folder would lack commits, and the newest stored state would lack fsyncs.
+    #[error(
+        "a service with commit = \"standby\" cannot let its fsyncs wait for the standby, too: write fsync = \"local\", or leave `commit` out"
+    )]
+    CommitAndFsync,
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -406,6 +399,12 @@ impl ServiceSpec {
     /// Whether the service is a part of the program of its board.
     pub fn is_hosted(&self) -> bool {
         self.command.first().is_some_and(|program| **program == *HOSTED_COMMAND)
+    }
+
+    /// What an fsync waits for. A service that goes on in isolation cannot wait for another board.
+    pub(crate) fn fsync(&self) -> Option<Fsync> {
+        let keeps_running = self.on_isolation == OnIsolation::KeepRunning;
+        self.later.log.map(|fsync| if keeps_running { Fsync::Local } else { fsync })
     }
 
     /// Whether a copy of the frozen service has all that the service has promised to keep. Every other service may hold data
@@ -500,6 +499,9 @@ impl ServiceSpec {
         match self.later.log {
             Some(_) if self.state.is_none() => Err(SpecError::LogOfNothing),
             Some(_) if self.is_hosted() => Err(SpecError::HostedLog),
+            Some(Fsync::Standby | Fsync::Strict) if self.replicate.commit == Commit::Standby => {
+                Err(SpecError::CommitAndFsync)
+            }
             Some(_) | None => Ok(()),
         }
     }

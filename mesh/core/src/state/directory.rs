@@ -404,6 +404,7 @@ mod tests {
             why: Default::default(),
             endpoints: List::new(),
             later: crate::service::order::ServingLater {
+                fsync: None,
                 offer: Offer::default(),
                 need: Default::default(),
                 without_data: false,

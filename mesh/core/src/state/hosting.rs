@@ -3,6 +3,7 @@
 use super::specs::SpecHash;
 use super::table::CheckpointId;
 use crate::base::id::{Epoch, NodeId};
+use crate::interface::io::FsyncNeed;
 
 /// An instance on this board, as `copies` needs to know it. `failover` sends a new value whenever one field
 /// changes.
@@ -34,4 +35,21 @@ pub struct Hosting {
     pub began_is_durable: bool,
     /// Whether this board ran the instance under this epoch before it restarted.
     pub resumed: bool,
+    /// Its write log, if it has had one under this epoch.
+    pub log: Option<HostedLog>,
+}
+
+/// The write log of an instance on this board.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HostedLog {
+    /// The boards that an fsync needs.
+    pub(crate) need: FsyncNeed,
+    /// Whether all targets follow the log, so that they need few states.
+    pub(crate) is_followed: bool,
+    /// Whether the log needs a new state.
+    pub(crate) wants_state: bool,
+    /// A number that asks for one capture which begins after `need` holds (rule `needed-before-ready`).
+    pub(crate) proof: Option<u64>,
+    /// Whether the folder may be captured although the service does not count as running.
+    pub(crate) captures_anyway: bool,
 }

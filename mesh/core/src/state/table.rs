@@ -172,6 +172,16 @@ impl Row {
         [Some(self.active), self.standby, self.fill].into_iter().flatten()
     }
 
+    /// The boards that get the states of the instance.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = NodeId> {
+        self.standby.into_iter().chain(self.fill)
+    }
+
+    /// Whether this epoch follows one that no board has handed over.
+    pub(crate) fn is_taken_over(&self) -> bool {
+        !self.released && self.previous != Epoch::default()
+    }
+
     /// The service and the number of this row.
     pub fn instance(&self) -> Instance {
         Instance { service: self.service.clone(), ordinal: self.ordinal }

@@ -291,4 +291,6 @@ pub enum Claimed {
     NeedAnother,
     /// The new specification has failed its trial. This order is to go on from the base.
     Revert(SpecHash),
+    /// The active wants to answer fsyncs without its standby, so that board must not take over. Wire version 4.
+    Unready,
 }

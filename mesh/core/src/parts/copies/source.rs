@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::logged::Logged;
 use super::{Copies, Notice};
 use crate::base::bounded::List;
 use crate::base::id::{NodeId, OpId};
@@ -12,7 +13,7 @@ use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, Replicate};
-use crate::state::hosting::Hosting;
+use crate::state::hosting::{HostedLog, Hosting};
 use crate::state::table::CheckpointId;
 use crate::wire::copies::{Offer, Stored, Unstorable};
 
@@ -90,6 +91,7 @@ pub struct Source {
     /// The time between two captures if that is longer than the service file says: the service would stand
     /// still for too long.
     stretched: Option<Duration>,
+    logged: Logged,
 }
 
 #[derive(Debug)]
@@ -100,6 +102,8 @@ pub(super) struct Capturing {
     by_hand: bool,
     /// The state that is still the newest one if nothing has changed.
     unless: Option<CheckpointId>,
+    /// The [proof](HostedLog::proof) that it is made for.
+    proof: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -133,12 +137,13 @@ impl Source {
             confirmed_at: None,
             failed: 0,
             stretched: None,
+            logged: Logged::default(),
         }
     }
 
     /// The time between two captures if it is longer than the service file says.
     pub fn stretched(&self) -> Option<Duration> {
-        self.stretched
+        self.stretched.filter(|_| self.log().is_none_or(|log| !log.is_followed))
     }
 
     /// When the newest state was captured that another board has confirmed, on this board's clock.
@@ -163,9 +168,28 @@ impl Source {
     pub(super) fn due(&self) -> Option<Time> {
         let offers = self.offered.values().map(|(_, at)| *at + OFFER_AGAIN);
         let commits = self.commits.iter().filter_map(|commit| commit.until);
-        let next_at = self.waits.map_or(self.next_at, |until| until.max(self.next_at));
+        let next_at = self.capture_at().max(self.waits.unwrap_or_default());
         let capture = (self.wants_capture() && self.capturing.is_none()).then_some(next_at);
         offers.chain(commits).chain(capture).min()
+    }
+
+    fn log(&self) -> Option<&HostedLog> {
+        self.hosting.log.as_ref()
+    }
+
+    /// Whether somebody waits for the next capture.
+    fn is_awaited(&self) -> bool {
+        let commits = self.commits.iter().any(|commit| commit.part_of.is_none());
+        let asked = self.closing || self.by_hand || self.has_new_reader();
+        commits || asked || self.logged.is_asking(self.log())
+    }
+
+    fn capture_at(&self) -> Time {
+        // After a power cut, a service that commits goes on from the newest state.
+        match self.is_awaited() || self.replicate.commit == Commit::Standby {
+            true => self.next_at,
+            false => self.next_at.max(self.logged.timed_at(self.log())),
+        }
     }
 
     /// Whether a capture is worth it. Without a target, or while all targets still fetch the last state, it
@@ -178,6 +202,7 @@ impl Source {
             return true;
         }
         let asked = self.closing || self.commits.iter().any(|commit| commit.part_of.is_none());
+        let asked = asked || self.logged.is_asking(self.log());
         // A base of an earlier epoch does not count: the service has changed since.
         let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
         let taken = newest.is_none_or(|(newest, _)| {
@@ -185,7 +210,8 @@ impl Source {
             !self.hosting.targets.iter().all(busy)
         });
         let worth_it = !self.hosting.targets.is_empty() && (taken || asked);
-        (self.hosting.runs || self.closing) && (worth_it || self.by_hand)
+        let anyway = self.log().is_some_and(|log| log.captures_anyway);
+        (self.hosting.runs || self.closing || anyway) && (worth_it || self.by_hand)
     }
 
     fn has_new_reader(&self) -> bool {
@@ -217,6 +243,7 @@ impl Source {
             commit.until.is_some_and(|until| until <= now + SUCCESSOR_PATIENCE * 2)
         };
         let hurries = self.closing || self.by_hand || self.commits.iter().any(late);
+        let hurries = hurries || self.logged.is_asking(self.log());
         if self.hosting.successor.is_none() || !has_first || confirmed >= newest || hurries {
             self.waits = None;
         } else if self.waits.is_none() && now >= self.waits_again {
@@ -239,9 +266,7 @@ impl Source {
         let least = Duration::from_millis(u64::from(stood_ms)) * STANDS_PART;
         self.stretched = Some(least).filter(|least| *least > self.every());
         // Somebody who waits has set an earlier time.
-        let waits = self.commits.iter().any(|commit| commit.part_of.is_none());
-        let hurries = self.closing || self.by_hand || self.has_new_reader() || self.hosting.rests;
-        if !waits && !hurries {
+        if !self.is_awaited() && !self.hosting.rests {
             self.next_at = self.next_at.max(since + least);
         }
     }
@@ -252,6 +277,38 @@ impl Source {
         waiting.for_each(|commit| commit.part_of = Some(newest.seq));
         if confirmed {
             self.confirmed_at = self.newest.map(|(_, at)| at);
+        }
+    }
+
+    /// A capture has failed. Whatever waited for it waits for the next one.
+    fn try_again(&mut self, failed: &Capturing, now: Time) {
+        self.next_at = now + CAPTURE_AGAIN * (1 << self.failed.min(DOUBLED_MAX));
+        self.by_hand |= failed.by_hand;
+        for commit in &mut self.commits {
+            commit.part_of = commit.part_of.filter(|part| *part != failed.id.seq);
+        }
+        self.failed += 1;
+    }
+
+    /// Takes new facts about the same epoch.
+    fn follow(&mut self, hosting: Hosting, now: Time) {
+        let has_turned = self.hosting.rests != hosting.rests;
+        let (runs, was_asking) = (self.hosting.runs, self.logged.is_asking(self.log()));
+        self.hosting = hosting;
+        if has_turned && !self.has_new_reader() {
+            // The state of a job is captured when its run ends, and during a long run.
+            let wait = if self.hosting.rests { Duration::ZERO } else { self.every() };
+            self.next_at = now + if self.closing { Duration::ZERO } else { wait };
+        }
+        // Captures of a folder at rest may fail, too.
+        let begins_anew =
+            if self.log().is_some() { runs != self.hosting.runs } else { !self.hosting.runs };
+        if begins_anew {
+            self.failed = 0;
+        }
+        let is_news = !was_asking || has_turned || begins_anew;
+        if is_news && self.failed == 0 && self.logged.is_asking(self.log()) {
+            self.next_at = now;
         }
     }
 
@@ -277,22 +334,18 @@ impl Copies {
         let epoch = hosting.epoch;
         let known = self.sources.get_mut(&instance).filter(|source| source.hosting.epoch == epoch);
         let retargeted = known.as_ref().is_none_or(|s| s.hosting.targets != hosting.targets);
+        let told = known.as_ref().and_then(|source| source.log()).map(|log| &log.need);
+        if let Some(log) = hosting.log.as_ref().filter(|log| told != Some(&log.need)) {
+            let (instance, need) = (instance.clone(), log.need.clone());
+            ctx.out.push(Effect::Fsyncs { instance, epoch, need });
+        }
         match known {
             Some(source) => {
                 source.offered.retain(|node, _| hosting.targets.contains(node));
                 source.asked.retain(|node, _| hosting.targets.contains(node));
                 ctx.holdings.forget_unable(&instance, |node| !hosting.targets.contains(node));
-                let has_turned = source.hosting.rests != hosting.rests;
-                source.hosting = hosting;
                 source.replicate = replicate;
-                if has_turned && !source.has_new_reader() {
-                    // The state of a job is captured when its run ends, and during a long run.
-                    let wait = if source.hosting.rests { Duration::ZERO } else { source.every() };
-                    source.next_at = ctx.now + if source.closing { Duration::ZERO } else { wait };
-                }
-                if !source.hosting.runs {
-                    source.failed = 0;
-                }
+                source.follow(hosting, ctx.now);
             }
             None => {
                 // After a restart in the same epoch, the numbers continue.
@@ -482,6 +535,12 @@ impl Copies {
                 source.captured_at.retain(|id, _| fetched(id));
                 source.captured_at.insert(id, capturing.since);
                 source.stretch(capture.stood_ms, capturing.since);
+                let (log, times) = (source.hosting.log.as_ref(), (capturing.since, ctx.now));
+                if let Some(asked_at) = source.logged.on_captured(log, capturing.proof, times) {
+                    source.next_at = source.next_at.min(asked_at);
+                }
+                let proof = |it| Notice::Proof(instance.clone(), (id.epoch, it), id);
+                self.notices.extend(capturing.proof.map(proof));
                 if capture.unchanged {
                     source.asked.retain(|_, at| ctx.now < *at + ASK_AGAIN);
                     let mut targets = source.hosting.targets.iter();
@@ -497,13 +556,7 @@ impl Copies {
                 }
             }
             Err(why) => {
-                source.next_at = ctx.now + CAPTURE_AGAIN * (1 << source.failed.min(DOUBLED_MAX));
-                source.by_hand |= capturing.by_hand;
-                let again = |commit: &mut Waiting| {
-                    commit.part_of = commit.part_of.filter(|part| *part != id.seq)
-                };
-                source.commits.iter_mut().for_each(again);
-                source.failed += 1;
+                source.try_again(&capturing, ctx.now);
                 if source.failed % TROUBLE_AGAIN == TROUBLE_AFTER {
                     self.notices.push(Notice::Trouble(instance.clone(), why.clone()));
                 }
@@ -541,6 +594,9 @@ impl Copies {
             source.offered.retain(|_, (id, _)| !spoilt.contains(id));
             let last_one = source.capturing.as_ref().is_some_and(|capturing| capturing.last);
             let newest = source.newest.is_some_and(|(newest, _)| spoilt.contains(&newest));
+            if newest {
+                source.logged.on_spoilt();
+            }
             if newest && !source.closing && !last_one {
                 // A handover may wait for this state. It must learn that the state will not come.
                 self.notices.push(Notice::Final(instance.clone(), None));
@@ -600,18 +656,22 @@ impl Copies {
         let Some(source) = self.sources.get_mut(instance) else { return };
         let successor = source.hosting.successor;
         let confirmed = successor.and_then(|node| ctx.holdings.confirmed(instance, &node));
-        let due = source.capturing.is_none() && source.wants_capture() && source.next_at <= ctx.now;
+        let due =
+            source.capturing.is_none() && source.wants_capture() && source.capture_at() <= ctx.now;
         if due && !source.waits_for_successor(confirmed, ctx.now) {
             source.seq += 1;
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
             let last = source.closing;
             let by_hand = core::mem::take(&mut source.by_hand);
+            // The log goes on behind a state with a new name only.
+            let is_wanted = source.log().is_some_and(|log| log.wants_state);
+            let proof = source.logged.open_proof(source.log());
             let unless = source
                 .newest
                 .map(|(newest, _)| newest)
-                .filter(|newest| !last && newest.epoch == id.epoch)
+                .filter(|newest| !last && !is_wanted && newest.epoch == id.epoch)
                 .filter(|newest| ctx.holdings.own(instance).any(|own| own == *newest));
-            source.capturing = Some(Capturing { id, since: ctx.now, last, by_hand, unless });
+            source.capturing = Some(Capturing { id, since: ctx.now, last, by_hand, unless, proof });
             source.next_at = ctx.now + source.every();
             for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
                 commit.part_of = Some(id.seq);

@@ -1,3 +1,5 @@
+mod logged;
+
 use core::time::Duration;
 
 use super::*;
@@ -61,6 +63,7 @@ fn runs(board: &mut Surroundings) -> (NodeId, Hosting) {
         runs: true,
         rests: false,
         resumed: false,
+        log: None,
     };
     (standby, hosting)
 }

@@ -115,6 +115,7 @@ impl Failover {
         assignment.recall_captures(ctx.holdings, &instance);
         assignment.released = known.released;
         assignment.switching = known.switching;
+        assignment.log.vouched = known.vouched;
         assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
         // This board does not remember what a former standby granted to the earlier process.
         assignment.former_until = self.silent_until.max(ctx.now + self.preset.lease);
@@ -133,13 +134,13 @@ impl Failover {
         let kept = DurablePromise::Assigned(instance.clone(), row.epoch);
         ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(kept));
         self.note_split(ctx, &instance);
+        let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
+        let is_recovered = moved && self.take_recovery(&row);
         let assignment = self
             .assignments
             .entry(instance.clone())
             .or_insert_with(|| Assignment::new(row.clone(), now));
-        let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
-        let restarts = moved || changed;
         if moved {
             let stood_by = self.abilities.get(&instance).map(|ability| ability.spec);
             assignment.trial = core::mem::take(&mut assignment.trial).next(&row, stood_by);
@@ -154,6 +155,7 @@ impl Failover {
             (assignment.run, assignment.run_epoch) = (before.run, before.run_epoch);
             (assignment.began, assignment.began_kept) = (before.began, before.began_kept);
             (assignment.started_by, assignment.trial) = (before.started_by, before.trial);
+            assignment.log.is_recovered = is_recovered;
             // A power cut may have removed the records "assigned" and "began" of this epoch.
             assignment.recall_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
@@ -168,7 +170,7 @@ impl Failover {
         assignment.learnt = now;
         assignment.lease.renew_at = now;
         assignment.claim_at = now;
-        let stops = assignment.has_shim() && (restarts || assignment.row.retiring);
+        let stops = assignment.has_shim() && (moved || changed || assignment.row.retiring);
         if let Some(epoch) = self.ending.remove(&instance) {
             // The instance was here before, and has not ended yet. The next start must wait for that.
             (assignment.run, assignment.run_epoch) = (Run::Stopping, epoch);
@@ -232,6 +234,7 @@ impl Failover {
             ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
             return self.tell_copies(&instance);
         }
+        spec.into_iter().for_each(|spec| assignment.log.follow(spec));
         assignment.run = Run::Running;
         assignment.serves = true;
         assignment.runs_since = ctx.now;
@@ -317,6 +320,8 @@ impl Failover {
         phase: Phase,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        assignment.log.follow(&spec);
+        let has_log = assignment.log.is_used;
         let goes_on = assignment.began == Some(assignment.row.epoch);
         // A service that commits relies on copies, not on its own syncs.
         let commits = spec.replicate.commit == Commit::Standby;
@@ -358,7 +363,7 @@ impl Failover {
             spec,
             begin,
         });
-        if phase != Phase::Rests {
+        if phase != Phase::Rests || has_log {
             self.tell_copies(instance);
         }
     }
@@ -395,6 +400,7 @@ impl Failover {
             // A late report about an earlier epoch says nothing about this one.
             Report::Started { epoch, .. }
             | Report::Prepares { epoch }
+            | Report::Replayed { epoch }
             | Report::Ended { epoch, .. }
             | Report::Lost { epoch }
             | Report::Missing { epoch, .. }
@@ -403,6 +409,7 @@ impl Failover {
             | Report::Memory { epoch, .. }
             | Report::Containers { epoch, .. }
                 if self.is_of_another_epoch(instance, epoch) => {}
+            Report::Replayed { .. } => self.on_replayed(ctx, instance),
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
             Report::Started { ports, .. } => self.on_started(ctx, instance, Some(&ports)),
             Report::Ended { epoch, exit } => match self.found.get_mut(instance) {
@@ -508,6 +515,9 @@ impl Failover {
     }
 
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
+        if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.log.forget_waiting();
+        }
         if self.on_job_ended(ctx, instance, &exit) {
             return;
         }
@@ -536,7 +546,9 @@ impl Failover {
             false => Run::Waiting(assignment.note_end(ctx.now, restart)),
         };
         let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
-        assignment.only_base_state_left = assignment.keeps_failing() && !captured;
+        // With the write log, the folder may hold answered fsyncs that no state has.
+        assignment.only_base_state_left =
+            assignment.keeps_failing() && !captured && !assignment.log.is_used;
         let hopeless = !stopping && assignment.should_resign(restart);
         let epoch = assignment.row.epoch.0;
         ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
@@ -633,8 +645,9 @@ impl Failover {
         let hosting = Hosting {
             epoch: row.epoch,
             spec: row.spec,
-            base: (gives && assignment.has_base_only()).then_some(row.base),
-            targets: row.standby.into_iter().chain(row.fill).collect(),
+            base: (gives && assignment.has_base_only() && !assignment.base_lacks_tail())
+                .then_some(row.base),
+            targets: row.targets().collect(),
             successor: row.fill.filter(|_| row.ready && !switches),
             required,
             restoring: assignment.restoring.map(|(at, _)| at),
@@ -644,6 +657,7 @@ impl Failover {
             rests: assignment.rests(),
             began_is_durable: assignment.began == assignment.began_kept,
             resumed: assignment.resumed,
+            log: assignment.hosted_log(),
         };
         self.notices.push(Notice::Hosting(instance.clone(), hosting));
     }

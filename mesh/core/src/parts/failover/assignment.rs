@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use super::fsyncs::Log;
 use super::handover::Handover;
 use super::jobs::Duty;
 use super::peak::Peak;
@@ -83,6 +84,7 @@ pub struct Assignment {
     pub(super) moved_for: Option<Noted>,
     pub(super) trial: Trial,
     pub(super) job: Duty,
+    pub(super) log: Log,
     /// The state from which an operator wants the instance started again. The operator's request fails at
     /// this time.
     pub(super) restoring: Option<(CheckpointId, Time)>,
@@ -171,6 +173,7 @@ impl Assignment {
             moved_for: None,
             trial: Trial::None,
             job: Duty::default(),
+            log: Log::default(),
             restoring: None,
             hand_over_after: now,
             former_until: now,
@@ -262,9 +265,9 @@ impl Assignment {
         id.epoch == self.row.epoch || (self.has_base_only() && begins())
     }
 
-    /// Whether the row names this state.
+    /// Whether the row names this state, and another board may go on from it.
     pub(super) fn is_base(&self, id: CheckpointId) -> bool {
-        id == self.row.base && id != CheckpointId::default()
+        id == self.row.base && id != CheckpointId::default() && !self.base_lacks_tail()
     }
 
     /// Whether the standby should try to run the instance, since it cannot begin here.

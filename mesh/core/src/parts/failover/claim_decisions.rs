@@ -79,6 +79,11 @@ impl Failover {
             // The active has given its standby up. That holds even if the reason has gone since.
             Claimed::Filled => Some(Row { standby: None, ready: false, able: None, ..row.clone() }),
             Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
+            Claimed::Unready => {
+                // Also if nothing changes: a claim `Ready` for this revision may still be on its way (rule
+                // `unready-ends-claims`).
+                return self.change(&row, Some(Row { ready: false, ..row.clone() }));
+            }
             // The standby may take over with its newest complete state, ready or not (rule
             // `lost-state-is-told`).
             Claimed::Lost => Some(Row { lost: true, ready: row.standby.is_some(), ..row.clone() }),

@@ -15,6 +15,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::{Instance, Pace};
 use crate::state::table::{CheckpointId, Row};
+use crate::wire::WIRE_LOG;
 use crate::wire::failover::{Claim, Claimed};
 
 /// How long one claim keeps the link to a master wanted.
@@ -57,8 +58,10 @@ impl Failover {
             // An error means that no other board is ready to carry on yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
+        self.tend_log(ctx, instance);
         self.switch_if_filled(ctx, snapshot, instance);
         self.tend_job(ctx, snapshot, instance);
+        self.tell_fsync_status(ctx, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
         if let Some(claimed) = self.claim_of(ctx, assignment) {
             self.claim(ctx, snapshot, &row, claimed);
@@ -70,6 +73,9 @@ impl Failover {
         // The successor knows nothing of the grants of the former standby, and may use another preset (rule
         // `former-standby-ignored`).
         let has_switched = assignment.is_switching() && !assignment.rests_on_former(ctx.now);
+        if !has_switched && assignment.gives_standby_up(ctx, &self.preset) {
+            return Some(Claimed::Unready);
+        }
         if row.retiring && !row.removing && assignment.names_forgotten {
             return match row.fill {
                 Some(_) => Some(Claimed::AbortFill),
@@ -98,7 +104,7 @@ impl Failover {
             return Some(Claimed::Restore(at));
         }
         if assignment.lost {
-            return Some(Claimed::Lost);
+            return assignment.has_vouched().then_some(Claimed::Lost);
         }
         if (assignment.cannot_begin() || assignment.only_base_state_left)
             && let Some(start) = ctx.holdings.start_of(row)
@@ -159,6 +165,7 @@ impl Failover {
             // states are made faster than it fetches them.
             let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
             let back = back && !row.ready && row.able != Some(false);
+            let back = back && assignment.could_join(ctx.now, &self.preset);
             let silent = !ctx.members.is_up(&fill) && silent(assignment.learnt);
             let is_draining_or_leaving =
                 ctx.directory.newest().is_some_and(|n| n.table.is_draining_or_leaving(&fill));
@@ -166,8 +173,8 @@ impl Failover {
             return (gone || back || unable(&fill)).then_some(Claimed::AbortFill);
         }
         let standby = standby?;
-        if !row.ready && holds(&standby) {
-            return Some(Claimed::Ready);
+        if !row.ready && holds(&standby) && assignment.has_all_fsyncs(ctx, standby) {
+            return assignment.has_vouched().then_some(Claimed::Ready);
         }
         let useless = useless(&standby);
         if !useless && assignment.needs_another(ctx.now) {
@@ -204,6 +211,8 @@ impl Failover {
         let of_now = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
         let filled =
             row.fill.and_then(|fill| ctx.holdings.confirmed(instance, &fill)).filter(of_now);
+        let filled =
+            filled.filter(|_| row.fill.is_some_and(|it| assignment.has_all_fsyncs(ctx, it)));
         let held = ctx.holdings.confirmed(instance, &standby).filter(of_now);
         // A restarted active does not know what the standby had confirmed. It was at most what this board
         // held then (rule `filled-holds-as-much`).
@@ -241,7 +250,7 @@ impl Failover {
         for master in snapshot.masters() {
             if master == ctx.me.id() {
                 self.on_claim(ctx, snapshot, master, claim.clone());
-            } else {
+            } else if claimed != Claimed::Unready || ctx.speaks(&master, WIRE_LOG) {
                 ctx.links.want_until(master, ctx.now + LINK_ERRAND, ctx.now);
                 ctx.send(master, claim.clone());
             }

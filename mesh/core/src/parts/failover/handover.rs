@@ -223,8 +223,13 @@ impl Failover {
         // newest earlier capture is all that is left.
         let counts = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
         let newest = ctx.holdings.own(instance).rev().find(counts);
-        let state = state.or(newest.filter(|_| assignment.keeps_failing()));
+        let is_left = state.is_none() && assignment.keeps_failing();
+        let state = state.or(newest.filter(|_| is_left && !assignment.log.is_used));
         let Some(handover) = &mut assignment.handover else { return };
+        if is_left && assignment.log.is_used && handover.stage == Stage::Capturing {
+            // The standby has more than that capture: it takes over with its log (rule `base-lacks-the-tail`).
+            assignment.lost |= ctx.members.is_up(&handover.to);
+        }
         match state {
             Some(id) if handover.stage == Stage::Capturing => handover.stage = Stage::Copying(id),
             Some(_) => {}
@@ -314,6 +319,7 @@ impl Failover {
         | DurablePromise::Began(instance, _)
         | DurablePromise::Released(instance, _)
         | DurablePromise::TrialFailed(instance, _)
+        | DurablePromise::Vouched(instance, _)
         | DurablePromise::Switching(instance, _)) = &kept;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         match kept {
@@ -327,6 +333,10 @@ impl Failover {
             }
             DurablePromise::TrialFailed(_, epoch) => {
                 assignment.note_failed_trial_is_durable(epoch);
+                assignment.claim_at = ctx.now;
+            }
+            DurablePromise::Vouched(_, revision) => {
+                assignment.log.vouch_kept = Some(revision);
                 assignment.claim_at = ctx.now;
             }
             DurablePromise::Released(_, epoch) if epoch == assignment.row.epoch => {

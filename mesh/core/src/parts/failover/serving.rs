@@ -156,6 +156,7 @@ impl Failover {
                 without_data: assignment.without_data == Some(assignment.started_by),
                 containers: assignment.containers.clone(),
                 need: assignment.need(ctx),
+                fsync: assignment.fsync_status(),
                 offer: match ctx.specs.get(&assignment.row.spec) {
                     Some(spec) => Offer::of(spec),
                     None => ctx.directory.offer(instance).cloned().unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! Failover on one board alone: what it does about tables, reports and messages.
 
 pub(super) mod active;
+mod fsyncs;
 mod grants;
 mod handing;
 mod operator;

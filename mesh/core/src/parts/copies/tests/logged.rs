@@ -1,0 +1,69 @@
+//! When a service with the write log is captured.
+
+use super::*;
+use crate::base::bounded::List;
+use crate::interface::io::FsyncNeed;
+use crate::state::hosting::HostedLog;
+
+/// An active whose standby holds its first state and follows the log.
+fn followed(board: &mut Surroundings) -> (Copies, Hosting) {
+    let (standby, hosting) = runs(board);
+    let spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+    let spec = board.specs.put(order(2, Action::Run(Box::new(spec)))).unwrap();
+    let log = Some(HostedLog { is_followed: true, ..HostedLog::default() });
+    let hosting = Hosting { spec, log, ..hosting };
+    let mut copies = Copies::default();
+    copies.on_hosting(&mut board.ctx(0), kv(), hosting.clone());
+    let id = CheckpointId { epoch: hosting.epoch, seq: 1 };
+    copies.on_captured(&mut board.ctx(10), &kv(), id, Ok(Capture::default()));
+    copies.on_stored(&mut board.ctx(20), standby, &Stored { instance: kv(), id });
+    board.effects();
+    (copies, hosting)
+}
+
+fn with(hosting: &Hosting, log: HostedLog) -> Hosting {
+    Hosting { log: Some(log), ..hosting.clone() }
+}
+
+fn due(copies: &Copies) -> Option<Time> {
+    copies.poll_timeout().map(|timeout| timeout.at)
+}
+
+#[test]
+fn captures_are_rare_only_while_all_targets_follow_the_log() {
+    let mut board = Surroundings::new();
+    let (mut copies, hosting) = followed(&mut board);
+    assert_eq!(due(&copies), Some(at(60_000)));
+    copies.on_hosting(&mut board.ctx(30), kv(), with(&hosting, HostedLog::default()));
+    assert_eq!(due(&copies), Some(at(1_000)));
+}
+
+#[test]
+fn a_broken_log_gets_a_new_state_at_once_and_a_pause_after_a_failure() {
+    let mut board = Surroundings::new();
+    let (mut copies, hosting) = followed(&mut board);
+    let log = HostedLog { wants_state: true, is_followed: true, ..HostedLog::default() };
+    copies.on_hosting(&mut board.ctx(30), kv(), with(&hosting, log));
+    let [Effect::Capture { id, unless: None, .. }] = board.effects()[..] else { panic!() };
+    copies.on_captured(&mut board.ctx(40), &kv(), id, Err("the disk is full".to_owned()));
+    assert_eq!(due(&copies), Some(at(1_040)));
+}
+
+#[test]
+fn a_capture_that_began_before_a_board_was_needed_proves_nothing() {
+    let mut board = Surroundings::new();
+    let (mut copies, hosting) = followed(&mut board);
+    copies.handle_timeout(&mut board.ctx(60_000));
+    let early = asked(&mut board).0[0];
+    let need = FsyncNeed::Boards(List::capped(hosting.targets.clone()));
+    let log = HostedLog { need, proof: Some(7), is_followed: true, ..HostedLog::default() };
+    copies.on_hosting(&mut board.ctx(60_005), kv(), with(&hosting, log));
+    assert!(matches!(board.effects()[..], [Effect::Fsyncs { .. }]));
+    copies.on_captured(&mut board.ctx(60_010), &kv(), early, Ok(Capture::default()));
+    let next = asked(&mut board).0[0];
+    let unchanged = Capture { unchanged: true, ..Capture::default() };
+    let is_proof = |notice: &Notice| matches!(notice, Notice::Proof(..));
+    assert!(!copies.take_notices().iter().any(is_proof));
+    copies.on_captured(&mut board.ctx(60_020), &kv(), next, Ok(unchanged));
+    assert!(copies.take_notices().contains(&Notice::Proof(kv(), (hosting.epoch, 7), early)));
+}

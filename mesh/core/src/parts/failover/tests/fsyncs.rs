@@ -1,0 +1,193 @@
+//! The write log: which boards an fsync needs, and when another board may become ready.
+
+use super::*;
+use crate::interface::io::{FsyncNeed, LogReport};
+use crate::interface::journal::{Durable, KnownAssignment};
+use crate::service::spec::Fsync;
+use crate::state::hosting::HostedLog;
+
+/// This board was told to start a service with the log, which it has taken over from `one`.
+fn starting(fsync: Fsync) -> (Bench, Row) {
+    let mut bench = Bench::new();
+    let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+    spec.later.log = Some(fsync);
+    let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+    let (previous, base) = (Epoch(2), state(2, 40));
+    let row = Row { spec, previous, base, ready: false, ..row("kv", bench.me, Some(bench.one)) };
+    bench.snapshot.master = Some(bench.two);
+    bench.around.holdings.put(&kv(), base);
+    bench.follows(0, vec![row.clone()]);
+    assert_eq!(starts(&bench.grant(0, bench.one, &row)), 1);
+    (bench, row)
+}
+
+/// It runs, and `one` holds its first state.
+fn running(fsync: Fsync) -> (Bench, Row) {
+    let (mut bench, row) = starting(fsync);
+    bench.report(10, started());
+    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    bench.around.holdings.put(&kv(), state(3, 1));
+    bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
+    (bench, row)
+}
+
+/// `one` holds a state from after fsyncs began to need it. Returns what this board has written down.
+fn joined(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+    tell(bench, ms, 0, &[(bench.one, 0)]);
+    let proof = hosted(bench).proof.unwrap();
+    bench.failover.on_proof(&kv(), (Epoch(3), proof), state(3, 2));
+    bench.around.holdings.confirm(&kv(), bench.one, state(3, 2));
+    tell(bench, ms, 0, &[(bench.one, 0)])
+}
+
+fn kept(bench: &mut Bench, ms: u64, promise: DurablePromise) {
+    bench.act(ms, |f, ctx, _| f.on_kept(ctx, promise));
+}
+
+fn tell(bench: &mut Bench, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
+    let behind = List::capped(behind.iter().copied());
+    let report = LogReport { waits_ms, behind, ..LogReport::default() };
+    bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
+}
+
+fn hosted(bench: &Bench) -> HostedLog {
+    bench.failover.assignments[&kv()].hosted_log().unwrap()
+}
+
+fn boards<const N: usize>(nodes: [NodeId; N]) -> FsyncNeed {
+    FsyncNeed::Boards(List::capped(nodes))
+}
+
+fn claims(bench: &mut Bench, ms: u64, claimed: Claimed) -> bool {
+    bench.claims(ms).iter().any(|(_, it)| *it == claimed)
+}
+
+#[test]
+fn no_fsync_is_answered_before_the_disk_says_that_the_service_began() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let effects = tell(&mut bench, 10, 5, &[]);
+    let began = |it: &Effect| matches!(it, Effect::Persist { record: Record::Began(..), .. });
+    assert!(effects.iter().any(began), "its start may wait for this fsync");
+    assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
+    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
+}
+
+#[test]
+fn a_standby_becomes_ready_with_a_state_from_after_it_was_needed() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let one = bench.one;
+    tell(&mut bench, 100, 0, &[(one, 1_000)]);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Nobody, "it is too far behind");
+    tell(&mut bench, 200, 0, &[(one, 999)]);
+    assert_eq!(hosted(&bench).need, boards([one]));
+    let vouches =
+        |it: &Effect| matches!(it, Effect::Persist { record: Record::Vouched { .. }, .. });
+    assert!(!tell(&mut bench, 210, 0, &[(one, 0)]).iter().any(vouches), "its state is too old");
+    assert!(joined(&mut bench, 300).iter().any(vouches));
+    assert!(!claims(&mut bench, 300, Claimed::Ready), "that is not durable yet");
+    kept(&mut bench, 310, DurablePromise::Vouched(kv(), row.revision));
+    assert!(claims(&mut bench, 310, Claimed::Ready));
+}
+
+#[test]
+fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let mut journal = Durable::default();
+    let known = KnownAssignment { began: Some(row.epoch), ..KnownAssignment::new(row.clone()) };
+    journal.assigned.insert(kv(), known);
+    for effect in joined(&mut bench, 100) {
+        if let Effect::Persist { record, .. } = effect {
+            journal.apply(record);
+        }
+    }
+    let mut compacted = Durable::default();
+    journal.records().into_iter().for_each(|record| compacted.apply(record));
+    bench.failover = Failover::new(Preset::LAN, 0, at(200));
+    bench.act(200, |f, ctx, _| f.recall(ctx, compacted.assigned[&kv()].clone()));
+    let found = Found { epoch: row.epoch, spec: None, ports: List::new() };
+    bench.report(200, Report::Found(found));
+    tell(&mut bench, 210, 10, &[]);
+    assert_eq!(hosted(&bench).need, boards([bench.one]));
+    tell(&mut bench, 3_800, 3_600, &[]);
+    assert!(claims(&mut bench, 3_800, Claimed::Unready));
+    bench.follows(3_900, vec![Row { revision: row.revision + 1, ..row }]);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
+}
+
+#[test]
+fn a_board_that_stalls_while_it_joins_is_not_waited_for() {
+    let (mut bench, _) = running(Fsync::Standby);
+    let one = bench.one;
+    tell(&mut bench, 100, 0, &[(one, 0)]);
+    tell(&mut bench, 1_800, 1_700, &[(one, 1_700)]);
+    assert_eq!(hosted(&bench).need, boards([one]));
+    tell(&mut bench, 1_900, 1_800, &[(one, 1_800)]);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
+    tell(&mut bench, 2_000, 0, &[(one, 0)]);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Nobody, "it rests");
+    tell(&mut bench, 2_900, 0, &[(one, 0)]);
+    assert_eq!(hosted(&bench).need, boards([one]));
+}
+
+#[test]
+fn only_a_service_that_may_go_on_alone_gives_a_ready_standby_up() {
+    for (fsync, gives_up) in [(Fsync::Standby, true), (Fsync::Strict, false), (Fsync::Local, false)]
+    {
+        let (mut bench, row) = running(fsync);
+        bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
+        tell(&mut bench, 100, 0, &[]);
+        tell(&mut bench, 3_700, 3_599, &[]);
+        assert!(!claims(&mut bench, 3_700, Claimed::Unready));
+        tell(&mut bench, 3_710, 3_600, &[]);
+        assert_eq!(claims(&mut bench, 3_710, Claimed::Unready), gives_up);
+        assert_eq!(hosted(&bench).need == boards([bench.one]), fsync != Fsync::Local);
+    }
+}
+
+#[test]
+fn a_strict_service_needs_any_board_that_follows_while_none_is_ready() {
+    let (mut bench, row) = running(Fsync::Strict);
+    let two = bench.two;
+    bench.follows(100, vec![Row { fill: Some(two), revision: row.revision + 1, ..row }]);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
+    tell(&mut bench, 200, 100, &[(two, 5_000)]);
+    assert_eq!(hosted(&bench).need, boards([two]));
+}
+
+#[test]
+fn the_master_raises_the_revision_for_unready_also_if_the_row_is_not_ready() {
+    let mut bench = Bench::new();
+    bench.reigns(60_000);
+    let row = Row { ready: false, ..row("kv", bench.one, Some(bench.two)) };
+    bench.follows(0, vec![row.clone()]);
+    assert_eq!(bench.judged(10, &row, bench.two, Claimed::Unready), None, "it is not the active");
+    assert_eq!(bench.judged(10, &row, bench.one, Claimed::Unready), Some(Some(row)));
+}
+
+#[test]
+fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let failed = || ended(Exit::Failed { why: "no program".to_owned() });
+    bench.report(10, failed());
+    bench.around.holdings.confirm(&kv(), bench.one, row.base);
+    bench.claims(20);
+    assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
+    assert!(bench.failover.assignments[&kv()].log.vouched.is_none());
+    assert_eq!(starts(&bench.act(300, Failover::handle_timeout)), 1);
+    bench.report(310, Report::Replayed { epoch: row.epoch });
+    bench.report(320, failed());
+    bench.claims(330);
+    assert!(hosted(&bench).proof.is_some() && hosted(&bench).captures_anyway);
+}
+
+#[test]
+fn the_log_is_replayed_after_a_recovery_from_this_board_but_not_after_a_restore() {
+    for is_recovery in [false, true] {
+        let (mut bench, row) = starting(Fsync::Standby);
+        assert!(bench.failover.assignments[&kv()].replays_log());
+        bench.failover.recoveries.extend(is_recovery.then_some((kv(), row.base)));
+        bench.follows(10, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
+        assert_eq!(bench.failover.assignments[&kv()].replays_log(), is_recovery);
+    }
+}
