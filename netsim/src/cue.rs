@@ -164,11 +164,12 @@ names! { RECORDS, record_name, Record:
     Belongs, Admission, Incarnations, Member, Forget, Revocation, Left,
     Term, Table, Identity, Spec, Assigned, Unassigned, Began,
     Released, Switching, LastTableActedOn, Pinned, Grants, Voters, Key, TrialFailed, Forgotten,
+    Vouched,
 }
 
 names! { CLAIMS, claim_name, Claimed:
     Take, NeedStandby, AbortFill, Filled, Ready, Release, Stopped, Lost, Restore,
-    Recover, Able, Begins, NeedAnother, Revert,
+    Recover, Able, Begins, NeedAnother, Revert, Unready,
 }
 
 #[cfg(test)]

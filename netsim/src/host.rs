@@ -11,12 +11,14 @@ use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Begin, Exit};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Fsync;
 use hedgerow_core::state::table::CheckpointId;
 
 use crate::seed::{Purpose, Stream};
 use crate::service::{Point, Release, WRITE_INTERVAL};
 use crate::shelf::{Shelves, States};
 use crate::time::Nanos;
+use crate::write_log::{Inbox, Sender, Server};
 
 /// A capture that is running.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +64,10 @@ pub struct Host {
     pub draws: Stream,
     /// Random draws for fsyncs of states.
     pub fsyncs: Stream,
+    /// The write logs that the agent sends.
+    pub(crate) senders: BTreeMap<Instance, Sender>,
+    /// The write logs that this host has received.
+    pub(crate) inboxes: BTreeMap<Instance, Inbox>,
 }
 
 /// The folder of one instance.
@@ -104,6 +110,10 @@ pub struct Shim {
     pub stateful: bool,
     /// Whether the client of the service commits.
     pub commits: bool,
+    /// What the fsyncs of the service wait for. None: it has no write log.
+    pub fsync: Option<Fsync>,
+    /// Whether the log behind the state that it starts from is replayed.
+    pub replays: bool,
     /// Whether the service continues without a lease when its deadline has passed.
     pub keeps: bool,
     /// True while it does so.
@@ -129,16 +139,18 @@ pub struct Run {
     pub writes: u64,
     /// It is frozen.
     pub frozen: bool,
-    /// Number of writes that are part of a durable capture.
+    /// Number of writes that are part of a durable capture, or that the service has synced.
     pub safe: u64,
     /// Waiting commits, with the number of writes that each one covers.
     pub asked: BTreeMap<u64, u64>,
+    /// Its write log.
+    pub(crate) log: Option<Server>,
 }
 
 impl Run {
     /// A service that starts.
     pub fn new(number: u32, since: Nanos) -> Self {
-        Self { number, since, writes: 0, frozen: false, safe: 0, asked: BTreeMap::new() }
+        Self { number, since, writes: 0, frozen: false, safe: 0, asked: BTreeMap::new(), log: None }
     }
 
     /// The present content of its folder.
@@ -173,6 +185,8 @@ impl Host {
             stubborn: false,
             draws: Stream::new(seed, Purpose::Shim, board, 0),
             fsyncs: Stream::new(seed, Purpose::Store, board, 0),
+            senders: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
         }
     }
 
@@ -191,6 +205,7 @@ impl Host {
         self.captures.clear();
         self.captured.clear();
         self.fetches.clear();
+        self.senders.clear();
         for run in self.shims.values_mut().filter_map(|shim| shim.run.as_mut()) {
             run.asked.clear();
         }

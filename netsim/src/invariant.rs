@@ -14,6 +14,7 @@ mod commits_kept;
 mod due_once;
 mod durable_states;
 mod epochs_rise;
+mod fsyncs_kept;
 mod granted;
 mod incarnations;
 mod joint_change;
@@ -91,6 +92,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(promises_kept::PromisesKept::new(boards)),
         Box::new(states_kept::StatesKept::default()),
         Box::new(commits_kept::CommitsKept::default()),
+        Box::new(fsyncs_kept::FsyncsKept::new(plan)),
         Box::new(acks_durable::AcksDurable::default()),
         Box::new(no_wrong_byte::NoWrongByte::default()),
         Box::new(durable_states::DurableStates::default()),

@@ -52,6 +52,7 @@ pub mod timeline;
 pub mod told;
 pub mod trace;
 pub mod world;
+mod write_log;
 
 #[doc(hidden)]
 pub use self::distribution as law;

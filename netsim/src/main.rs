@@ -73,7 +73,8 @@ enum Command {
         /// runs.
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(BOARDS_MAX)))]
         nodes: Option<BoardIndex>,
-        /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults.
+        /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. fsync: swarm with the
+        /// write log.
         #[arg(long, default_value = "swarm", value_parser = schedule)]
         schedule: Schedule,
         /// Continues after a failure.
@@ -469,7 +470,8 @@ fn seeds(text: &str) -> Result<Range<u64>> {
 }
 
 fn schedule(text: &str) -> Result<Schedule> {
-    Schedule::named(text).with_context(|| format!("{text}: the schedules are swarm and chaos"))
+    Schedule::named(text)
+        .with_context(|| format!("{text}: the schedules are swarm, chaos and fsync"))
 }
 
 /// Checks the time, and returns the text as it was given.

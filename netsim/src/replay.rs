@@ -148,7 +148,7 @@ impl FromStr for Replay {
         }
         let family = match values.remove("schedule") {
             Some(name) => Schedule::named(name).with_context(|| {
-                format!("there is no schedule {name}: known are swarm and chaos")
+                format!("there is no schedule {name}: known are swarm, chaos and fsync")
             })?,
             None => Schedule::default(),
         };

@@ -13,7 +13,7 @@ use hedgerow_core::service::job::{Job, Schedule};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::Constraint;
 use hedgerow_core::service::spec::{
-    Commit, KeepStates, Later, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec,
+    Commit, Fsync, KeepStates, Later, Limits, OnIsolation, Port, Replicate, Restart, ServiceSpec,
 };
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::state::table::CheckpointId;
@@ -52,6 +52,8 @@ pub struct Service {
     pub placing: Placing,
     /// Its runs, if it is a job.
     pub job: Option<JobPlan>,
+    /// What its fsyncs wait for. None: it has no write log.
+    pub fsync: Option<Fsync>,
 }
 
 /// When a job runs, and for how long.
@@ -122,7 +124,8 @@ impl Service {
     /// The specification that the operator orders.
     pub fn spec(&self) -> ServiceSpec {
         let every_ms = u32::try_from(self.every / MILLI).unwrap_or(u32::MAX);
-        let mut later = Later { keep_states: self.keep_states, ..Later::default() };
+        let mut later =
+            Later { keep_states: self.keep_states, log: self.fsync, ..Later::default() };
         later.job = self.job.map(JobPlan::job);
         let (placement, placing) = (&mut later.placement, &self.placing);
         (placement.count, placement.is_sharded) = (placing.count, placing.is_sharded);
@@ -261,6 +264,22 @@ pub enum ServiceEvent {
         /// The instance.
         instance: Instance,
         /// The last write that is kept.
+        point: Point,
+    },
+    /// An fsync was answered: everything up to this point is kept.
+    Synced {
+        /// The instance.
+        instance: Instance,
+        /// The last write that is kept.
+        point: Point,
+    },
+    /// The write log behind a state of this board is durable up to this point.
+    Logged {
+        /// The instance.
+        instance: Instance,
+        /// The state.
+        id: CheckpointId,
+        /// The end of the log.
         point: Point,
     },
     /// A state is durable in the store of this board.

@@ -183,7 +183,9 @@ impl Story {
                     *ended = Some(at);
                 }
             }
-            ServiceEvent::Acknowledged { .. } => self.deeds.commits += 1,
+            ServiceEvent::Acknowledged { .. } | ServiceEvent::Synced { .. } => {
+                self.deeds.commits += 1
+            }
             ServiceEvent::Kept { .. }
             | ServiceEvent::Dropped { .. }
             | ServiceEvent::Read { .. }
@@ -196,6 +198,7 @@ impl Story {
             | ServiceEvent::Works { .. }
             | ServiceEvent::Connected { .. }
             | ServiceEvent::Anew { .. }
+            | ServiceEvent::Logged { .. }
             | ServiceEvent::Forgiven { .. } => {}
         }
     }

@@ -24,9 +24,12 @@
 //!
 //! [`Schedule::Chaos`] has ten minutes with all kinds of faults, one every 0.1 to 12 s, with services in
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
+//!
+//! [`Schedule::Fsync`] gives the services of a swarm run the write log (`fsyncs`).
 
 mod copies;
 mod cued;
+mod fsyncs;
 mod jobs;
 mod placing;
 mod relays;
@@ -64,6 +67,8 @@ pub enum Schedule {
     Swarm,
     /// Every seed has ten minutes with all kinds of faults.
     Chaos,
+    /// As `Swarm`, and each service with a state has the write log.
+    Fsync,
 }
 
 impl Schedule {
@@ -72,6 +77,7 @@ impl Schedule {
         match name {
             "swarm" => Some(Self::Swarm),
             "chaos" => Some(Self::Chaos),
+            "fsync" => Some(Self::Fsync),
             _ => None,
         }
     }
@@ -81,6 +87,7 @@ impl Schedule {
         match self {
             Self::Swarm => "swarm",
             Self::Chaos => "chaos",
+            Self::Fsync => "fsync",
         }
     }
 }
@@ -120,9 +127,15 @@ pub fn plan(seed: u64, boards: BoardIndex, family: Schedule) -> Plan {
 
 /// Without `places`, each service has one instance and asks nothing of its boards, and there is no job.
 pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places: bool) -> Plan {
+    if family == Schedule::Fsync {
+        let mut plan = plan_with(seed, boards, Schedule::Swarm, places);
+        let heal_at = plan.heal_at.unwrap_or(plan.horizon);
+        fsyncs::add(&mut plan, heal_at);
+        return plan;
+    }
     let mut options = Stream::new(seed, Purpose::Options, 0, 0);
     let faulty = match family {
-        Schedule::Swarm => options.between(30, 150) * SECOND,
+        Schedule::Swarm | Schedule::Fsync => options.between(30, 150) * SECOND,
         Schedule::Chaos => 600 * SECOND,
     };
     let heal_at = START + faulty;

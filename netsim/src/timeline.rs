@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Effect, Event, Input};
+use hedgerow_core::interface::io::{Effect, Event, FsyncNeed, Input};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::{Row, Version};
 use hedgerow_core::wire::Message;
@@ -158,6 +158,14 @@ impl Words {
             Effect::KeepAside { instance, epoch } => {
                 format!("keeps aside what {instance} wrote under {} in isolation", epoch.0)
             }
+            Effect::Fsyncs { instance, need, .. } => match need {
+                FsyncNeed::Wait => format!("lets the fsyncs of {instance} wait"),
+                FsyncNeed::Nobody => format!("answers the fsyncs of {instance} alone"),
+                FsyncNeed::Boards(boards) => {
+                    let names: Vec<String> = boards.iter().map(|node| self.who(node)).collect();
+                    format!("needs {} for the fsyncs of {instance}", names.join(" and "))
+                }
+            },
             Effect::Thaw { instance } => format!("asks its shim to thaw {instance}"),
             Effect::Capture { instance, id, freeze: true, .. } => {
                 format!("captures the last state of {instance}: {}/{}", id.epoch.0, id.seq)
@@ -172,6 +180,7 @@ impl Words {
             None => "nothing".to_owned(),
         };
         Some(match event {
+            ServiceEvent::Logged { .. } => return None,
             ServiceEvent::Begins { instance, epoch, run, from, .. } => {
                 format!("SERVICE {instance} begins: epoch {epoch}, run {run}, from {}", state(from))
             }
@@ -195,6 +204,9 @@ impl Words {
             }
             ServiceEvent::Answered { instance, .. } => {
                 format!("SERVICE {instance}: the operator has the answer")
+            }
+            ServiceEvent::Synced { instance, point } => {
+                format!("SERVICE {instance} fsync answered: {}", state(&Some(*point)))
             }
             ServiceEvent::Acknowledged { instance, point } => {
                 format!("SERVICE {instance} commit acknowledged: {}", state(&Some(*point)))

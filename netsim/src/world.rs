@@ -12,6 +12,7 @@
 //!   its disk; `rogue`: processes that send nonsense;
 //! - `reign`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
+//! - `write_log`: fsyncs of services, and the log that they wait for;
 //! - `capacity`: the memory of services, and deaths on paper;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
@@ -36,6 +37,7 @@ mod shim;
 mod task;
 mod trouble;
 mod weather;
+mod write_log;
 
 use std::collections::{BTreeMap, BTreeSet};
 

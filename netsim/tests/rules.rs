@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     "design/membership",
     "design/authority",
     "design/failover",
     "design/placement",
     "design/copies",
+    "design/fsync",
     "design/jobs",
     "guides/remote",
 ];

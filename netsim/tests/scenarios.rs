@@ -72,6 +72,14 @@ fn equal_seeds_give_equal_traces_and_other_seeds_other_traces() {
     assert!(traces[0] != traces[1] && traces[1] != traces[2] && traces[0] != traces[2]);
 }
 
+#[test]
+fn services_with_the_write_log_survive_random_faults() {
+    for seed in 0..6 {
+        let outcome = campaign::run(&swarm::plan(seed, 4, Schedule::Fsync), None);
+        assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);
+    }
+}
+
 struct Nobody;
 
 impl Watcher for Nobody {

@@ -75,6 +75,7 @@ impl Trial {
             stateful: true,
             on_isolation: OnIsolation::Fence,
             keep_states: KeepStates::default(),
+            fsync: None,
             job: None,
             bytes: BYTES,
             placing: Default::default(),

@@ -12,6 +12,7 @@ use super::Fault;
 const TWO_ARE_ONE: &[&str] = &[
     "a-store-never-gives-a-wrong-byte",
     "acknowledged-commits-are-kept",
+    "answered-fsyncs-are-kept",
     "at-most-one-container",
     "confirmed-states-are-kept",
     "epochs-of-starts-rise",
@@ -30,6 +31,7 @@ const TWO_ARE_ONE: &[&str] = &[
 const GONE_ARE_THERE: &[&str] = &[
     "acknowledged-commits-are-kept",
     "acknowledged-states-are-durable",
+    "answered-fsyncs-are-kept",
     "at-most-one-container",
     "confirmed-states-are-kept",
     "epochs-of-starts-rise",

@@ -35,6 +35,8 @@ struct Pardon {
 
 #[derive(Default)]
 pub(super) struct CommitsKept {
+    /// The rule of its findings, if it checks for another invariant.
+    name: Option<&'static str>,
     ancestry: Ancestry,
     /// The states in stores.
     stored: BTreeMap<(BoardIndex, Instance, CheckpointId), Point>,
@@ -51,6 +53,22 @@ pub(super) struct CommitsKept {
 }
 
 impl CommitsKept {
+    pub(super) fn called(name: &'static str) -> Self {
+        Self { name: Some(name), ..Self::default() }
+    }
+
+    /// The writes that were acknowledged so far may be lost.
+    pub(super) fn give_up(&mut self, instance: &Instance) {
+        self.acknowledged.remove(instance);
+    }
+
+    /// A board can get from a sound state of its store to this point.
+    pub(super) fn extend(&mut self, board: BoardIndex, of: &Instance, id: CheckpointId, to: Point) {
+        if let Some(point) = self.stored.get_mut(&(board, of.clone(), id)) {
+            *point = to.max(*point);
+        }
+    }
+
     /// Finds an acknowledged write that `from` does not contain, although a board has the write or deleted
     /// it.
     fn lost(&self, instance: &Instance, from: Option<Point>) -> Option<(Point, BoardIndex)> {
@@ -145,7 +163,11 @@ impl CommitsKept {
                 let all = self.forgiven.iter_mut().filter(|((of, _), _)| of == instance);
                 all.for_each(|(_, pardon)| pardon.upto = Some(*upto));
             }
-            ServiceEvent::Read { .. } | ServiceEvent::Opened(_) | ServiceEvent::Works { .. } => {}
+            ServiceEvent::Read { .. }
+            | ServiceEvent::Opened(_)
+            | ServiceEvent::Works { .. }
+            | ServiceEvent::Synced { .. }
+            | ServiceEvent::Logged { .. } => {}
         }
     }
 
@@ -157,7 +179,7 @@ impl CommitsKept {
 
 impl Invariant for CommitsKept {
     fn name(&self) -> &'static str {
-        "acknowledged-commits-are-kept"
+        self.name.unwrap_or("acknowledged-commits-are-kept")
     }
 
     fn means(&self) -> &'static str {

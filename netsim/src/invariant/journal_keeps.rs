@@ -148,6 +148,9 @@ impl Sum {
             Record::Switching { instance, revision } => {
                 self.with(instance, |tenure| tenure.switching = Some(*revision));
             }
+            Record::Vouched { instance, revision } => {
+                self.with(instance, |tenure| tenure.vouched = Some(*revision));
+            }
             Record::Pinned { instance, states } => {
                 self.pinned.insert(instance.clone(), states.iter().copied().collect());
                 self.pinned.retain(|_, states| !states.is_empty());

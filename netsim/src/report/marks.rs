@@ -136,7 +136,8 @@ fn about_runs(event: &ServiceEvent) -> Option<Said> {
 
 fn about_data(event: &ServiceEvent) -> Option<Said> {
     Some(match event {
-        ServiceEvent::Acknowledged { instance, point: upto } => {
+        ServiceEvent::Acknowledged { instance, point: upto }
+        | ServiceEvent::Synced { instance, point: upto } => {
             let upto = point(&Some(*upto));
             let text = format!(
                 "a client of {instance} gets the answer that everything up to {upto} is kept"

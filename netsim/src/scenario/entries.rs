@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
+use hedgerow_core::service::spec::{Commit, Fsync, KeepStates, OnIsolation};
 use hedgerow_core::state::table::ROWS_MAX;
 use hedgerow_core::trust::record::{Class, LABELS_MAX};
 use serde::Deserialize;
@@ -27,8 +27,8 @@ pub(super) struct ServiceEntry {
     #[serde(default)]
     on: BoardIndex,
     every: Option<Spanned<String>>,
-    #[serde(default)]
-    commit: CommitName,
+    commit: Option<CommitName>,
+    fsync: Option<FsyncName>,
     state: Option<bool>,
     #[serde(default)]
     on_isolation: IsolationName,
@@ -90,12 +90,19 @@ enum IsolationName {
     KeepRunning,
 }
 
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 enum CommitName {
-    #[default]
     Standby,
     Async,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum FsyncName {
+    Standby,
+    Strict,
+    Local,
 }
 
 /// The figures of some boards.
@@ -172,10 +179,15 @@ pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Res
             at: duration(&entry.at)?,
             board: entry.on,
             every: every.unwrap_or(SECOND),
-            commit: match entry.commit {
-                CommitName::Standby => Commit::Standby,
-                CommitName::Async => Commit::Async,
+            commit: match (entry.commit, entry.fsync) {
+                (Some(CommitName::Standby), _) | (None, None) => Commit::Standby,
+                (Some(CommitName::Async), _) | (None, Some(_)) => Commit::Async,
             },
+            fsync: entry.fsync.map(|name| match name {
+                FsyncName::Standby => Fsync::Standby,
+                FsyncName::Strict => Fsync::Strict,
+                FsyncName::Local => Fsync::Local,
+            }),
             stateful,
             on_isolation: match entry.on_isolation {
                 IsolationName::Fence => OnIsolation::Fence,

@@ -105,8 +105,13 @@ fn service(service: &Service) -> Table {
         put("on", i64::from(service.board).into());
     }
     put("every", duration(service.every));
-    if service.commit == Commit::Async {
-        put("commit", "async".into());
+    match (service.commit, service.fsync) {
+        (Commit::Async, None) => put("commit", "async".into()),
+        (Commit::Standby, Some(_)) => put("commit", "standby".into()),
+        (Commit::Async, Some(_)) | (Commit::Standby, None) => {}
+    }
+    if let Some(fsync) = service.fsync {
+        put("fsync", format!("{fsync:?}").to_lowercase().into());
     }
     if service.on_isolation == OnIsolation::KeepRunning {
         put("on-isolation", "keep-running".into());

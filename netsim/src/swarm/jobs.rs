@@ -36,6 +36,7 @@ pub(super) fn add(plan: &mut Plan, until: Nanos) {
         on_isolation: OnIsolation::Fence,
         bytes: draw.between(1, 100) * 1024,
         keep_states: KeepStates::default(),
+        fsync: None,
         placing: Placing { spare: draw.pick(&[None, None, None, Some(0)]), ..Placing::default() },
         job: Some(job),
     });

@@ -63,6 +63,7 @@ pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
             },
             bytes: draw.between(1, 600) * 1024,
             keep_states: KeepStates::default(),
+            fsync: None,
             placing: Placing::default(),
             job: None,
         });

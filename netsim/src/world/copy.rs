@@ -15,6 +15,7 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Capture, Input, NotFetched, STATES_KEPT_MAX, Transferred};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::Commit;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::ManifestHash;
@@ -105,11 +106,13 @@ impl World {
         if let Err(why) = self.program_checkpoints(board, &instance, id, freezes) {
             return self.capture_ends(board, instance, id, Err(why));
         }
+        let service = self.plan.service_of(&instance.service);
+        let syncs = service.is_some_and(|it| it.fsync.is_some() && it.commit == Commit::Async);
         let state = self.board(board);
         let run = state.host.shims.get_mut(&instance).and_then(|shim| shim.run.as_mut());
         // If the service does not run, its folder is captured as it is, but only if it belongs to this epoch,
-        // and if the service has started since the board last lost power.
-        let of_now = |folder: &&Folder| folder.epoch == id.epoch && !folder.lost_power;
+        // and if the service has started since the board last lost power, or syncs its files itself.
+        let of_now = |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
         let folder = state.host.folders.get(&instance).filter(of_now);
         let lies = folder.and_then(|folder| folder.state);
         let point = match run {
@@ -132,6 +135,7 @@ impl World {
             let same = Capture { bytes: self.bytes_of(&instance), unchanged: true, stood_ms: 0 };
             return self.capture_ends(board, instance, id, Ok(same));
         }
+        self.cut_log(board, &instance, id);
         self.board(board).host.store.begin_capture(&instance, id, point);
         let takes = self.fsync_of_state(board);
         self.later(now + takes, Task::Captured(board, process, instance, id, point));
@@ -202,6 +206,9 @@ impl World {
         instance: &Instance,
         states: &List<CheckpointId, STATES_KEPT_MAX>,
     ) {
+        if states.is_empty() {
+            self.board(board).host.inboxes.remove(instance);
+        }
         let store = &mut self.board(board).host.store;
         let before: Vec<CheckpointId> = store.ids(instance).collect();
         let kept = store.keep(instance, states);
@@ -522,13 +529,13 @@ impl World {
         });
     }
 
-    fn is_same_agent(&self, board: BoardIndex, process: u32) -> bool {
+    pub(super) fn is_same_agent(&self, board: BoardIndex, process: u32) -> bool {
         let state = &self.boards[usize::from(board)];
         state.process == process && state.node.is_some()
     }
 
     /// The time that one packet takes, with its retransmissions.
-    fn crossing(&mut self, from: BoardIndex, to: BoardIndex) -> Nanos {
+    pub(super) fn crossing(&mut self, from: BoardIndex, to: BoardIndex) -> Nanos {
         let draws = &mut self.board(from).host.draws;
         let (bits, nth) = (draws.bits(), draws.below(1 << 20));
         let loss = *draws;
@@ -537,7 +544,7 @@ impl World {
         again + self.net.one_way_by_relay(from, to, bits)
     }
 
-    fn fsync_of_state(&mut self, board: BoardIndex) -> Nanos {
+    pub(super) fn fsync_of_state(&mut self, board: BoardIndex) -> Nanos {
         let state = self.board(board);
         let (takes, slowed) = state.disk.latency_of(&mut state.host.fsyncs);
         if slowed {

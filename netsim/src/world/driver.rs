@@ -220,7 +220,9 @@ impl World {
             // The folders of services that continue without a lease are not simulated, so there is nothing to
             // keep aside.
             Effect::KeepAside { .. } => {}
-            Effect::Fsyncs { .. } => {}
+            Effect::Fsyncs { instance, epoch, need } => {
+                self.need_fsyncs(board, &instance, epoch, need)
+            }
             Effect::Calendar { instance, question } => self.ask_calendar(board, instance, question),
             Effect::Thaw { instance } => self.thaw(board, &instance),
             Effect::Commit { instance, ticket, outcome } => {

@@ -51,7 +51,7 @@ impl World {
                     record.down_since = record.down_since.or(Some(now));
                 }
             }
-            ServiceEvent::Acknowledged { instance, .. } => {
+            ServiceEvent::Acknowledged { instance, .. } | ServiceEvent::Synced { instance, .. } => {
                 self.records.entry(instance.to_string()).or_default().note_commit(now);
             }
             ServiceEvent::Forgiven { instance, from } => {
@@ -63,6 +63,7 @@ impl World {
             | ServiceEvent::Answered { .. }
             | ServiceEvent::Connected { .. }
             | ServiceEvent::Kept { .. }
+            | ServiceEvent::Logged { .. }
             | ServiceEvent::Dropped { .. }
             | ServiceEvent::Read { .. }
             | ServiceEvent::Spoilt { .. }
@@ -279,7 +280,7 @@ impl World {
         let active = self.running(&row.active).filter(|_| !row.lost).is_some_and(|board| {
             let host = &board.host;
             // If files in the folder are torn, the service needs a state from the store.
-            let torn = host.is_torn(&instance, row.epoch);
+            let torn = host.is_torn(&instance, row.epoch) && service.fsync.is_none();
             let goes_on = host.folders.get(&instance).is_some_and(|f| f.epoch == row.epoch)
                 && (!torn || holds_any(board));
             let begins = host.began.get(&instance) != Some(&row.epoch.0);

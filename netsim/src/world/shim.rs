@@ -25,6 +25,7 @@ use crate::program::Origin;
 use crate::queue::BoardIndex;
 use crate::service::{Point, Release, ServiceEvent};
 use crate::time::{MILLI, Nanos, SECOND};
+use crate::write_log::Server;
 
 /// The request of an agent to a shim.
 pub(super) struct Start {
@@ -60,6 +61,8 @@ impl World {
             process: state.process,
             stateful: start.spec.state.is_some(),
             commits: start.spec.state.is_some() && start.spec.replicate.commit == Commit::Standby,
+            fsync: start.spec.later.log,
+            replays: state.node.as_ref().is_some_and(|node| node.replays_log(&instance)),
             keeps: start.spec.on_isolation == OnIsolation::KeepRunning,
             isolated: false,
             begin: start.begin,
@@ -67,6 +70,7 @@ impl World {
             stopping: false,
             run: None,
         };
+        state.host.inboxes.entry(instance.clone()).or_default().seals += 1;
         let mut takes = state.host.draws.between(2 * MILLI, 20 * MILLI);
         if matches!(start.begin, Begin::From(_)) {
             takes += state.host.draws.between(5 * MILLI, 200 * MILLI);
@@ -115,19 +119,36 @@ impl World {
             // The service ends before its first instruction. Its stop or its deadline reports that.
             return;
         }
+        let (epoch, begin) = (shim.epoch, shim.begin);
+        let replays = shim.replays && shim.fsync.is_some() && matches!(begin, Begin::From(_));
         if state.host.barren || state.host.empty {
+            if replays {
+                let Some((_, from)) = self.begins_with(board, instance, epoch, begin) else {
+                    return;
+                };
+                let host = &mut self.board(board).host;
+                host.folders
+                    .insert(instance.clone(), Folder { epoch, state: from, lost_power: false });
+                host.began.insert(instance.clone(), epoch.0);
+                self.report(board, instance, Report::Replayed { epoch });
+            }
             self.feel_that_nothing_starts(board);
             let why = "the simulated board cannot start anything".to_owned();
             return self.shim_ends(board, instance, "cannot start", Some(Exit::Failed { why }));
         }
-        let Some(shim) = self.board(board).host.shims.get(instance) else { return };
-        let (epoch, begin, stateful) = (shim.epoch, shim.begin, shim.stateful);
         let Some((origin, from)) = self.begins_with(board, instance, epoch, begin) else { return };
         if let Err(why) = self.program_begins(board, instance, origin) {
             let exit = Exit::Failed { why };
             return self.shim_ends(board, instance, "cannot begin", Some(exit));
         }
-        let run = self.runs;
+        self.service_runs(board, instance, from);
+    }
+
+    /// The first instruction of a service runs, with this state in its folder.
+    fn service_runs(&mut self, board: BoardIndex, instance: &Instance, from: Option<Point>) {
+        let Some(shim) = self.board(board).host.shims.get(instance) else { return };
+        let (epoch, serial, stateful) = (shim.epoch, shim.serial, shim.stateful);
+        let (now, run) = (self.now, self.runs);
         self.runs += 1;
         let state = self.board(board);
         let process = state.process;
@@ -137,7 +158,8 @@ impl World {
         }
         state.host.began.insert(instance.clone(), epoch.0);
         let Some(shim) = state.host.shims.get_mut(instance) else { return };
-        shim.run = Some(Run::new(run, now));
+        let has_log = shim.fsync.is_some();
+        shim.run = Some(Run { log: has_log.then(Server::default), ..Run::new(run, now) });
         let (commits, started_by, spec) = (shim.commits, shim.process, Some(shim.spec));
         if shim.release.fails {
             self.later(now + FAILS_AFTER, Task::Exit(board, instance.clone(), serial));
@@ -159,6 +181,10 @@ impl World {
             false => Report::Found(Found { epoch, spec, ports: ports() }),
         };
         self.report(board, instance, report);
+        if has_log && !self.is_program(instance) {
+            self.later(now, Task::Fsync(board, instance.clone(), serial));
+            self.later(now + MILLI, Task::Log(board, instance.clone(), serial));
+        }
         if commits && !self.is_program(instance) {
             let gap = self.busy_gap(instance).unwrap_or(COMMIT_GAP_MIN);
             self.later(now + gap, Task::Commit(board, instance.clone(), serial));
@@ -178,6 +204,7 @@ impl World {
         let folder = host.folders.get(instance).filter(|folder| folder.epoch == epoch);
         let goes_on = matches!(begin, Begin::GoOn { after_power_cut: None });
         let commits = host.shims.get(instance).is_some_and(|shim| shim.commits);
+        let has_log = host.shims.get(instance).is_some_and(|shim| shim.fsync.is_some());
         if goes_on && commits && host.is_torn(instance, epoch) {
             let text = format!("{instance} continues from files that were not synced");
             self.find("nothing-torn-is-gone-on-from", Some(board), text);
@@ -185,6 +212,9 @@ impl World {
         }
         let (origin, from) = match (begin, folder) {
             (Begin::GoOn { after_power_cut: Some(id) }, Some(folder)) if folder.lost_power => {
+                (Origin::State(id), None)
+            }
+            (Begin::From(id), Some(folder)) if folder.lost_power && has_log => {
                 (Origin::State(id), None)
             }
             (_, Some(folder)) => (Origin::Folder, folder.state),
@@ -198,7 +228,10 @@ impl World {
         };
         let Origin::State(id) = origin else { return Some((origin, from)) };
         match self.read_state(board, instance, id) {
-            Ok(state) => Some((origin, Some(state))),
+            Ok(state) => {
+                let replayed = self.replay(board, instance, id);
+                Some((origin, replayed.max(Some(state))))
+            }
             Err(why) => {
                 self.forget_unreadable(board, instance, id);
                 let exit = Exit::Failed { why };
@@ -456,7 +489,7 @@ impl World {
     }
 
     /// The time between two commits, if a scenario measures the pauses between their acknowledgements.
-    fn busy_gap(&self, instance: &Instance) -> Option<Nanos> {
+    pub(super) fn busy_gap(&self, instance: &Instance) -> Option<Nanos> {
         let measures = |(_, expect): &(_, Expect)| matches!(expect, Expect::CommitsEvery { service, .. } if *service == instance.to_string());
         self.plan.expects.iter().any(measures).then_some(BUSY_GAP)
     }

@@ -7,6 +7,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::copy::Fetch;
+use super::write_log::Piece;
 use crate::queue::{BoardIndex, Due};
 use crate::service::Point;
 use crate::time::Nanos;
@@ -30,6 +31,12 @@ pub(super) enum Task {
     Done(BoardIndex, Instance, u64),
     /// A client commits.
     Commit(BoardIndex, Instance, u64),
+    /// A service with the write log calls fsync.
+    Fsync(BoardIndex, Instance, u64),
+    /// An agent looks after the write log of a service.
+    Log(BoardIndex, Instance, u64),
+    /// A piece of a write log takes its next step.
+    Piece(Box<Piece>),
     /// A capture takes its snapshot, for the agent's process with this number.
     Snapshot(BoardIndex, u32, Instance, CheckpointId),
     /// A capture is durable.
@@ -64,9 +71,12 @@ impl Task {
             | Self::Exit(board, ..)
             | Self::Done(board, ..)
             | Self::Commit(board, ..)
+            | Self::Fsync(board, ..)
+            | Self::Log(board, ..)
             | Self::Snapshot(board, ..)
             | Self::Captured(board, ..) => Some(*board),
             Self::Fetch(_)
+            | Self::Piece(_)
             | Self::Order(_)
             | Self::Fail(..)
             | Self::Grind(..)
@@ -121,6 +131,9 @@ impl World {
             Some(Task::Captured(board, process, instance, id, point)) => {
                 self.captured(board, process, instance, id, point);
             }
+            Some(Task::Fsync(board, of, serial)) => self.service_syncs(board, &of, serial),
+            Some(Task::Log(board, of, serial)) => self.tend_log(board, &of, serial),
+            Some(Task::Piece(piece)) => self.piece_step(*piece),
             Some(Task::Fetch(fetch)) => self.fetch_step(*fetch),
             Some(Task::Order(order)) => self.try_order(order),
             Some(Task::Fail(board, process, why, after)) => self.fail(board, process, why, after),

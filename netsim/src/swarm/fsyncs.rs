@@ -1,0 +1,54 @@
+//! The schedule `fsync`: a swarm run whose services have the write log, with faults that begin when an active changes the
+//! boards that its fsyncs need. They have a random stream of their own.
+
+use hedgerow_core::service::spec::{Commit, Fsync, OnIsolation};
+
+use super::{FAULTS_MAX, START};
+use crate::cue::Cue;
+use crate::faults::{Fault, Timed};
+use crate::plan::Plan;
+use crate::seed::{Purpose, Stream};
+use crate::time::{MILLI, Nanos, SECOND};
+
+/// The longest fault: longer than a takeover with any preset.
+const LASTS_MAX: Nanos = 15 * SECOND;
+const CUES: [&str; 6] = [
+    "writes Vouched",
+    "sends Ready",
+    "sends Unready",
+    "writes Switching",
+    "sends Filled",
+    "writes Began",
+];
+
+pub(super) fn add(plan: &mut Plan, until: Nanos) {
+    let mut draw = Stream::new(plan.seed, Purpose::Services, 100, 0);
+    // Older boards cannot read such an order.
+    plan.older.clear();
+    for service in plan.services.iter_mut().filter(|service| service.stateful) {
+        let may_wait = service.placing.spare != Some(0);
+        service.commit = Commit::Async;
+        service.fsync = Some(match draw.percent(30) {
+            _ if service.on_isolation == OnIsolation::KeepRunning => Fsync::Local,
+            true if may_wait => Fsync::Strict,
+            _ => Fsync::Standby,
+        });
+    }
+    for node in 0..plan.boards {
+        let others = || (0..plan.boards).filter(|other| *other != node).collect();
+        let faults = [
+            Fault::Crash { node },
+            Fault::PowerCut { node },
+            Fault::Clog { node },
+            Fault::Partition { groups: vec![vec![node], others()] },
+        ];
+        for _ in 0..draw.below(3).min(FAULTS_MAX.saturating_sub(plan.schedule.len()) as u64) {
+            let fault = faults[draw.below(faults.len() as u64) as usize].clone();
+            let cue: Cue = format!("n{node} {}?", draw.pick(&CUES)).parse().expect("known names");
+            let cue = Some(Cue { plus: draw.between(0, 200 * MILLI), ..cue });
+            let at = draw.between(START, until - LASTS_MAX);
+            let lasts = Some(draw.between(200 * MILLI, LASTS_MAX));
+            plan.schedule.push(Timed { at, cue, lasts, fault });
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The write log on a host: positions and receipts, without bytes. `world/write_log.rs` moves them.
+//!
+//! A position is a [`Point`]. A board that holds one of the states behind which the log has no gap can reproduce each later point.
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::interface::io::{FsyncNeed, LogReport};
+use hedgerow_core::state::table::CheckpointId;
+
+use crate::service::Point;
+use crate::time::Nanos;
+
+/// The file server of one run. It survives the agent.
+#[derive(Debug, Default)]
+pub(crate) struct Server {
+    /// The last states at which the log was cut since it broke. None: it is broken.
+    pub(crate) cuts: Vec<CheckpointId>,
+    /// The fsyncs without an answer: the writes that each one covers, and when it came.
+    pub(crate) waiting: Vec<(u64, Nanos)>,
+}
+
+/// What an agent knows of the log of an instance that it runs.
+#[derive(Debug, Default)]
+pub(crate) struct Sender {
+    /// The epoch of the last word of the node.
+    pub(crate) epoch: Epoch,
+    /// That word.
+    pub(crate) need: FsyncNeed,
+    /// The targets.
+    pub(crate) streams: BTreeMap<NodeId, Stream>,
+    /// The last report to the node.
+    pub(crate) told: LogReport,
+}
+
+/// The log on its way to one target.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stream {
+    /// The last receipt, while the target follows the log.
+    pub(crate) receipt: Option<Point>,
+    /// Whether a piece or its receipt is on the way.
+    pub(crate) is_busy: bool,
+}
+
+/// The log that a target has synced. It survives a power cut.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    /// The point that a replay behind each state leads to.
+    pub(crate) tails: BTreeMap<CheckpointId, Point>,
+    /// How often it was sealed. A piece that came before a seal gets no receipt after it.
+    pub(crate) seals: u32,
+}
