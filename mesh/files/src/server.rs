@@ -32,9 +32,11 @@ pub(crate) struct Ordered {
     /// How many connections hold.
     holds: usize,
     /// The changes that came under the hold. They wait here, so that their workers are free for reads.
-    held: VecDeque<Box<dyn FnOnce(&mut Tree) + Send>>,
+    held: VecDeque<Held>,
     held_bytes: usize,
 }
+
+type Held = Box<dyn FnOnce(&mut Tree) + Send>;
 
 impl Server {
     pub(crate) fn new(backing: Folder, journal: Journal, waits: bool) -> io::Result<Server> {

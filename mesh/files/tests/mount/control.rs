@@ -155,8 +155,10 @@ fn a_flush_waits_for_the_pages_but_not_for_an_fsync() {
         served.control.flush().unwrap();
         let in_time = began.elapsed() < Duration::from_secs(1);
         served.control.hold().unwrap();
-        assert!(!in_time || backing.read("file", 1 << 20).unwrap() == pages[..]);
+        let found = backing.read("file", 1 << 20).unwrap();
+        // Under the hold, a panic would wait in `munmap`, and stop the other tests with it.
         served.control.release().unwrap();
+        assert!(!in_time || found == pages[..]);
     }
     let follower = served.follow();
     let sync = thread::spawn(move || file.sync_all());
