@@ -32,6 +32,8 @@ pub(super) struct Ability {
     /// The reason if this board could not start it; `None` if that is not known yet.
     able: Option<Result<(), Text<SERVING_WHY_BYTES_MAX>>>,
     check_at: Time,
+    /// Whether this board has stood aside since its last check began. The result of that check is out of date then.
+    stands_aside: bool,
     pub(super) look_at: Time,
 }
 
@@ -57,7 +59,8 @@ impl Failover {
         self.abilities.retain(|instance, _| table.row(instance).is_some_and(|r| concerns(r, &me)));
         for row in table.rows.iter().filter(|row| concerns(row, &me)) {
             let (spec, now) = (row.spec, ctx.now);
-            let new = || Ability { spec, able: None, check_at: now, look_at: now };
+            let new =
+                || Ability { spec, able: None, check_at: now, stands_aside: false, look_at: now };
             let ability = self.abilities.entry(row.instance()).or_insert_with(new);
             if ability.spec != spec {
                 *ability = new();
@@ -83,7 +86,7 @@ impl Failover {
             if ability.check_at <= ctx.now {
                 // An application that has just started may not have said yet which services it hosts.
                 let again = if ability.able.is_some() { CHECK_INTERVAL } else { CHECK_AGAIN };
-                ability.check_at = ctx.now + again;
+                (ability.check_at, ability.stands_aside) = (ctx.now + again, false);
                 match ctx.specs.get(&row.spec).cloned().map(Box::new) {
                     Some(_) if self.keys.wait(ctx, &row) => {}
                     Some(spec) => ctx.out.push(Effect::Check {
@@ -112,7 +115,8 @@ impl Failover {
         order: SpecHash,
         result: Result<(), String>,
     ) {
-        let Some(ability) = self.abilities.get_mut(instance).filter(|a| a.spec == order) else {
+        let ability = self.abilities.get_mut(instance);
+        let Some(ability) = ability.filter(|it| it.spec == order && !it.stands_aside) else {
             return;
         };
         let able = result.map_err(|why| Text::capped(&why));
@@ -135,10 +139,8 @@ impl Failover {
     /// takes its place. That is no fault, so there is no event.
     pub(crate) fn stand_aside(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
         let Some(ability) = self.abilities.get_mut(instance) else { return };
-        let unable = Some(Err(Text::capped("this board is about to stop")));
-        if ability.able != unable {
-            (ability.able, ability.check_at) = (unable, ctx.now + CHECK_INTERVAL);
-        }
+        ability.able = Some(Err(Text::capped("this board is about to stop")));
+        (ability.check_at, ability.stands_aside) = (ctx.now + CHECK_INTERVAL, true);
         // The master drops a claim while the row is changing.
         ability.look_at = ctx.now;
     }

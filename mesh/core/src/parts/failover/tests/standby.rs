@@ -227,6 +227,16 @@ fn ability_is_claimed_until_the_row_says_it() {
 }
 
 #[test]
+fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
+    let mut bench = watch(false, |_| ());
+    let order = bench.around.directory.newest().unwrap().table.rows[0].spec;
+    assert_eq!(checks(&bench.act(0, Failover::handle_timeout)), 1);
+    bench.act(5, |failover, ctx, _| failover.stand_aside(ctx, &kv()));
+    bench.report(10, Report::Checked { order, result: Ok(()) });
+    assert_eq!(bench.claims(10), [(bench.two, Claimed::Able(false))]);
+}
+
+#[test]
 fn a_board_that_is_being_filled_checks_its_ability_and_an_uninvolved_board_does_not() {
     let looks = |change: fn(&mut Row, NodeId)| {
         let mut bench = Bench::new();
