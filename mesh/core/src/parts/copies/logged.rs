@@ -48,8 +48,8 @@ impl Logged {
         self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + WANTED_AGAIN))
     }
 
-    /// The newest state cannot be read.
-    pub(super) fn on_spoilt(&mut self) {
+    /// The newest state cannot be read, or its capture has failed. The log may continue only behind that state.
+    pub(super) fn on_no_state(&mut self) {
         self.fresh_until = Time::default();
     }
 }

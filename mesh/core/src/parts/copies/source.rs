@@ -288,6 +288,7 @@ impl Source {
             commit.part_of = commit.part_of.filter(|part| *part != failed.id.seq);
         }
         self.failed += 1;
+        self.logged.on_no_state();
     }
 
     /// Takes new facts about the same epoch.
@@ -595,7 +596,7 @@ impl Copies {
             let last_one = source.capturing.as_ref().is_some_and(|capturing| capturing.last);
             let newest = source.newest.is_some_and(|(newest, _)| spoilt.contains(&newest));
             if newest {
-                source.logged.on_spoilt();
+                source.logged.on_no_state();
             }
             if newest && !source.closing && !last_one {
                 // A handover may wait for this state. It must learn that the state will not come.
