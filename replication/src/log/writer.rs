@@ -75,12 +75,17 @@ impl Writer {
     /// The folder is in the state `id` now: ends the open segment, and begins that of `id`. This repairs a broken log.
     ///
     /// An `id` that is not greater than the last one breaks the log, since a position must never have two meanings.
+    /// An `id` of epoch 0 is no state: its segment continues no other one, and only serves [`Touched`](super::Touched).
     pub fn cut(&mut self, id: CkptId) {
-        let before = self.open.take();
-        if self.last_cut.is_some_and(|last| id <= last) {
+        let before = self.open.take().filter(|_| id.epoch != 0);
+        if id.epoch != 0 && self.last_cut.is_some_and(|last| id <= last) {
             return;
         }
-        self.last_cut = Some(id);
+        self.last_cut = self.last_cut.max(Some(id));
+        if id.epoch == 0 {
+            // Captures that fail again and again must not fill the disk.
+            _ = super::remove_before(&self.folder, CkptId { epoch: 1, seq: 0 });
+        }
         if let Some(mut before) = before {
             // After a failure the segment has no end, so readers see that the log broke there.
             _ = before.push(&Record::Next(id)) && before.flush();
