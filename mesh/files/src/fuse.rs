@@ -27,7 +27,7 @@ use self::convert::{VALID, attributes, caller, done, entry, maker, named, purpos
 use crate::opened::{Purpose, read_at};
 use crate::server::Server;
 use crate::syncs;
-use crate::tree::{New, NewAttributes};
+use crate::tree::{New, NewAttributes, Tree};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
 
@@ -175,8 +175,19 @@ impl Filesystem for Requests {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let name = named(parent, name);
-        self.0.change(&[], move |tree, _| tree.remove(&name, false), done(reply));
+        let (is_commit, name) = (name.as_bytes().ends_with(b"-journal"), named(parent, name));
+        if !is_commit {
+            return self.0.change(&[], move |tree, _| tree.remove(&name, false), done(reply));
+        }
+        // SQLite commits by removing its journal, and syncs nothing after that. So the removal waits like an fsync.
+        let remove = move |tree: &mut Tree, _: &[u8]| {
+            tree.remove(&name, false).map(|()| tree.journal.ticket())
+        };
+        let server = self.0.clone();
+        self.0.change(&[], remove, move |removed| match removed {
+            Ok(ticket) => server.syncs.synced(ticket, reply),
+            Err(error) => reply.error(errno(error)),
+        });
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {

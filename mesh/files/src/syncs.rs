@@ -80,7 +80,8 @@ impl Syncs {
         answered.into_values().for_each(ReplyEmpty::ok);
     }
 
-    fn synced(&self, ticket: u64, reply: ReplyEmpty) {
+    /// Replies as soon as the agent has answered this ticket.
+    pub(crate) fn synced(&self, ticket: u64, reply: ReplyEmpty) {
         let mut unanswered = lock(&self.unanswered);
         if self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst) {
             unanswered.insert(ticket, reply);

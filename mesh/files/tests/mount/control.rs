@@ -18,7 +18,11 @@ const SECOND: CkptId = CkptId { epoch: 1, seq: 2 };
 fn each_kind_of_fsync_waits_for_its_own_answer() {
     let Some(served) = Served::new() else { return };
     let follower = served.follow();
-    let calls: [fn(&std::path::Path); 4] = [
+    let calls: [fn(&std::path::Path); 5] = [
+        |path| {
+            let journal = path.with_file_name("base.db-journal");
+            fs::write(&journal, "").and_then(|()| fs::remove_file(journal)).unwrap();
+        },
         |path| open(path).unwrap().sync_all().unwrap(),
         |path| open(path).unwrap().sync_data().unwrap(),
         |path| File::open(path.parent().unwrap()).unwrap().sync_all().unwrap(),
