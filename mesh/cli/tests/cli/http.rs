@@ -161,7 +161,7 @@ fn ten_thousand_requests_follow_the_weights_and_are_counted_with_their_delay() {
     web.route(&["web.0=1", "web.1=2", "web.2=4"], &json!([1, 2, 4]));
     // Each board has asked each replica once.
     let mut answered = [2; 3];
-    // On a busy machine, an instance that accepts late is passed over for a while, so this tries again.
+    // On a busy machine, an instance that accepts late is skipped for a while, so this tries again.
     let has_shares = (0..3).any(|_| {
         let [direct, tunnelled] = slow_requests(&web, 10_000);
         let all = || direct.iter().chain(&tunnelled);

@@ -79,7 +79,7 @@ fn datagrams(board: usize) -> [usize; 3] {
     })
 }
 
-/// Within three points. On a busy machine, a slow instance is passed over for a while, so this tries again.
+/// Within three points. On a busy machine, a slow instance is skipped for a while, so this tries again.
 fn expect(wanted: [usize; 3], measure: impl Fn() -> [usize; 3]) {
     until(&format!("the clients are spread as {wanted:?}"), || {
         let seen = measure();
