@@ -229,6 +229,7 @@ impl Node {
         services.connect(client.clone());
         #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
+        services.use_swarm(&swarm);
         let driver = Driver {
             node,
             swarm,

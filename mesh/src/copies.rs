@@ -20,6 +20,7 @@ pub(crate) mod efforts;
 pub(crate) mod emptied;
 pub(crate) mod folder;
 pub(crate) mod lent;
+pub(crate) mod log;
 pub(crate) mod snapshots;
 pub(crate) mod store_worker;
 pub(crate) mod uploads;
@@ -51,6 +52,7 @@ use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
 use self::efforts::Efforts;
 use self::fetch::{FetchError, Fetcher, Job};
 use self::folder::left::Superseded;
+use self::log::{Feeds, Inboxes};
 use self::messages::WireError;
 use self::serve::Server;
 use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers};
@@ -63,6 +65,10 @@ const INPUTS_MAX: usize = 256;
 /// The driver's handle.
 #[derive(Debug)]
 pub(crate) struct Copies {
+    /// The write logs that this board sends …
+    pub(crate) feeds: Feeds,
+    /// … and those that it receives.
+    pub(crate) inboxes: Inboxes,
     store_workers: StoreWorkers,
     server: Arc<Server>,
     fetcher: Arc<Fetcher>,
@@ -80,6 +86,8 @@ impl Copies {
         let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
         store_workers.tell(&inputs);
         let copies = Self {
+            feeds: Feeds::new(store_workers.clone(), inputs.clone()),
+            inboxes: Inboxes::new(store_workers.clone()),
             server: Arc::new(Server::new(store_workers.clone())),
             fetcher: Arc::new(Fetcher::new(store_workers.clone())),
             store_workers,
@@ -136,6 +144,19 @@ impl Copies {
             .remove(&(instance.clone(), id))
     }
 
+    /// The node is about to get this input. The write logs learn from it, too.
+    pub(crate) fn before(&mut self, input: &Input) {
+        match input {
+            Input::Fetched { instance, id, result: Ok(_), .. } => {
+                self.inboxes.on_stored(instance, *id)
+            }
+            // The receipts may count on a state that is gone.
+            Input::Spoilt { instance, .. } => self.inboxes.close(instance),
+            Input::Workload { instance, report } => self.feeds.on_report(instance, report),
+            _ => {}
+        }
+    }
+
     /// Notes that the state in `folder` is to be kept aside.
     pub(crate) fn keep_aside(&self, instance: &Instance, folder: PathBuf, epoch: Epoch) {
         let of = instance.clone();
@@ -150,7 +171,8 @@ impl Copies {
     }
 
     /// From now on, exactly these boards may fetch this instance's states here.
-    pub(crate) fn serve(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+    pub(crate) fn serve(&mut self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+        self.feeds.serve(&instance, &to);
         self.server.allow(instance, to);
     }
 
@@ -183,6 +205,8 @@ impl Copies {
         let Some(queue) = self.store_workers.known(instance) else { return };
         let of = instance.clone();
         if states.is_empty() {
+            self.inboxes.close(instance);
+            self.feeds.forget(instance);
             let queue = queue.clone();
             self.tasks.spawn(async move {
                 tokio::time::sleep(ENDED_AFTER).await;
@@ -244,6 +268,7 @@ impl Copies {
 
     /// A peer was admitted on a new connection.
     pub(crate) fn on_admitted(&self, peer: &NodeId) {
+        self.feeds.on_admitted(peer);
         self.fetcher.begin_anew(peer);
     }
 

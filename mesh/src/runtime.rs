@@ -35,6 +35,7 @@ pub(crate) mod usage;
 mod versions;
 mod worker;
 mod workers;
+mod write_log;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -121,6 +122,8 @@ pub(crate) struct Start {
     pub(crate) on_trial: bool,
     /// Whether the former active has failed.
     pub(crate) taken_over: bool,
+    /// Whether a stored state is continued with the write log that this board has received.
+    pub(crate) replays_log: bool,
     /// The run of a job. None: it is no job, or is only prepared.
     pub(crate) turn: Option<Turn>,
 }
@@ -274,9 +277,11 @@ impl Workloads {
             begin,
             on_trial,
             taken_over,
+            replays_log,
             turn,
         } = start;
-        let state = State::Chosen { stores: self.store_workers.clone(), epoch, begin, taken_over };
+        let (stores, log) = (self.store_workers.clone(), self.store_workers.log_folder(&instance));
+        let state = State::Chosen { stores, epoch, begin, taken_over, replays_log };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
         let workers = self.workers.clone();
         let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks: tasks.clone() };
@@ -284,7 +289,8 @@ impl Workloads {
             let (backend, job) = job?;
             let _gate = (on_trial && !job.spec.later.health.is_given())
                 .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
-            let (folder, run) = (job.folder.clone(), Run { epoch, until, kill_bound, digest });
+            let folder = job.folder.clone();
+            let run = Run { epoch, until, kill_bound, digest, log: Some(log) };
             let ended = match job.spec.later.job {
                 Some(_) => jobs::run(&*backend, thread, (job, &run), start, state),
                 None => backend.run(thread, &job, &run, state),
@@ -328,6 +334,7 @@ impl Workloads {
                 Ok((backend, job)) => backend.check(job).map(|checked| {
                     let checked =
                         checked.and_then(|()| jobs::check(&job.spec)).and_then(|()| reads_state());
+                    let checked = checked.and_then(|()| write_log::check(&job.spec));
                     checked.and_then(|()| prepare(&**backend, job)).map_err(|why| why.to_string())
                 }),
                 Err(why) => Some(Err(why.to_string())),

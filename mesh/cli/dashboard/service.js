@@ -146,6 +146,15 @@ function measured({ on, instance }, container) {
   return { readings: container ? readings?.containers[container] : readings, stale: on?.stale ?? "" };
 }
 
+/** What the death of its board would lose now: the age of the copy, unless fsyncs reach the standby. @param {Placed} placed */
+function loss(placed) {
+  const fsync = placed.state === "running" ? placed.fsync : "";
+  if (fsync === "protected") return h("span", { title: "Each answered fsync is on the standby." }, "nothing synced");
+  if (fsync === "unprotected") return badge({ label: "unprotected", tone: "warn" });
+  if (fsync === "waiting") return badge({ label: "fsyncs wait", tone: "bad" });
+  return reading(measured(placed), "copy_age");
+}
+
 /** Of a service that runs everywhere, a board reports its own instance. @param {Mesh} mesh @param {Service} service */
 function placedHere({ boards }, { instances }) {
   return instances.map((it) => (it.isEverywhere ? { ...it, on: boards.find((board) => board.me) } : it));
@@ -162,7 +171,7 @@ function instanceTable(mesh, instances, details) {
     { title: "State", cell: badge },
     { title: "Runs on", cell: (it) => boardLink(it.on, it.active) },
     { title: "Standby", cell: standbyOf },
-    { title: "Copy age", kind: "number", cell: (it) => reading(measured(it), "copy_age") },
+    { title: "A death loses", kind: "number", cell: loss },
     { title: "Up for", kind: "number", cell: (it) => uptime(details[it.instance]?.uptime_ms) },
     { title: "Restarts", kind: "number", cell: restarts },
     { title: "CPU", kind: "number", cell: (it) => reading(measured(it), "cpu") },

@@ -42,6 +42,7 @@
  * @property {number} epoch
  * @property {boolean} ready
  * @property {boolean} unable
+ * @property {string} [fsync]
  * @property {boolean} failing
  * @property {string} why
  * @property {string} about

@@ -27,11 +27,12 @@ use crate::{settings, text};
 type Check = fn(&Board) -> Vec<Found>;
 
 /// Everything that is looked at, in this order. The name stands before each line of the result.
-const CHECKS: [(&str, Check); 11] = [
+const CHECKS: [(&str, Check); 12] = [
     ("board", board::agent),
     ("clock", board::clock),
     ("disk", disk::folder),
     ("snapshots", disk::snapshots),
+    ("write-log", disk::write_log),
     ("containment", services::containment),
     ("limits", services::limits),
     ("containers", services::containers),

@@ -11,7 +11,7 @@ use hedgerow_core::base::id::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::service::{
-    Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, wants_no_standby,
+    Logs, Moved, PlannedMove, Ran, Rebalanced, Scaled, active, copy, loss, wants_no_standby,
 };
 
 /// The result of an order, for programs and for people.

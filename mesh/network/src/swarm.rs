@@ -88,6 +88,8 @@ const BULK_INBOUND_MAX: usize = 2;
 const REMOTE_INBOUND_MAX: usize = 24;
 /// Inbound substreams for parts of images open at once, per peer.
 const PARTS_INBOUND_MAX: usize = 4;
+/// Inbound substreams for write logs open at once, per peer: one for each service.
+const LOGS_INBOUND_MAX: usize = 32;
 /// Questions about paths that are answered at once, per peer.
 const QUESTIONS_INBOUND_MAX: usize = 8;
 /// Inbound tunnels open at once, per peer: one, and more while clients finish on former connections.
@@ -194,6 +196,8 @@ pub enum SwarmEvent {
     Parts { peer: NodeId, stream: BulkStream },
     /// An admitted peer opened a stream for messages about updates.
     Updates { peer: NodeId, stream: BulkStream },
+    /// An admitted peer opened a stream for the write log of a service.
+    Log { peer: NodeId, stream: BulkStream },
     /// A stranger says that it is a client. It sends no hello from here on, and is closed like any stranger unless
     /// [`Swarm::admit_client`] follows.
     Client { peer: NodeId, line: client::Line },
@@ -316,6 +320,11 @@ impl Swarm {
     /// Opens a stream for messages about updates to an admitted peer, within 10 s.
     pub async fn open_updates(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
         self.open(peer, StreamKind::Updates).await
+    }
+
+    /// Opens a stream for the write log of a service to an admitted peer, within 10 s.
+    pub async fn open_log(&self, peer: NodeId) -> Result<BulkStream, BulkError> {
+        self.open(peer, StreamKind::Log).await
     }
 
     /// Opens a stream for a remote command to a member.

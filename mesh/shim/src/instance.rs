@@ -13,6 +13,7 @@ use hedgerow_core::service::health::Health;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::file_server::WriteLog;
 use super::owner::Owner;
 
 /// The name of the file that a shim has locked as long as it runs.
@@ -97,6 +98,9 @@ pub struct Beside {
     /// The containers that put their names before their lines. Each gets a log of its own.
     #[serde(default)]
     pub(crate) containers: Vec<String>,
+    /// With this, a file server is mounted over the state folder.
+    #[serde(default)]
+    pub(crate) log: Option<WriteLog>,
 }
 
 /// `on_isolation`: what happens when the lease runs out.

@@ -57,6 +57,7 @@ pub mod contain;
 mod deadline;
 mod disk;
 pub mod enter;
+pub mod file_server;
 mod frames;
 pub mod init;
 pub mod netlink;
@@ -98,6 +99,8 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
             Some(dir) if flag("--address") => address::keeper_main(&dir),
             Some(dir) if flag("--check") => check::main(&dir, rest.last()?),
             Some(dir) if flag("--write") => disk::writer_main(&dir),
+            Some(dir) if flag("--files") => file_server::launch_main(&dir),
+            Some(dir) if flag("--serve-files") => file_server::serve_main(&dir),
             Some(dir) => shim::launch::launch_main(&dir),
             None => {
                 eprintln!("usage: shim --dir FOLDER (holding {})", instance::Files::INSTANCE);

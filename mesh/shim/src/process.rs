@@ -27,6 +27,7 @@ use rustix::process::geteuid;
 use super::CheckError;
 use super::cgroup::{self, Cgroup};
 use super::client::{ClientError, Connection, after, ready_before};
+use super::file_server::WriteLog;
 use super::handle::{ANSWER_WAIT, Handle};
 use super::instance::{Beside, DataFolder, Files, Instance, InstanceError};
 use super::owner::Owner;
@@ -162,6 +163,7 @@ pub struct ProcessRuntime {
     addresses: Vec<FloatingAddress>,
     containers: Vec<String>,
     health: Health,
+    log: Option<WriteLog>,
     scopes: Arc<Scopes>,
 }
 
@@ -175,8 +177,8 @@ impl ProcessRuntime {
         make_folder(folder)?;
         let (program, folder) = (program.to_owned(), folder.to_owned());
         let (disk, data, owner) = (None, None, None);
-        let (addresses, containers, health, scopes) = Default::default();
-        Ok(Self { program, folder, disk, data, owner, addresses, containers, health, scopes })
+        let (addresses, containers, health, log, scopes) = Default::default();
+        Ok(Self { program, folder, disk, data, owner, addresses, containers, health, log, scopes })
     }
 
     /// Keeps the output and the exits of instances in this folder, which may be on a disk. What an earlier agent
@@ -296,6 +298,12 @@ impl ProcessRuntime {
         Self { health, ..self }
     }
 
+    /// Mounts a file server over the state folder of services that are started from now on.
+    #[must_use]
+    pub fn with_log(self, log: Option<WriteLog>) -> Self {
+        Self { log, ..self }
+    }
+
     /// The program and arguments that run the health command of an instance once, see [`super::check`].
     pub fn health_command(&self, handle: &Handle) -> Vec<OsString> {
         let (dir, shim) = (handle.files().dir(), handle.shim_pid().to_string());
@@ -362,6 +370,7 @@ impl Runtime for ProcessRuntime {
             addresses: self.addresses.clone(),
             health: self.health.clone(),
             containers: self.containers.clone(),
+            log: self.log.clone(),
             ..Beside::default()
         };
         instance.save_with(&files, beside)?;

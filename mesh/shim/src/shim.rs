@@ -19,6 +19,7 @@ use self::requests::Freezing;
 use super::commits::{ClientId, Commits};
 use super::deadline::{Deadline, Expiry};
 use super::disk::Disk;
+use super::file_server::FileServer;
 use super::init::Report;
 use super::instance::{DataFolder, Files, Instance};
 use super::lease::LeaseWriter;
@@ -46,6 +47,8 @@ struct Shim {
     peers: Peers,
     commits: Commits,
     disk: Disk,
+    /// None without the write log, and when the server has ended.
+    file_server: Option<FileServer>,
     run: Option<Run>,
     phase: Phase,
     starter: Option<(PeerId, u64)>,
@@ -66,6 +69,8 @@ struct Shim {
 struct Killing {
     cause: Cause,
     began: u64,
+    /// When all processes were found dead.
+    gone: Option<u64>,
 }
 
 /// A source of events.
@@ -78,6 +83,7 @@ enum Token {
     Service(ClientId),
     Run(Source),
     Disk,
+    FileServer,
 }
 
 impl Shim {
@@ -122,6 +128,9 @@ impl Shim {
         if self.disk.is_full() {
             sources.push((Token::Disk, self.disk.source(), PollFlags::OUT));
         }
+        if let Some(server) = &self.file_server {
+            sources.push((Token::FileServer, server.source(), PollFlags::IN));
+        }
         let mut fds: Vec<PollFd<'_>> =
             sources.iter().map(|(_, fd, flags)| PollFd::from_borrowed_fd(*fd, *flags)).collect();
         match poll(&mut fds, None) {
@@ -149,7 +158,8 @@ impl Shim {
             | Token::ServiceKnocks
             | Token::Service(_)
             | Token::Run(_)
-            | Token::Disk => {}
+            | Token::Disk
+            | Token::FileServer => {}
         }
     }
 
@@ -167,6 +177,7 @@ impl Shim {
             Token::Run(Source::Out) => self.take_output(Source::Out, Stream::Out),
             Token::Run(Source::Err) => self.take_output(Source::Err, Stream::Err),
             Token::Disk => self.disk.flush(),
+            Token::FileServer => self.on_file_server_end(),
             Token::Timer | Token::AgentKnocks | Token::Agent(_) => {}
         }
     }
@@ -225,7 +236,7 @@ impl Shim {
             return;
         }
         self.expire_lease();
-        self.killing = Some(Killing { cause, began: now });
+        self.killing = Some(Killing { cause, began: now, gone: None });
         self.phase = Phase::Killing;
         self.stop_at = None;
         if let Some(run) = &self.run {
@@ -235,8 +246,13 @@ impl Shim {
     }
 
     fn look_at_kill(&mut self, now: u64) {
-        let (Some(killing), Some(run)) = (self.killing, &mut self.run) else { return };
+        let (Some(killing), Some(run)) = (&mut self.killing, &mut self.run) else { return };
         if run.is_gone() {
+            let gone = *killing.gone.get_or_insert(now);
+            // The agent goes on with the plain folder as soon as it hears of the end.
+            if let Some(server) = self.file_server.as_ref().filter(|_| now < gone + UNMOUNT_NS) {
+                return server.stop();
+            }
             run.reports();
             let how = match (run.how(), &self.refusal) {
                 (Some(how), _) => how.clone(),
@@ -248,12 +264,19 @@ impl Shim {
                 (None, None) => How::Signal(SIGKILL),
             };
             if !matches!(killing.cause, Cause::Itself | Cause::CannotStart) {
-                self.peers.notify(Notice::Killed { took_ns: now.saturating_sub(killing.began) });
+                self.peers.notify(Notice::Killed { took_ns: gone.saturating_sub(killing.began) });
             }
-            self.finish(now, how);
+            self.finish(gone, how);
             return;
         }
         run.kill();
+        if let Some(server) = &self.file_server {
+            // Pages that the service has mapped are written as it dies, so it gets time for that while its lease lasts.
+            let lease = self.deadline.run_until().unwrap_or(0).min(killing.began + ABORT_NS);
+            if now >= lease.max(killing.began) + self.instance.kill_bound_ns() / 4 {
+                server.abort();
+            }
+        }
         if let Some(by_ns) = self.deadline.breaks_bound(now) {
             self.peers.notify(Notice::BoundBroken { by_ns });
         }
@@ -287,6 +310,22 @@ impl Shim {
                 self.kill(now, Cause::Itself);
             }
         }
+    }
+
+    /// Without its file server, each call of the service on its state fails.
+    fn on_file_server_end(&mut self) {
+        self.file_server = None;
+        let now = clock::now_ns();
+        if self.phase == Phase::Waiting {
+            return self.finish(now, How::NotStarted("its file server has ended".to_owned()));
+        }
+        if self.killing.is_none() {
+            let line =
+                b"hedgerow: the file server of this service has ended, so the service is killed\n";
+            self.disk.take(Stream::Err, line);
+            self.on_service_end(now);
+        }
+        self.look_at_kill(now);
     }
 
     fn take_output(&mut self, source: Source, stream: Stream) {
@@ -335,6 +374,7 @@ impl Shim {
     fn leave(mut self) -> io::Result<()> {
         let _ = fs::remove_file(self.files.socket());
         let _ = fs::remove_file(self.files.control());
+        self.file_server = None;
         let until = clock::now_ns() + LINGER_NS;
         while !self.peers.are_flushed() && clock::now_ns() < until {
             self.timer.arm(until)?;
@@ -369,6 +409,10 @@ const PULSE_NS: u64 = 1_000_000_000;
 /// A shim without a service and without an agent ends after this time.
 const ABANDONED_NS: u64 = 30_000_000_000;
 const KILL_RETRY_NS: u64 = 2_000_000;
+/// A killed service may wait so long for its file server, unless its lease ends earlier.
+const ABORT_NS: u64 = 1_000_000_000;
+/// How long the end of a service is kept back until its file server has ended.
+const UNMOUNT_NS: u64 = 1_000_000_000;
 const FREEZE_RETRY_NS: u64 = 1_000_000;
 /// How long to wait at the end for agents that do not read.
 const LINGER_NS: u64 = 1_000_000_000;

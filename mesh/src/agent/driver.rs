@@ -136,6 +136,7 @@ impl Driver {
                 }
                 Some(started) = self.restart.finished() => {
                     (self.swarm, self.swarm_events) = started;
+                    self.services.use_swarm(&self.swarm);
                     self.planner.read_interfaces();
                 }
                 Some(interfaces) = self.planner.interfaces() => self.tell_addresses(interfaces),
@@ -367,7 +368,10 @@ impl Driver {
                 self.input(Input::Disconnected { peer, why: "it is a client".to_owned() });
                 self.remote.serve_client(peer, line, &self.node, &self.swarm);
             }
-            SwarmEvent::Bulk { .. } | SwarmEvent::Updates { .. } | SwarmEvent::Parts { .. } => {
+            SwarmEvent::Bulk { .. }
+            | SwarmEvent::Log { .. }
+            | SwarmEvent::Updates { .. }
+            | SwarmEvent::Parts { .. } => {
                 self.services.on_stream(event);
             }
             SwarmEvent::Failed { reason } => self.restart_swarm(&reason),

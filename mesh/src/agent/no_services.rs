@@ -58,7 +58,7 @@ impl Services {
         std::future::pending().await
     }
 
-    pub(super) fn on_news(&self, news: News, _: &Node, _: &Swarm) -> (Option<Input>, bool) {
+    pub(super) fn on_news(&mut self, news: News, _: &Node, _: &Swarm) -> (Option<Input>, bool) {
         match news {}
     }
 
@@ -83,6 +83,8 @@ impl Services {
             _ => return None,
         })
     }
+
+    pub(super) fn use_swarm(&self, _: &Swarm) {}
 
     pub(super) fn on_admitted(&self, _: &NodeId) {}
 

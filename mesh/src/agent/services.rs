@@ -20,9 +20,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hedgerow_core::base::id::{Keypair, NodeId};
+use hedgerow_core::base::id::{Epoch, Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
@@ -32,7 +33,7 @@ use tokio::sync::{mpsc, watch};
 
 pub use self::alerts::{ALERTS_TOPIC, AlertCall};
 pub(super) use self::client::Handle;
-use self::data::{Look, board_names};
+use self::data::{Look, board_names, look_through};
 pub use self::here::Detail;
 pub(super) use self::here::Here;
 use self::revisions::Duties;
@@ -44,6 +45,7 @@ use super::{Settings, telemetry};
 use crate::board::facts::memory_bytes;
 use crate::board::home::{HomeLock, SERVICES};
 use crate::copies::Copies;
+use crate::copies::log::{self, Session};
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
@@ -201,7 +203,12 @@ impl Services {
     }
 
     /// Returns the input for the node, and whether the published ports may have changed.
-    pub(super) fn on_news(&self, news: News, node: &Node, swarm: &Swarm) -> (Option<Input>, bool) {
+    pub(super) fn on_news(
+        &mut self,
+        news: News,
+        node: &Node,
+        swarm: &Swarm,
+    ) -> (Option<Input>, bool) {
         match news {
             News::Input(input) => {
                 if let Input::Fetched { instance, id, result: Ok(_), .. } = &input
@@ -209,6 +216,7 @@ impl Services {
                 {
                     self.workloads.on_fetched(instance, id.epoch, swarm);
                 }
+                self.copies.before(&input);
                 (Some(input), false)
             }
             News::Updates(call) => (None, call.answer(node, swarm)),
@@ -239,6 +247,7 @@ impl Services {
         self.sweeper.before(&effect, node);
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
+                self.copies.inboxes.close(&instance);
                 let (digest, spec) = (spec.digest(), node.decrypt(&instance, &spec));
                 let on_trial = node.is_on_trial(&instance);
                 let taken_over = node.was_taken_over(&instance);
@@ -246,6 +255,7 @@ impl Services {
                     turn: node.job_turn(&instance),
                     on_trial,
                     taken_over,
+                    replays_log: node.replays_log(&instance),
                     instance,
                     epoch,
                     until,
@@ -281,7 +291,9 @@ impl Services {
                 return Some(Input::Captured { instance, id, result });
             }
             Effect::Thaw { instance } => self.workloads.thaw(&instance),
-            Effect::Fsyncs { .. } => {}
+            Effect::Fsyncs { instance, epoch, need } => {
+                self.copies.feeds.need(&instance, epoch, need)
+            }
             Effect::Serve { instance, to } => self.copies.serve(instance, to),
             Effect::Fetch { instance, id, from, spec } => {
                 self.copies.fetch(swarm, instance, id, from, spec);
@@ -301,15 +313,25 @@ impl Services {
         None
     }
 
+    /// The network layer has started, or started again.
+    pub(super) fn use_swarm(&self, swarm: &Swarm) {
+        self.copies.feeds.use_swarm(swarm);
+    }
+
     /// A peer was admitted on a new connection.
     pub(super) fn on_admitted(&self, peer: &NodeId) {
         self.copies.on_admitted(peer);
     }
 
-    /// Serves a stream for states, updates or parts of images.
+    /// Serves a stream for states, logs, updates or parts of images.
     pub(super) fn on_stream(&mut self, event: SwarmEvent) {
         match event {
             SwarmEvent::Bulk { peer, stream } => self.copies.on_stream(peer, stream),
+            SwarmEvent::Log { peer, stream } => {
+                let looks = self.looks.0.clone();
+                let open = move |instance, epoch| open_inbox(looks, instance, epoch, peer);
+                self.copies.answer(peer, log::receive(stream, open));
+            }
             SwarmEvent::Updates { peer, stream } => self.updates.on_stream(peer, stream),
             SwarmEvent::Parts { peer, stream } => {
                 if let Some(images) = self.workloads.images() {
@@ -344,6 +366,22 @@ impl Services {
     pub(super) fn stop_everywhere(&self) {
         self.workloads.everywhere.stop();
     }
+}
+
+/// Begins to take the write log of an instance from a peer, if the node allows that.
+async fn open_inbox(
+    looks: mpsc::Sender<Look>,
+    instance: Instance,
+    epoch: Epoch,
+    from: NodeId,
+) -> Option<Arc<Session>> {
+    let opened = look_through(&looks, move |services, node| {
+        let open =
+            || services.copies.inboxes.open(&instance, epoch.0, node.newest_state(&instance));
+        node.takes_log(&instance, epoch, from).then(open)
+    });
+    let opened = opened.await.ok()??;
+    opened.inspect_err(|error| tracing::warn!(%error, "a write log cannot be received")).ok()
 }
 
 /// Opens the stores, off the runtime: there may be much to read. Returns them with their states, and when each

@@ -8,11 +8,12 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod logged;
 mod priority;
 mod snapshot;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "containers")]
@@ -22,6 +23,7 @@ use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::btrfs::{BtrfsError, SnapshotError};
 use hedgerow_replication::capture::{CaptureError, CaptureReport, Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::log::Position;
 use hedgerow_replication::manifest::ManifestError;
 use hedgerow_replication::store::{Draft, StoreError};
 use hedgerow_replication::{Layer, SealedManifest};
@@ -114,6 +116,9 @@ pub(crate) enum CaptureFailure {
     /// The service ran while its files were read.
     #[error("{0}")]
     Moved(String),
+    /// The file server of the write log has not answered.
+    #[error("its file server cannot be asked: {0}")]
+    FileServer(#[source] std::io::Error),
     /// The queue of the store is full.
     #[error("the disk does not keep up")]
     Behind,
@@ -152,6 +157,8 @@ pub(crate) struct Tracked {
     folder: TrackedFolder,
     /// The state that was stored last.
     state: Option<SealedManifest>,
+    /// With the write log: `folder` knows all changes before this position.
+    looked: Option<Position>,
 }
 
 /// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `unless`:
@@ -164,16 +171,23 @@ pub(crate) fn capture_as(
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
-    let root = folder_of(service, id.epoch)?;
+    let mark = mark_of(service, id.epoch)?;
+    // While a file server runs, a state without a cut in its log would be a receipt for changes that it lacks.
+    if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
+        return logged::capture(worker, server, (id, unless), last, freezer);
+    }
+    // An empty mount point must not replace the state.
+    let root = in_use(service, &mark)?;
     if leads_here(&root) && worker.snapshots()?.is_some() {
         return by_snapshot(worker, (id, unless), last, freezer);
     }
     let (store, kept) = worker.parts()?;
     let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(&root)) {
-        Some(tracked) => kept.insert(tracked),
+        Some(tracked) => kept.insert(Tracked { looked: None, ..tracked }),
         None => kept.insert(Tracked {
             folder: TrackedFolder::without_links(&root, page_bytes(), true)?,
             state: None,
+            looked: None,
         }),
     };
     let folder = &mut tracked.folder;
@@ -236,18 +250,14 @@ pub(crate) fn capture_as(
     }
 }
 
-/// The state folder in which the service runs under `epoch`. The path has no links.
-fn folder_of(service: &Path, epoch: Epoch) -> Result<PathBuf, CaptureFailure> {
-    let mark = Mark::read(service)?;
-    let Some(mark) = mark.as_ref().filter(|mark| mark.epoch == epoch) else {
-        return Err(CaptureFailure::OtherEpoch(mark.map(|mark| mark.epoch)));
-    };
-    // The folder may be older than the committed writes. The next start prepares it again.
-    if mark.lost_power() {
-        return Err(CaptureFailure::LostPower);
+/// The mark of the state folder, if the service runs in that folder under `epoch`.
+fn mark_of(service: &Path, epoch: Epoch) -> Result<Mark, CaptureFailure> {
+    match Mark::read(service)? {
+        // The folder may be older than the committed writes. The next start prepares it again.
+        Some(mark) if mark.epoch == epoch && mark.lost_power() => Err(CaptureFailure::LostPower),
+        Some(mark) if mark.epoch == epoch => Ok(mark),
+        other => Err(CaptureFailure::OtherEpoch(other.map(|mark| mark.epoch))),
     }
-    // An empty mount point must not replace the state.
-    Ok(in_use(service, mark)?)
 }
 
 fn by_snapshot(

@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::log::LogError;
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
 use hedgerow_sys::beneath::{Folder, Way};
 use hedgerow_sys::clock;
@@ -35,6 +36,7 @@ pub(crate) use self::identity::forget_disk;
 use self::identity::{Fit, StateFolder, is_empty};
 pub(crate) use self::seen::{can_hold, fault};
 use super::aside::Why;
+use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
@@ -104,6 +106,11 @@ pub(crate) enum FolderError {
     /// The state could not be put in place.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// The changes behind the state could not be applied.
+    #[error(
+        "its write log cannot be replayed: {0}; `hedgerow restore` starts it from a state without the newest writes"
+    )]
+    Replay(#[source] LogError),
 }
 
 /// Prepares `service`/`state` for `epoch`, as `begin` says. Blocks; call it on the store's thread.
@@ -283,9 +290,23 @@ fn put_in_place(
 ) -> Result<(), FolderError> {
     // The files are about to be replaced.
     worker.previous = None;
-    if worker.begin_from_snapshot(id, link) {
-        return Ok(());
+    if !worker.begin_from_snapshot(id, link) {
+        restore_in_place(worker, id, link, folder)?;
     }
+    if worker.replays_log {
+        let real =
+            Way::of(link).map_err(|source| FolderError::Io { path: link.to_owned(), source })?.real;
+        log::replay(worker, id, &real, restore_options()).map_err(FolderError::Replay)?;
+    }
+    Ok(())
+}
+
+fn restore_in_place(
+    worker: &mut StoreWorker,
+    id: CheckpointId,
+    link: &Path,
+    folder: &Path,
+) -> Result<(), FolderError> {
     let placed = match is_own_link(link) {
         // What the service has written here stays until the state is whole.
         true => {
@@ -311,15 +332,18 @@ fn restore_to(
 ) -> Result<(), FolderError> {
     let store = worker.store()?;
     let state = store.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
-    // Without the privilege to change owners, all files belong to this process's user.
-    let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
-    match restore(&state, &store.chunks(STATES), folder, options) {
+    match restore(&state, &store.chunks(STATES), folder, restore_options()) {
         Err(error @ RestoreError::OldStays { .. }) => {
             tracing::warn!(%error, "the state was put in place");
             Ok(())
         }
         other => Ok(other?),
     }
+}
+
+/// Without the privilege to change owners, all files belong to this process's user.
+fn restore_options() -> RestoreOptions {
+    RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() }
 }
 
 impl FolderError {

@@ -222,12 +222,17 @@ impl Incoming {
     }
 }
 
+/// The bytes of a message, with its length.
+pub(super) fn framed<T: Serialize>(message: &T) -> Result<Vec<u8>, WireError> {
+    let body = codec::encode(message)?;
+    let length = u32::try_from(body.len()).expect("the codec limits it to a frame");
+    Ok([&length.to_le_bytes()[..], &body].concat())
+}
+
 impl Outgoing {
     /// Sends a message.
     pub(crate) async fn send<T: Serialize>(&mut self, message: &T) -> Result<(), WireError> {
-        let body = codec::encode(message)?;
-        let length = u32::try_from(body.len()).expect("the codec limits it to a frame");
-        self.raw(&[&length.to_le_bytes()[..], &body].concat()).await
+        self.raw(&framed(message)?).await
     }
 
     /// Sends raw bytes.

@@ -33,6 +33,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::capture::Tracked;
 use super::emptied::Weight;
 use super::lent::Pins;
+use super::log::LogFolder;
 use super::snapshots::{LongFill, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
@@ -92,6 +93,8 @@ type Tells = Arc<OnceLock<mpsc::WeakSender<Input>>>;
 pub(crate) struct Queue {
     instance: Instance,
     jobs: mpsc::Sender<Job>,
+    /// As [`StoreWorker::inbox_turn`].
+    pub(super) inbox_turn: Arc<Mutex<()>>,
 }
 
 /// A store, as its jobs see it.
@@ -106,6 +109,10 @@ pub(crate) struct StoreWorker {
     pub(crate) engine: Engine,
     /// Whether the service has begun here since it last left this board.
     pub(crate) has_begun: bool,
+    /// Whether the next start from a stored state goes on with the write log behind that state.
+    pub(crate) replays_log: bool,
+    /// Locked while the write log that this board receives is written or replayed.
+    pub(super) inbox_turn: Arc<Mutex<()>>,
     /// A folder that is prepared for this epoch does not continue the folders of other boards.
     pub(super) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.
@@ -195,14 +202,25 @@ impl StoreWorkers {
         self.all().get(instance).cloned()
     }
 
+    /// Where an instance has its write log.
+    pub(crate) fn log_folder(&self, instance: &Instance) -> LogFolder {
+        LogFolder::in_store(&self.folder(instance))
+    }
+
+    fn folder(&self, instance: &Instance) -> PathBuf {
+        self.root.join(format!("{}.{}", instance.service, instance.ordinal))
+    }
+
     fn worker(&self, instance: &Instance) -> StoreWorker {
         StoreWorker {
             instance: instance.clone(),
-            folder: self.root.join(format!("{}.{}", instance.service, instance.ordinal)),
+            folder: self.folder(instance),
             store: None,
             service: self.services.join(instance.to_string()),
             engine: Engine::Auto,
             has_begun: false,
+            replays_log: false,
+            inbox_turn: Arc::default(),
             since: None,
             retired: None,
             snapshots: None,
@@ -225,7 +243,7 @@ impl StoreWorkers {
     ) -> Result<Queue, StoreWorkerError> {
         let (jobs, mut queue) = mpsc::channel::<Job>(JOBS_MAX);
         let instance = worker.instance.clone();
-        let path = worker.folder.clone();
+        let (path, inbox_turn) = (worker.folder.clone(), worker.inbox_turn.clone());
         let lock = self.lock.clone();
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
@@ -241,7 +259,7 @@ impl StoreWorkers {
             .name("hedgerow-copies".to_owned())
             .spawn(serve)
             .map_err(|source| StoreWorkerError::Io { path, source })?;
-        let queue = Queue { instance: instance.clone(), jobs };
+        let queue = Queue { instance: instance.clone(), jobs, inbox_turn };
         all.insert(instance, queue.clone());
         Ok(queue)
     }
@@ -441,6 +459,15 @@ impl StoreWorker {
         &self.folder
     }
 
+    pub(super) fn log_folder(&self) -> LogFolder {
+        LogFolder::in_store(&self.folder)
+    }
+
+    /// Creates the folder of the store. A file server must not be the one that does so: the name would not be durable.
+    pub(crate) fn make(&mut self) -> Result<(), StoreWorkerError> {
+        self.store().map(drop)
+    }
+
     fn open(&self) -> Result<Store, StoreWorkerError> {
         let folder = &self.folder;
         let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
@@ -463,7 +490,10 @@ impl StoreWorker {
                      lost here; check the disk"
                 );
                 fs::rename(folder, &aside).map_err(failed)?;
-                open()?
+                let store = open()?;
+                // The socket of a running file server is in there. Most instances have no log.
+                let _ = fs::rename(LogFolder::in_store(&aside).path(), self.log_folder().path());
+                store
             }
             other => other?,
         };

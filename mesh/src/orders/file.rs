@@ -9,6 +9,7 @@ mod health;
 pub(super) mod image;
 mod job;
 mod placement;
+mod replicate;
 mod routing;
 
 use std::collections::BTreeMap;
@@ -20,9 +21,8 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
 use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
-    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, Commit, ENV_MAX, Engine, KeepStates, Later, Limits,
-    OnIsolation, PORTS_MAX, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
-    USER_BYTES_MAX, Word,
+    ABOUT_BYTES_MAX, COMMAND_WORDS_MAX, ENV_MAX, KeepStates, Later, Limits, OnIsolation, PORTS_MAX,
+    Port, Publish, Restart, ServiceSpec, SpecError, USER_BYTES_MAX, Word,
 };
 use hedgerow_core::trust::record::{Class, LABELS_MAX, Name};
 use serde::{Deserialize, Deserializer, de};
@@ -32,6 +32,7 @@ use self::access::{Network, Used};
 use self::health::HealthTable;
 use self::image::Keep;
 use self::placement::{Keys, ReserveTable};
+use self::replicate::ReplicateTable;
 use super::Error;
 use super::amount::{Bytes, DrillEvery, Millis};
 use super::choices::UpdateBy;
@@ -164,34 +165,6 @@ struct PortEntry {
     concurrency: Option<NonZeroU16>,
 }
 
-#[derive(Deserialize, Debug)]
-#[serde(deny_unknown_fields, expecting = "keys such as `every` and `commit`")]
-struct ReplicateTable {
-    every: Option<Millis>,
-    #[serde(default)]
-    commit: CommitWord,
-    commit_timeout: Option<Millis>,
-    #[serde(default)]
-    engine: EngineWord,
-}
-
-#[derive(Deserialize, Debug, Default, Clone, Copy)]
-#[serde(rename_all = "kebab-case")]
-enum EngineWord {
-    #[default]
-    Auto,
-    Folder,
-    Snapshots,
-}
-
-#[derive(Deserialize, Debug, Default)]
-#[serde(rename_all = "kebab-case")]
-enum CommitWord {
-    #[default]
-    Async,
-    Standby,
-}
-
 #[derive(Deserialize, Debug, Default)]
 #[serde(deny_unknown_fields, expecting = "keys such as `class` and `labels`")]
 struct Place {
@@ -259,7 +232,7 @@ impl ServiceFile {
 fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
     let at = |span: Range<usize>, told: String| Mistake::at(text, span.start, told);
-    let wrong = wrong_port(&file).or_else(|| wrong_env(&file));
+    let wrong = wrong_port(&file).or_else(|| wrong_env(&file)).or_else(|| replicate::wrong(&file));
     if let Some((span, told)) = wrong.or_else(|| routing::wrong(&file, false)) {
         return Err(at(span, told));
     }
@@ -345,7 +318,7 @@ impl Spans {
             SpecError::Name(_) => self.name.clone(),
             SpecError::NoCommand => self.command.clone(),
             SpecError::State(_) => self.state.clone().unwrap_or_default(),
-            SpecError::KeepRunningCommit | SpecError::EngineOfNothing => {
+            SpecError::KeepRunningCommit | SpecError::EngineOfNothing | SpecError::LogOfNothing => {
                 self.replicate.clone().unwrap_or_default()
             }
             SpecError::History(_) | SpecError::HistoryOfNothing => {
@@ -365,15 +338,11 @@ impl Spans {
 
 fn specification(file: File) -> Result<ServiceSpec, TooMany> {
     let (access, routing) = (access::of(&file), routing::of(&file));
-    let replicate = file.replicate.map(Spanned::into_inner);
+    let log = replicate::log(&file);
+    let replicate = file.replicate.map(Spanned::into_inner).unwrap_or_default();
     let labels: Vec<_> = file.place.labels.into_iter().collect();
     let env: Vec<_> = file.env.map(Spanned::into_inner).unwrap_or_default().into_iter().collect();
     let millis = |time: Option<Millis>, default| time.map_or(default, |time| time.0);
-    let engine = match replicate.as_ref().map(|table| table.engine).unwrap_or_default() {
-        EngineWord::Auto => Engine::Auto,
-        EngineWord::Folder => Engine::Folder,
-        EngineWord::Snapshots => Engine::Snapshots,
-    };
     let published = file.port.iter().filter_map(|entry| {
         let PortEntry { name, publish, .. } = entry.get_ref();
         Some(Publish { name: name.clone(), port: (*publish)? })
@@ -392,14 +361,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             let PortEntry { name, port, .. } = entry.into_inner();
             Port { name, port }
         })),
-        replicate: Replicate {
-            every_ms: millis(replicate.as_ref().and_then(|table| table.every), 1_000),
-            commit: match replicate.as_ref().map(|table| &table.commit) {
-                Some(CommitWord::Standby) => Commit::Standby,
-                _ => Commit::Async,
-            },
-            commit_timeout_ms: millis(replicate.and_then(|table| table.commit_timeout), 0),
-        },
+        replicate: replicate.copies(),
         classes: file.place.class,
         labels: List::try_from(labels).map_err(|over| TooMany::Labels(over.len))?,
         restart: Restart {
@@ -416,7 +378,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             keep_states: KeepStates { hourly: kept.hourly, daily: kept.daily },
             user: file.user.0,
             group: file.group.0,
-            engine,
+            engine: replicate.engine(),
             publish,
             addresses: file.address.map(|it| it.into_inner().0).unwrap_or_default(),
             containers: Text::default(),
@@ -427,7 +389,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             access,
             job: None,
             routing,
-            log: None,
+            log,
             drill_ms: file.drill.map(|every| every.0),
         },
     })

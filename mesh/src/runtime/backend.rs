@@ -26,6 +26,7 @@ use super::processes::Processes;
 use super::shims::Shims;
 use super::state::State;
 use super::worker::Thread;
+use crate::copies::log::LogFolder;
 use crate::runtime::hosts::Hosts;
 
 /// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
@@ -113,6 +114,8 @@ pub(super) struct Run {
     pub(super) kill_bound: Duration,
     /// The digest of the specification in the order.
     pub(super) digest: Digest16,
+    /// The place for the write log, if the service has one. None: no other board gets the state of this run.
+    pub(super) log: Option<LogFolder>,
 }
 
 /// Why a service was not started.

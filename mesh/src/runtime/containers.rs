@@ -66,7 +66,7 @@ impl Backend for Oci {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
         }
-        state.prepare(job, None, thread.launch())?;
+        state.prepare(thread, job, None, thread.launch())?;
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
         let plan = || self.images.command(job, has_data);
@@ -93,7 +93,7 @@ impl Backend for Oci {
 
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
         self.images.check(&self.with_disks(job)?, &job.swarm)?;
-        state.prepare(job, None, thread.launch())?;
+        state.prepare(thread, job, None, thread.launch())?;
         // That fills new volumes, so the standby gets their files.
         self.images.command(job, true)?;
         Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);

@@ -39,6 +39,10 @@ pub(super) enum StartError {
     Calendar(#[from] CalendarError),
     #[error("this run has no store")]
     NoStore,
+    #[error("`fsync = \"strict\"` needs the write log, and this board cannot write it: {0}")]
+    NoLog(String),
+    #[error("the note that names its state folder cannot be read: check the disk")]
+    NoStartMark,
     #[error("no free port: {0}")]
     NoPort(#[source] io::Error),
     #[error("{}: {source}", path.display())]

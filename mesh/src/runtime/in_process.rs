@@ -56,7 +56,7 @@ impl Backend for InProcess {
         let service = hosts.find(&job.instance.service, is_wanted)?;
         let queue = state.queue(job)?;
         // Nothing freezes the service before it runs: it is launched below.
-        state.prepare(job, None, || ())?;
+        state.prepare(thread, job, None, || ())?;
         let (says_ready, version, folder) =
             (service.says_ready, service.version, job.folder.clone());
         let service = queue.wait(move |_| service.begin(&folder))??;

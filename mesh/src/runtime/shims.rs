@@ -16,7 +16,9 @@ use hedgerow_shim::process::{ProcessRuntime, Runtime as _, RuntimeError};
 use hedgerow_shim::{instance, process};
 
 use super::backend::{Job, Run};
+use super::error::StartError;
 use super::worker::Thread;
+use super::write_log;
 
 /// The ports of a service by name.
 pub(super) type Ports = List<(Name, u16), PORTS_MAX>;
@@ -85,13 +87,14 @@ impl Shims {
         (job, run): (&Job, &Run),
         what: &instance::Instance,
         owner: Option<Owner>,
-    ) -> Result<Option<Handle>, RuntimeError> {
+    ) -> Result<Option<Handle>, StartError> {
         if thread.was_stopped() {
             return Ok(None);
         }
         let (later, epoch) = (&job.spec.later, run.epoch);
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
         let launcher = launcher.with_addresses(job.addresses());
+        let launcher = launcher.with_log(write_log::of(thread, job, run)?);
         let containers = job.spec.containers().unwrap_or_default().containers;
         // A single container writes no name before its lines.
         let labelled = containers.iter().filter(|_| containers.len() > 1);

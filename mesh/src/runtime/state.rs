@@ -1,12 +1,13 @@
 //! Puts the state of a service into its folder, before the service starts.
 
 use hedgerow_core::base::id::Epoch;
-use hedgerow_core::interface::io::Begin;
+use hedgerow_core::interface::io::{Begin, Report};
 use hedgerow_shim::owner::Owner;
 
 use super::backend::{Job, NotRun};
 use super::error::StartError;
 use super::ownership;
+use super::worker::Thread;
 use crate::copies::folder::{self, Begun, links};
 use crate::copies::snapshots::engine_of;
 use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
@@ -23,6 +24,7 @@ pub(super) enum State {
             expect(dead_code, reason = "only containers need it")
         )]
         taken_over: bool,
+        replays_log: bool,
     },
     /// It is in the folder already, and no store knows about the run.
     InPlace,
@@ -41,6 +43,7 @@ impl State {
     /// capture can see the folder.
     pub(super) fn prepare(
         self,
+        thread: &Thread,
         job: &Job,
         owner: Option<Owner>,
         then: impl FnOnce() + Send + 'static,
@@ -56,17 +59,21 @@ impl State {
             }
             return Ok(());
         };
-        let Self::Chosen { epoch, begin, .. } = self else {
+        let Self::Chosen { epoch, begin, replays_log, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
-        let engine = engine_of(&job.spec);
+        let (engine, has_log) = (engine_of(&job.spec), job.spec.later.log.is_some());
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
-            (worker.engine, worker.has_begun) = (engine, true);
+            (worker.engine, worker.has_begun, worker.replays_log) = (engine, true, replays_log);
             let begun = folder::begin(worker, &folder, &state, epoch, begin);
+            worker.replays_log = false;
             then();
             match begun? {
                 Begun::Ready => {
+                    if has_log {
+                        worker.make()?;
+                    }
                     links::starts(&folder, Some(&state))?;
                     Ok(ownership::hand_over(&folder, &state, owner.as_ref())?)
                 }
@@ -76,6 +83,10 @@ impl State {
         };
         let queue = self.queue(job)?;
         drop(self);
-        queue.wait(work)?
+        queue.wait(work)??;
+        if has_log && replays_log {
+            thread.report(Report::Replayed { epoch });
+        }
+        Ok(())
     }
 }

@@ -70,6 +70,14 @@ pub(super) fn snapshots(board: &Board) -> Vec<Found> {
     }]
 }
 
+/// Whether services with the write log get their file server here.
+pub(super) fn write_log(_: &Board) -> Vec<Found> {
+    vec![Found::ok(match hedgerow_files::check() {
+        Ok(()) => "this board can log the writes of services".to_owned(),
+        Err(why) => format!("a service with the write log runs here without it: {why}"),
+    })]
+}
+
 /// How long each block needs until it is on the disk. The file has no name, so nothing stays behind.
 fn write(folder: &Path) -> io::Result<Vec<Duration>> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;

@@ -101,6 +101,21 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
     ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
 }
 
+/// What the death of the active would lose now. Only for a running service with the write log: for others, that is the age of the copy.
+pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
+    let age = instance.copy_age_ms.filter(|_| instance.ready).map(text::age);
+    let behind = age.map_or("all since the last copy".to_owned(), |age| format!("the last {age}"));
+    Some(match &*instance.fsync {
+        _ if instance.state != "running" => return None,
+        "protected" => "a death loses nothing that was synced".to_owned(),
+        "unprotected" => "unprotected: fsyncs reach only its own board".to_owned(),
+        "waiting" => "fsyncs wait for a standby".to_owned(),
+        "local" => format!("a death loses {behind}"),
+        "off" => format!("its board has no write log: a death loses {behind}"),
+        _ => return None,
+    })
+}
+
 /// `, drill passed 4m ago in 0.3 s`.
 fn drill(drill: &Drill) -> String {
     let result = if drill.fault.is_empty() { "passed" } else { "FAILED" };

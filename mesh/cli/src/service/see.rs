@@ -15,7 +15,7 @@ use crate::client::segment;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::output::{active, copy, wants_no_standby};
+use crate::output::{active, copy, loss, wants_no_standby};
 use crate::target::{self, Target};
 use crate::text::{self, Table, wrap};
 
@@ -214,6 +214,7 @@ fn detailed(
         last.extend(super::job::lines(instance));
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
         last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
+        last.extend(loss(instance));
         last.extend((!instance.why.is_empty()).then(|| instance.why.clone()));
         // After a forced recovery, epochs are long numbers.
         let mut epoch = instance.epoch.to_string();

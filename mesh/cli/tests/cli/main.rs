@@ -80,4 +80,5 @@ mod versions;
 mod web;
 mod web_orders;
 mod without_data;
+mod write_log;
 mod writers;

@@ -318,6 +318,7 @@ impl NetworkBehaviour for Gate {
             Report::Bulk(StreamKind::Parts, stream) => {
                 self.emit(SwarmEvent::Parts { peer, stream })
             }
+            Report::Bulk(StreamKind::Log, stream) => self.emit(SwarmEvent::Log { peer, stream }),
             Report::Bulk(StreamKind::Paths, stream) => {
                 self.emit(SwarmEvent::Asked { peer, stream })
             }

@@ -32,8 +32,9 @@ use super::protocol::StreamKind;
 use super::throttle::RelayLimit;
 use super::{
     BULK_INBOUND_MAX, BULK_OPEN_TIMEOUT, BULK_REQUESTS_MAX, CONTROL_QUEUE_BYTES,
-    CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, PARTS_INBOUND_MAX,
-    QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES, TUNNELS_INBOUND_MAX,
+    CONTROL_QUEUE_FRAMES, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX, LOGS_INBOUND_MAX,
+    PARTS_INBOUND_MAX, QUESTIONS_INBOUND_MAX, REMOTE_INBOUND_MAX, TOPIC_QUEUE_FRAMES,
+    TUNNELS_INBOUND_MAX,
 };
 
 /// Frames are gathered into one write of about this many bytes.
@@ -508,6 +509,7 @@ impl State {
             StreamKind::States | StreamKind::Updates => BULK_INBOUND_MAX,
             StreamKind::Remote => REMOTE_INBOUND_MAX,
             StreamKind::Parts => PARTS_INBOUND_MAX,
+            StreamKind::Log => LOGS_INBOUND_MAX,
             StreamKind::Paths => QUESTIONS_INBOUND_MAX,
             StreamKind::Tunnel => TUNNELS_INBOUND_MAX,
         };

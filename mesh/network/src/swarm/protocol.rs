@@ -38,6 +38,8 @@ pub(super) enum StreamKind {
     Paths,
     /// Clients of services.
     Tunnel,
+    /// The write log of one service.
+    Log,
 }
 
 impl AsRef<str> for Protocol {
@@ -52,6 +54,7 @@ impl AsRef<str> for Protocol {
             Self::Bulk(StreamKind::Parts) => "/hedgerow/parts/1",
             Self::Bulk(StreamKind::Paths) => "/hedgerow/paths/1",
             Self::Bulk(StreamKind::Tunnel) => "/hedgerow/tunnel/1",
+            Self::Bulk(StreamKind::Log) => "/hedgerow/log/1",
         }
     }
 }
@@ -81,7 +84,9 @@ impl UpgradeInfo for Offer {
                 [StreamKind::Paths, StreamKind::Tunnel, StreamKind::Remote].map(Protocol::Bulk),
             );
             if cfg!(feature = "services") {
-                offered.extend([StreamKind::States, StreamKind::Updates].map(Protocol::Bulk));
+                offered.extend(
+                    [StreamKind::States, StreamKind::Updates, StreamKind::Log].map(Protocol::Bulk),
+                );
             }
             if cfg!(feature = "parts") {
                 offered.push(Protocol::Bulk(StreamKind::Parts));

@@ -42,14 +42,14 @@ const QUIC_STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// two in each direction. Room for one more stream is left then, so that leases do not wait for the disk.
 const QUIC_CONNECTION_WINDOW_BYTES: u32 =
     QUIC_STREAM_WINDOW_BYTES * (2 * BULK_INBOUND_MAX as u32 + 1);
-/// Substreams of one connection: two lanes each way, bulk, remote commands, identify and ping. On Yamux,
+/// Substreams of one connection: two lanes each way, bulk, logs, remote commands, identify and ping. On Yamux,
 /// both directions count together. Yamux has a window for each stream only: at first 256 KiB, and more if the
 /// peer sends and we read faster than that in two round trips.
-const STREAMS_MAX: u32 = 80;
+const STREAMS_MAX: u32 = 80 + 2 * super::LOGS_INBOUND_MAX as u32;
 /// A direct connection to a relay also has one stream for each relayed peer. Yamux ends the connection at its limit.
-const TCP_STREAMS_MAX: u32 = 256;
+const TCP_STREAMS_MAX: u32 = 256 + 2 * super::LOGS_INBOUND_MAX as u32;
 /// The same for QUIC, in each direction. The window of the connection limits their memory.
-const QUIC_STREAMS_MAX: u32 = 128;
+const QUIC_STREAMS_MAX: u32 = 128 + super::LOGS_INBOUND_MAX as u32;
 
 /// Builds both transports for this identity.
 pub(super) fn build(

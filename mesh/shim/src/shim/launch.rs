@@ -24,6 +24,7 @@ use super::{ABANDONED_NS, NAME, PULSE_NS, Shim};
 use crate::commits::Commits;
 use crate::deadline::Deadline;
 use crate::disk::{Disk, DiskError};
+use crate::file_server::FileServer;
 use crate::init::SELF;
 use crate::instance::{Beside, Files, Instance, InstanceError};
 use crate::lease::LeaseWriter;
@@ -37,6 +38,8 @@ enum LaunchError {
     Instance(#[from] InstanceError),
     #[error(transparent)]
     Disk(#[from] DiskError),
+    #[error("cannot mount its state folder for the write log: {0}")]
+    FileServer(#[source] io::Error),
     #[error("cannot start a shim in {}: {source}", dir.display())]
     Spawn { dir: PathBuf, source: io::Error },
     #[error("cannot use {}: {source}", dir.display())]
@@ -132,6 +135,8 @@ impl Shim {
         let instance = Instance::load(&files)?;
         let beside = Beside::load(&files)?;
         let disk = Disk::open()?;
+        let file_server = beside.log.as_ref().map(|_| FileServer::start(&files));
+        let file_server = file_server.transpose().map_err(LaunchError::FileServer)?;
         let _ = rustix::thread::set_name(NAME);
         // Pages that were used once stay in memory: the kill must not wait until an SD card has read them
         // back. `FUTURE` is not used, since it could make an allocation fail.
@@ -157,6 +162,7 @@ impl Shim {
             peers: Peers::new(listen(&files.socket()).map_err(at)?),
             commits,
             disk,
+            file_server,
             run: None,
             phase: Phase::Waiting,
             starter: None,

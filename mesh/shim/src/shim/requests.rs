@@ -207,7 +207,7 @@ impl Shim {
 
     fn kill_on_demand(&mut self, now: u64) {
         if self.phase == Phase::Waiting {
-            self.killing = Some(Killing { cause: Cause::Killed, began: now });
+            self.killing = Some(Killing { cause: Cause::Killed, began: now, gone: None });
             self.finish(now, How::NotStarted("killed before it was started".to_owned()));
         } else {
             self.kill(now, Cause::Killed);

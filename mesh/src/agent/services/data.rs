@@ -146,7 +146,7 @@ pub(super) async fn board_names(looks: mpsc::Sender<Look>) -> Vec<String> {
     names.await.unwrap_or_default()
 }
 
-async fn look_through<T: Send + 'static>(
+pub(super) async fn look_through<T: Send + 'static>(
     looks: &mpsc::Sender<Look>,
     look: impl FnOnce(&Services, &Node) -> T + Send + 'static,
 ) -> Result<T, Gone> {

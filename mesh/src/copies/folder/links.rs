@@ -111,8 +111,25 @@ pub(crate) fn starts(service: &Path, state: Option<&str>) -> Result<(), FolderEr
     written.map_err(|source| FolderError::Io { path, source })
 }
 
+/// The state folder of the last start, without links. The folder itself is not touched: its file server may be dead.
+pub(crate) fn started_in(service: &Path) -> Option<PathBuf> {
+    match Start::read(service).ok()?? {
+        Start { state, .. } if state.is_empty() => None,
+        Start { target: Some(target), .. } => Some(target.into()),
+        Start { state, .. } => Some(Way::of(service).ok()?.real.join(state).components().collect()),
+    }
+}
+
+/// Removes the mount that a killed file server has left. No process of the service may be left.
+pub(super) fn unmount(service: &Path) {
+    if let Some(Err(error)) = started_in(service).map(|it| hedgerow_files::unmount_dead(&it)) {
+        tracing::warn!(%error, "the state folder in {} stays mounted", service.display());
+    }
+}
+
 /// No process of the service is left. Links that come from now on are the operator's. A further call does nothing.
 pub(crate) fn ended(service: &Path) {
+    unmount(service);
     let Ok(Some(Start { state, .. })) = Start::read(service) else { return };
     if End::read(service).is_some() {
         return;

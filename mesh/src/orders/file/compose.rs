@@ -55,6 +55,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     let everywhere = file.everywhere.as_ref().filter(|it| *it.get_ref());
     let unfit = everywhere.and_then(|key| Some((key.span(), needs_master(spec, &containers)?)));
     let wrong = wrong_everywhere(&file, &keys).or(unfit).or_else(|| wrong_health(&file));
+    let wrong = wrong.or_else(|| super::replicate::wrong(&file));
     let (mut routing, http) = (super::routing::of(&file), &spec.later.routing.http);
     routing.http = List::capped(http.iter().map(|(name, _)| (name.clone(), file.http(None))));
     if let Some(wrong) = wrong.or_else(|| super::routing::wrong(&file, !http.is_empty())) {

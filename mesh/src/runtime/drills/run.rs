@@ -87,6 +87,7 @@ pub(super) fn drill(
         until: Time(after(LEASE)),
         kill_bound: KILL_BOUND,
         digest: job.spec.digest(),
+        log: None,
     };
     drill.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
         starter.run(thread, &copy, &run, State::InPlace)

@@ -188,7 +188,7 @@ impl Keeper {
         let folder = folder.unwrap_or_else(|| self.services.join(instance.to_string()));
         let (backend, run) = (
             self.backends.of(&spec),
-            Run { epoch: Epoch(1), until: until(), kill_bound: KILL_BOUND, digest },
+            Run { epoch: Epoch(1), until: until(), kill_bound: KILL_BOUND, digest, log: None },
         );
         let job = Job {
             instance: instance.clone(),

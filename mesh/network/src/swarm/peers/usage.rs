@@ -73,7 +73,10 @@ impl Peer {
     pub(in crate::swarm) fn share(&self, connection: ConnectionId, kind: StreamKind) -> Share {
         let (state, is_transfer) = (
             self.lock(),
-            matches!(kind, StreamKind::States | StreamKind::Parts | StreamKind::Updates),
+            matches!(
+                kind,
+                StreamKind::States | StreamKind::Parts | StreamKind::Updates | StreamKind::Log
+            ),
         );
         let link = state.links.get(&connection);
         let is_limited = is_transfer && link.is_some_and(|link| link.is_relayed);

@@ -1,0 +1,235 @@
+//! The write log: what a program has synced outlives every process and every board.
+
+use std::fs;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use crate::harness::board::{Board, Place, children, lives, until};
+use crate::harness::machine::{has_programs, report_skip};
+use crate::health::file;
+
+/// Counts in a file, syncs each number, and then notes it outside of its state. It knows nothing of Hedgerow.
+const COUNTER: &str = r#"
+import os, sys, time
+notes = sys.argv[1]
+count = os.open("state/count", os.O_RDWR | os.O_CREAT | os.O_APPEND)
+numbers = open("state/count").read().split()
+assert numbers == [str(n + 1) for n in range(len(numbers))]
+number = len(numbers)
+acked = os.open(notes + "-acked", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+lost = int(([0] + open(notes + "-acked").read().split())[-1]) - number
+with open(notes + "-starts", "a") as starts:
+    print(max(lost, 0), file=starts)
+while True:
+    number += 1
+    os.write(count, b"%d\n" % number)
+    os.fdatasync(count)
+    os.write(acked, b"%d\n" % number)
+    time.sleep(0.005)
+"#;
+
+/// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.
+struct Farm {
+    boards: Vec<Board>,
+    notes: Place,
+}
+
+impl Farm {
+    fn new() -> Option<Self> {
+        if let Err(why) = hedgerow_files::check() {
+            report_skip(&why);
+            return None;
+        }
+        let mut farm = Self { boards: Vec::new(), notes: Place::new() };
+        has_programs(&["python3", "unshare"]).then_some(())?;
+        for number in 0..3 {
+            let board = Board::new();
+            match farm.boards.first() {
+                None => board.json(&["init", "home"]),
+                Some(founder) => board.joins(&founder.ticket()).json(),
+            };
+            farm.boards.push(board);
+            farm.up(number);
+        }
+        until("three boards decide", || {
+            farm.boards[0].status().unwrap()["master"]["voters_up"] == 3
+        });
+        Some(farm)
+    }
+
+    fn up(&mut self, number: usize) {
+        let mut agent = self.boards[number].up_command(&number.to_string());
+        agent.args(["--preset", "sd"]);
+        let mut command = Command::new("unshare");
+        command.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c"]);
+        command.args([r#"while :; do "$@"; done"#, "board"]);
+        command.arg(agent.get_program()).args(agent.get_args());
+        self.boards[number].up_as(command);
+    }
+
+    fn cut_power(&mut self, number: usize) {
+        let all = self.processes(number);
+        self.boards[number].signal(Signal::KILL);
+        self.boards[number].ends();
+        until("no process of the board is left", || !all.iter().any(|id| lives(*id)));
+    }
+
+    /// Parents come before their children.
+    fn processes(&self, number: usize) -> Vec<u32> {
+        let mut all = children(self.boards[number].daemon.as_ref().unwrap().id());
+        let mut next = 0;
+        while let Some(parent) = all.get(next).copied() {
+            all.extend(children(parent));
+            next += 1;
+        }
+        all
+    }
+
+    /// Kills the processes of a board that have this argument.
+    fn kill(&self, number: usize, argument: &str) {
+        let has_it = |id: &u32| {
+            let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            !line.starts_with("sh\0") && line.split('\0').any(|word| word == argument)
+        };
+        let found: Vec<u32> = self.processes(number).into_iter().filter(has_it).collect();
+        assert!(!found.is_empty(), "no process has the argument {argument}");
+        for id in found {
+            // A child may have ended with its parent.
+            let _ = kill_process(Pid::from_raw(id as i32).unwrap(), Signal::KILL);
+        }
+    }
+
+    fn mounts(&self, number: usize) -> usize {
+        let init = self.processes(number)[0];
+        let mounts = fs::read_to_string(format!("/proc/{init}/mountinfo")).unwrap();
+        let home = self.boards[number].home.to_str().unwrap();
+        mounts.lines().filter(|line| line.contains(home)).count()
+    }
+
+    fn run(&self, name: &str, keys: &str) {
+        let program = self.notes.0.join("counter.py");
+        fs::write(&program, COUNTER).unwrap();
+        let command = json!(["python3", program, self.notes.0.join(name)]);
+        let text = format!("name = \"{name}\"\ncommand = {command}\nstate = \"state\"\n{keys}");
+        self.boards[0].json(&["run", &file(&self.boards[0], &text)]);
+    }
+
+    fn lines(&self, name: &str) -> Vec<String> {
+        let text = fs::read_to_string(self.notes.0.join(name)).unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    fn acked(&self, name: &str) -> usize {
+        self.lines(&format!("{name}-acked")).len()
+    }
+
+    /// Waits until the active shows `fsync` for a service. Returns its row there.
+    fn shows(&self, name: &str, fsync: &str) -> Value {
+        let mut row = None;
+        until(&format!("{name} is {fsync}"), || {
+            let statuses = self.boards.iter().filter_map(Board::status);
+            row = statuses.into_iter().find_map(|status| {
+                let mut rows = status["workloads"].as_array()?.iter();
+                let row =
+                    rows.find(|it| it["instance"] == name && it["active"] == status["name"])?;
+                let is_settled = row["state"] == "running" && row["fill"].is_null();
+                (is_settled && row["fsync"] == fsync).then(|| row.clone())
+            });
+            row.is_some()
+        });
+        row.unwrap()
+    }
+
+    fn goes_on(&self, name: &str) {
+        let before = self.acked(name);
+        until(&format!("fsyncs of {name} are answered"), || self.acked(name) > before + 30);
+    }
+
+    /// Waits until a service is protected and writes, after at least so many starts. Returns its active and its standby.
+    fn protected(&self, name: &str, starts: usize) -> (usize, usize) {
+        let lost = || self.lines(&format!("{name}-starts"));
+        until(&format!("{name} has started {starts} times"), || lost().len() >= starts);
+        self.shows(name, "protected");
+        self.goes_on(name);
+        assert!(lost().iter().all(|it| it == "0"), "numbers lost at each start: {:?}", lost());
+        let row = self.shows(name, "protected");
+        let board = |role: &str| row[role].as_str().unwrap().parse().unwrap();
+        (board("active"), board("standby"))
+    }
+}
+
+impl Drop for Farm {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for board in &self.boards {
+                eprintln!("{}\n{}", board.status().unwrap_or_default()["workloads"], board.log());
+            }
+        }
+    }
+}
+
+#[test]
+fn no_answered_fsync_is_lost_whatever_is_killed() {
+    let Some(mut farm) = Farm::new() else { return };
+    farm.run("count", r#"replicate = { engine = "log" }"#);
+    let (active, standby) = farm.protected("count", 1);
+    assert!(farm.boards[active].text(&["ps"]).prose().contains("loses nothing that was synced"));
+
+    farm.kill(standby, "up");
+    let (active, _) = farm.protected("count", 1);
+    farm.kill(active, "up");
+    let (active, _) = farm.protected("count", 1);
+    farm.kill(active, "--serve-files");
+    let (active, _) = farm.protected("count", 2);
+    farm.cut_power(active);
+    farm.up(active);
+    let (active, _) = farm.protected("count", 3);
+    farm.cut_power(active);
+    let (next, _) = farm.protected("count", 4);
+    assert_ne!(next, active);
+
+    let starts = farm.lines("count-starts").len();
+    assert_eq!(farm.mounts(next), 1);
+    farm.up(active);
+    farm.boards[0].json(&["failover", "count", "--fast"]);
+    farm.protected("count", starts + 1);
+    assert_eq!(farm.mounts(next), 0);
+}
+
+#[test]
+fn without_a_standby_only_a_strict_service_waits() {
+    let Some(mut farm) = Farm::new() else { return };
+    let pair = r#"place = { constraints = ["node.hostname != 0"] }"#;
+    farm.run("strict", &format!("replicate = {{ fsync = \"strict\" }}\n{pair}"));
+    let (active, standby) = farm.protected("strict", 1);
+    farm.run("usual", &format!("replicate = {{ fsync = \"standby\" }}\n{pair}"));
+    if farm.protected("usual", 1).0 != active {
+        farm.boards[0].json(&["failover", "usual"]);
+        farm.protected("usual", 2);
+    }
+
+    farm.cut_power(standby);
+    farm.shows("strict", "waiting");
+    let acked = farm.acked("strict");
+    farm.shows("usual", "unprotected");
+    farm.goes_on("usual");
+    sleep(Duration::from_millis(300));
+    assert_eq!(farm.acked("strict"), acked);
+
+    // A process that waits for its fsync can be stopped, and leaves a plain folder.
+    farm.boards[0].json(&["stop", "strict"]);
+    until("only the other service is mounted", || farm.mounts(active) == 1);
+    assert!(farm.boards[active].home.join("services/strict/state/count").exists());
+
+    // The standby gets what was answered without it, before it may take over.
+    farm.up(standby);
+    let starts = farm.lines("usual-starts").len();
+    assert_eq!(farm.protected("usual", starts).0, active);
+    farm.cut_power(active);
+    until("the standby has started it", || farm.lines("usual-starts").len() > starts);
+    assert!(farm.lines("usual-starts").iter().all(|lost| lost == "0"));
+}

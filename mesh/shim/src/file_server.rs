@@ -1,0 +1,114 @@
+//! The shim's hold on the file server of a service with the write log.
+//!
+//! The server waits for disks, so it is a process of its own. It is no child of the shim: everything below the shim belongs
+//! to the service. A socket joins the two, and each sees the end of the other there.
+//!
+//! A process that waits for the server cannot die. So the shim can abort the mount, through a file that it opens beforehand.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::init::SELF;
+use super::instance::{Beside, Files};
+
+/// The server's socket for the agent, in [`WriteLog::folder`].
+pub const SOCKET: &str = "files.sock";
+/// The folder of the segments, in the same folder.
+pub const SEGMENTS: &str = "segments";
+/// How long the server may take to mount.
+const MOUNT_WAIT: Duration = Duration::from_secs(8);
+
+/// The write log of an instance, as `instance.json` has it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WriteLog {
+    /// The state folder. The path has no links.
+    pub state: PathBuf,
+    /// The folder of the log.
+    pub folder: PathBuf,
+    /// Whether an fsync waits for the answer of the agent.
+    pub waits: bool,
+    /// How old a change may be before the log has it, milliseconds.
+    pub every_ms: u32,
+}
+
+/// A file server that has mounted the state folder.
+#[derive(Debug)]
+pub(crate) struct FileServer {
+    socket: UnixStream,
+    abort: File,
+}
+
+impl FileServer {
+    /// Starts the server of the instance in `files`, and waits for the mount. Call it before the shim adopts orphans.
+    pub(crate) fn start(files: &Files) -> io::Result<Self> {
+        let (socket, theirs) = UnixStream::pair()?;
+        let (input, output) = (OwnedFd::from(theirs.try_clone()?), OwnedFd::from(theirs));
+        part(files.dir(), "--files").stdin(input).stdout(output).status()?;
+        socket.set_read_timeout(Some(MOUNT_WAIT))?;
+        let mut said = String::new();
+        BufReader::new(&socket).read_line(&mut said)?;
+        let connection = match said.trim().split_once(' ') {
+            Some(("ready", number)) => number.parse().map_err(io::Error::other)?,
+            Some((_, why)) => return Err(io::Error::other(why)),
+            None => return Err(io::Error::other("its file server has ended at once")),
+        };
+        Ok(Self { socket, abort: hedgerow_files::open_abort(connection)? })
+    }
+
+    /// Becomes readable when the server has ended.
+    pub(crate) fn source(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+
+    /// Lets every call that waits for the server fail, and all later ones. It does not wait.
+    pub(crate) fn abort(&self) {
+        // An error means that the mount is gone.
+        let _ = (&self.abort).write(b"1");
+    }
+
+    /// Tells the server to unmount and to end.
+    pub(crate) fn stop(&self) {
+        let _ = self.socket.shutdown(Shutdown::Write);
+    }
+}
+
+fn part(dir: &Path, flag: &str) -> Command {
+    let mut command = Command::new(SELF);
+    command.args(["shim", "--dir"]).arg(dir).arg(flag);
+    command
+}
+
+/// `shim --dir FOLDER --files`: starts the server and ends, so that the server has no parent below the shim.
+pub(crate) fn launch_main(dir: &Path) -> ExitCode {
+    #[allow(clippy::zombie_processes, reason = "it outlives this process")]
+    part(dir, "--serve-files").spawn().map_or_else(failed, |_| ExitCode::SUCCESS)
+}
+
+/// `shim --dir FOLDER --serve-files`: the server.
+pub(crate) fn serve_main(dir: &Path) -> ExitCode {
+    let _ = rustix::thread::set_name(c"hedgerow-files");
+    let beside = Files::new(dir).and_then(|files| Beside::load(&files)).map_err(io::Error::other);
+    let entered = beside.and_then(|beside| {
+        let log = beside.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&log.folder)?;
+        Ok(log)
+    });
+    entered.map_or_else(failed, |WriteLog { state, folder, waits, every_ms }| {
+        let (log, socket) = (folder.join(SEGMENTS), folder.join(SOCKET));
+        hedgerow_files::serve(&hedgerow_files::Settings { state, log, socket, waits, every_ms })
+    })
+}
+
+fn failed(error: io::Error) -> ExitCode {
+    println!("failed {error}");
+    ExitCode::FAILURE
+}

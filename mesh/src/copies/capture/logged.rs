@@ -1,0 +1,160 @@
+//! One capture of a folder with the write log. The log says which chunks have changed, so only these are read.
+//!
+//! The service is not frozen. Its file server holds changes back for the last look, and begins a new segment at that moment.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::io::Capture;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_files::wire::Control;
+use hedgerow_replication::capture::TrackedFolder;
+use hedgerow_replication::log::{self, Position, Touched};
+use hedgerow_replication::store::Draft;
+use hedgerow_replication::{CkptId, Layer, SealedManifest};
+use hedgerow_sys::beneath::Folder;
+
+use super::priority::Raised;
+use super::{CaptureFailure, Freezer, Frozen, Tracked, page_bytes, settled, state_bytes};
+use crate::copies::emptied::Weight;
+use crate::copies::folder::links;
+use crate::copies::log::{LogFolder, scratch_segment};
+use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
+
+/// Looks while the service writes on. Each reads what has changed during the one before.
+const OPEN_LOOKS_MAX: u32 = 4;
+/// Flushes of a frozen service, until one finds nothing new.
+const FLUSHES_MAX: u32 = 120;
+/// After a look that was shorter, the next one is the last.
+const SHORT_LOOK: Duration = Duration::from_millis(10);
+
+/// As [`super::capture_as`], for a service with this file server.
+pub(super) fn capture(
+    worker: &mut StoreWorker,
+    server: Control,
+    (id, unless): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
+    let (began, log) = (Instant::now(), worker.log_folder());
+    let root = links::started_in(&worker.service).unwrap_or_default();
+    let backing = server.backing().map_err(CaptureFailure::FileServer)?;
+    let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
+    let (store, kept) = worker.parts()?;
+    let Tracked { folder, state, looked } = match kept.take().filter(|it| it.looked.is_some()) {
+        Some(tracked) => kept.insert(tracked),
+        None => {
+            let folder = TrackedFolder::beneath(&backing, &root, page_bytes())?;
+            kept.insert(Tracked { folder, state: None, looked: None })
+        }
+    };
+    let known = state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
+    if let Some(state) = known.filter(|state| !last && end == Some(Position::of(state.ckpt))) {
+        return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
+    }
+    let mut draft = store.begin(STATES)?;
+    let mut looks = Looks { server, log, backing, folder, looked, frozen: None };
+    let stood = looks.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
+    let frozen = looks.end();
+    let stored = stood.and_then(|stood| {
+        settled(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.still()))?;
+        let ancestor = state.as_ref().map(SealedManifest::hash);
+        let sealed = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
+        let _durable = draft.commit(&sealed)?;
+        Ok((sealed, stood))
+    });
+    if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
+        frozen.thaw();
+    }
+    let (sealed, stood) = stored.inspect_err(|_| folder.doubt())?;
+    let (bytes, weight) = (state_bytes(&sealed), Weight::of(&sealed));
+    let (stood_us, all_us) = (stood.as_micros(), began.elapsed().as_micros());
+    tracing::debug!(epoch = id.epoch.0, id.seq, bytes, stood_us, all_us, "captured by the log");
+    *state = Some(sealed);
+    worker.weigh(id, weight);
+    // This state has all that the board has received as a standby. What stays is removed after the next one.
+    let _ = log::remove_before(&worker.log_folder().inbox(), ckpt(id));
+    let stood_ms = u32::try_from(stood.as_millis()).unwrap_or(u32::MAX);
+    Ok(Capture { bytes, stood_ms, unchanged: false })
+}
+
+/// The looks of one capture.
+struct Looks<'a> {
+    server: Control,
+    log: LogFolder,
+    backing: Folder,
+    folder: &'a mut TrackedFolder,
+    /// `folder` knows all changes before this position.
+    looked: &'a mut Option<Position>,
+    frozen: Option<Box<dyn Frozen>>,
+}
+
+impl Looks<'_> {
+    /// Reads all changes, and begins the segment `id` behind them. Returns how long changes were held back. With a `freezer`
+    /// the service is frozen before that, and stays so.
+    fn until_cut(
+        &mut self,
+        id: CkptId,
+        mut end: Option<Position>,
+        draft: &mut Draft<'_>,
+        freezer: Option<&dyn Freezer>,
+    ) -> Result<Duration, CaptureFailure> {
+        let failed = CaptureFailure::FileServer;
+        if end.is_none() {
+            *self.looked = None;
+            self.server.hold().map_err(failed)?;
+            end = self.server.cut(scratch_segment(id)).map_err(failed)?.end;
+            self.server.release().map_err(failed)?;
+        }
+        for _ in 0..OPEN_LOOKS_MAX {
+            let began = Instant::now();
+            self.look(end, false, draft)?;
+            if began.elapsed() < SHORT_LOOK {
+                break;
+            }
+            let Some(next) = self.server.flush().map_err(failed)?.end else { break };
+            end = Some(next);
+        }
+        let (_raised, since) = (Raised::begin(), Instant::now());
+        if let Some(freezer) = freezer {
+            self.frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
+            self.flush_all()?;
+        }
+        let end = self.server.hold().map_err(failed)?.end;
+        self.look(end, true, draft)?;
+        *self.looked = self.server.cut(id).map_err(failed)?.end;
+        self.server.release().map_err(failed)?;
+        Ok(since.elapsed())
+    }
+
+    /// Waits for the pages that a frozen service has mapped. One flush waits only for a second.
+    fn flush_all(&self) -> Result<(), CaptureFailure> {
+        let mut before = None;
+        for _ in 0..FLUSHES_MAX {
+            let changes = self.server.flush().map_err(CaptureFailure::FileServer)?.changes;
+            if before.replace(changes) == Some(changes) {
+                return Ok(());
+            }
+        }
+        Err(CaptureFailure::Moved("its files change although it is frozen".to_owned()))
+    }
+
+    /// Reads what has changed before `end`. If the log does not tell, that is everything.
+    fn look(
+        &mut self,
+        end: Option<Position>,
+        is_held: bool,
+        draft: &mut Draft<'_>,
+    ) -> Result<(), CaptureFailure> {
+        let between = self.looked.take().zip(end);
+        let touched =
+            between.and_then(|(from, to)| Touched::between(&self.log.segments(), from, to));
+        self.folder.look_logged(&self.backing, touched.as_ref(), is_held, draft)?;
+        *self.looked = end;
+        Ok(())
+    }
+
+    /// Closes the connection, which also ends a hold.
+    fn end(self) -> Option<Box<dyn Frozen>> {
+        self.frozen
+    }
+}

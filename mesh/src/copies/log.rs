@@ -1,0 +1,85 @@
+//! The write log on its way from the file server of a service to the boards that could take the service over.
+//!
+//! ```text
+//!                 active                                            target
+//! file server ──▶ segments ──▶ push ══ records ══▶ receive ──▶ inbox (synced)
+//!      ▲ answers                 │   ◀═ receipts ═
+//!      └────────── ledger ◀──────┘
+//! ```
+//!
+//! No fsync passes through the node. The node only says which boards an fsync needs, and is told how far they are behind. See
+//! `docs/design/fsync.md`.
+
+mod feed;
+mod inbox;
+mod ledger;
+mod messages;
+mod push;
+mod receive;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hedgerow_files::wire::Control;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Position;
+use hedgerow_shim::file_server::{SEGMENTS, SOCKET};
+
+pub(crate) use self::feed::Feeds;
+pub(crate) use self::inbox::{Inboxes, Session, replay};
+pub(crate) use self::receive::receive;
+
+/// The folder of an instance's log, in the folder of its store. The store skips names that begin with a dot.
+const FOLDER: &str = ".log";
+
+/// Where an instance has its log on this board.
+#[derive(Clone, Debug)]
+pub(crate) struct LogFolder(PathBuf);
+
+impl LogFolder {
+    pub(super) fn in_store(store: &Path) -> Self {
+        Self(store.join(FOLDER))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// What the file server of this board writes.
+    pub(super) fn segments(&self) -> PathBuf {
+        self.0.join(SEGMENTS)
+    }
+
+    /// What other boards have sent.
+    pub(super) fn inbox(&self) -> PathBuf {
+        self.0.join("inbox")
+    }
+
+    /// Where the file server listens.
+    fn socket(&self) -> PathBuf {
+        self.0.join(SOCKET)
+    }
+
+    /// Connects to the file server, for a capture. None if there is no server.
+    pub(super) fn control(&self) -> io::Result<Option<Control>> {
+        match Control::connect(self.socket()) {
+            Err(error) if is_absent(&error) => Ok(None),
+            connected => connected.map(Some),
+        }
+    }
+}
+
+/// Whether this error of a connection means that no file server runs.
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused)
+}
+
+/// The name of a segment that follows no state. It tells a capture what has changed while it read the whole folder.
+pub(super) fn scratch_segment(capture: CkptId) -> CkptId {
+    CkptId { epoch: 0, seq: capture.seq }
+}
+
+/// The end of the log, if another board can reach it from a state.
+fn reachable(end: Option<Position>) -> Option<Position> {
+    end.filter(|end| end.state.epoch != 0)
+}

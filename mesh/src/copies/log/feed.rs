@@ -1,0 +1,306 @@
+//! The active's side: follows the file server of each service, answers its fsyncs, and tells the node how the log does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
+use hedgerow_core::service::order::Instance;
+use hedgerow_files::wire::{self, Progress, Request};
+use hedgerow_network::swarm::Swarm;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{self, Position};
+use rustix::net::{SendFlags, send};
+use tokio::net::UnixDatagram;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use super::ledger::Ledger;
+use super::push::Push;
+use super::{LogFolder, is_absent};
+use crate::copies::store_worker::StoreWorkers;
+
+/// The shortest time between two reports to the node.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
+/// A file server that does not take a connection is tried again after this time.
+const CONNECT_AGAIN: Duration = Duration::from_millis(200);
+/// Older segments are removed beyond this size, also if a board lacks them. That board then continues from a newer state.
+const KEPT_BYTES_MAX: u64 = 256 << 20;
+
+/// The logs of the instances whose active is this board. Only the driver calls it, so each call holds before its next effect.
+pub(crate) struct Feeds {
+    stores: StoreWorkers,
+    inputs: mpsc::Sender<Input>,
+    swarm: watch::Sender<Option<Swarm>>,
+    by_instance: BTreeMap<Instance, Entry>,
+    /// The node names targets and reports starts also for instances without a log, and before it names a need.
+    targets: BTreeMap<Instance, Vec<NodeId>>,
+    running: BTreeSet<Instance>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    feed: Arc<Feed>,
+    /// Dropping a set ends its tasks.
+    _tasks: JoinSet<()>,
+    pushes: BTreeMap<NodeId, Push>,
+}
+
+/// The log of one instance under one epoch.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) instance: Instance,
+    pub(super) epoch: Epoch,
+    pub(super) folder: LogFolder,
+    /// The end of the log, for the streams.
+    pub(super) end: watch::Sender<Option<Position>>,
+    shared: Mutex<Shared>,
+    /// The report may have changed.
+    changed: Notify,
+    /// There may be a file server to connect to.
+    started: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    ledger: Ledger,
+    server: Option<Arc<UnixDatagram>>,
+    /// An answer for which the socket had no room.
+    unsent: Option<u64>,
+    targets: Vec<NodeId>,
+    is_running: bool,
+    /// Whether the service runs, and has no file server.
+    is_off: bool,
+}
+
+impl std::fmt::Debug for Feeds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.by_instance.fmt(f)
+    }
+}
+
+impl Feeds {
+    pub(in crate::copies) fn new(stores: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
+        let (swarm, by_instance, targets, running) = Default::default();
+        Self { stores, inputs, swarm, by_instance, targets, running }
+    }
+
+    /// From now on the fsyncs of an instance need these boards.
+    pub(crate) fn need(&mut self, instance: &Instance, epoch: Epoch, need: FsyncNeed) {
+        if self.by_instance.get(instance).is_none_or(|entry| entry.feed.epoch != epoch) {
+            let entry = self.start(instance, epoch);
+            self.by_instance.insert(instance.clone(), entry);
+            self.push_to_targets(instance);
+        }
+        self.by_instance[instance].feed.update(|shared| shared.ledger.need = need);
+    }
+
+    /// From now on exactly these boards get the log of an instance.
+    pub(crate) fn serve(&mut self, instance: &Instance, to: &[NodeId]) {
+        match to.is_empty() {
+            true => self.targets.remove(instance),
+            false => self.targets.insert(instance.clone(), to.to_vec()),
+        };
+        self.push_to_targets(instance);
+    }
+
+    /// Learns from the runtime when there may be a file server.
+    pub(crate) fn on_report(&mut self, instance: &Instance, report: &Report) {
+        match report {
+            Report::Started { .. } | Report::Found(_) => self.running.insert(instance.clone()),
+            Report::Ended { .. } => self.running.remove(instance),
+            // A service with a health check runs already.
+            Report::Prepares { .. } => false,
+            _ => return,
+        };
+        let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
+        let is_running = self.running.contains(instance);
+        feed.update(|shared| (shared.is_running, shared.is_off) = (is_running, false));
+        feed.started.notify_one();
+    }
+
+    /// New streams are opened with this swarm.
+    pub(crate) fn use_swarm(&self, swarm: &Swarm) {
+        self.swarm.send_replace(Some(swarm.clone()));
+    }
+
+    /// A peer has connected anew. The streams to it may lead to an earlier process.
+    pub(in crate::copies) fn on_admitted(&self, peer: &NodeId) {
+        let pushes = self.by_instance.values().filter_map(|entry| entry.pushes.get(peer));
+        pushes.for_each(|push| push.anew.notify_one());
+    }
+
+    /// The instance was removed.
+    pub(in crate::copies) fn forget(&mut self, instance: &Instance) {
+        // A service that is still ending waits for its answers.
+        if !self.running.contains(instance) {
+            self.by_instance.remove(instance);
+        }
+    }
+
+    fn start(&self, instance: &Instance, epoch: Epoch) -> Entry {
+        let is_running = self.running.contains(instance);
+        let feed = Arc::new(Feed {
+            instance: instance.clone(),
+            epoch,
+            folder: self.stores.log_folder(instance),
+            end: watch::Sender::new(None),
+            shared: Mutex::new(Shared { is_running, ..Shared::default() }),
+            changed: Notify::new(),
+            started: Notify::new(),
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn(feed.clone().follow_servers());
+        tasks.spawn(feed.clone().report(self.inputs.clone()));
+        Entry { feed, _tasks: tasks, pushes: BTreeMap::new() }
+    }
+
+    fn push_to_targets(&mut self, instance: &Instance) {
+        let Some(Entry { feed, pushes, .. }) = self.by_instance.get_mut(instance) else { return };
+        let targets = self.targets.get(instance).cloned().unwrap_or_default();
+        pushes.retain(|board, _| targets.contains(board));
+        for board in &targets {
+            pushes
+                .entry(*board)
+                .or_insert_with(|| Push::start(feed.clone(), *board, self.swarm.subscribe()));
+        }
+        feed.update(|shared| shared.targets = targets);
+    }
+}
+
+impl Feed {
+    /// A board has sent a receipt. None: its stream has ended.
+    pub(super) fn on_receipt(&self, from: NodeId, receipt: Option<Position>) {
+        self.update(|shared| shared.ledger.on_receipt(from, receipt));
+    }
+
+    /// Whether the log does not continue at the position of a board, so that it needs a newer state.
+    pub(super) fn set_stuck(&self, board: NodeId, is_stuck: bool) {
+        self.update(|shared| shared.ledger.set_stuck(board, is_stuck));
+    }
+
+    /// Makes a change, and answers the fsyncs that it frees. One lock covers both, so no answer follows an older need.
+    fn update(&self, change: impl FnOnce(&mut Shared)) {
+        let mut shared = self.shared();
+        change(&mut shared);
+        let answer = shared.ledger.take_answer().or(shared.unsent.take());
+        if let (Some(ticket), Some(server)) = (answer, &shared.server) {
+            let packet = Request::Answer { ticket }.encode();
+            let sent = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+            shared.unsent = (sent == Err(rustix::io::Errno::AGAIN)).then_some(ticket);
+        }
+        drop(shared);
+        self.changed.notify_one();
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows one file server after the other.
+    async fn follow_servers(self: Arc<Self>) {
+        loop {
+            let (folder, was_running) = (self.folder.clone(), self.shared().is_running);
+            let connected = spawn_blocking(move || wire::follow(folder.socket())).await;
+            let connected = connected.unwrap_or_else(|error| Err(error.into()));
+            // The socket keeps the limits of its packets, as one for datagrams does.
+            match connected.and_then(|socket| UnixDatagram::from_std(socket.into())) {
+                Ok(server) => {
+                    let server = Arc::new(server);
+                    self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
+                    let Err(error) = self.follow(&server).await;
+                    tracing::debug!(instance = %self.instance, %error, "its file server has ended");
+                    self.update(|it| {
+                        it.ledger.on_server_end();
+                        (it.server, it.unsent) = (None, None);
+                    });
+                    if let Some(CkptId { epoch, seq }) =
+                        self.end.send_replace(None).map(|it| it.state)
+                    {
+                        // The next server has greater numbers, and removes what stays now.
+                        let (segments, next) =
+                            (self.folder.segments(), CkptId { epoch, seq: seq + 1 });
+                        drop(spawn_blocking(move || log::remove_before(&segments, next)));
+                    }
+                    // The server may live on, and its fsyncs would wait for ever.
+                    tokio::select! {
+                        () = sleep(CONNECT_AGAIN) => {}
+                        () = self.started.notified() => {}
+                    }
+                }
+                Err(error) if is_absent(&error) => {
+                    self.update(|it| it.is_off = was_running && it.is_running);
+                    self.started.notified().await;
+                }
+                Err(error) => {
+                    tracing::debug!(instance = %self.instance, %error, "its file server is busy");
+                    sleep(CONNECT_AGAIN).await;
+                }
+            }
+        }
+    }
+
+    async fn follow(&self, server: &UnixDatagram) -> io::Result<std::convert::Infallible> {
+        let mut packet = [0; wire::PACKET_BYTES_MAX];
+        loop {
+            let length = server.recv(&mut packet).await?;
+            let (progress, mut end) = (Progress::decode(&packet[..length])?, None);
+            self.update(|shared| {
+                shared.ledger.on_progress(&progress, Instant::now());
+                end = shared.ledger.end();
+            });
+            self.end.send_if_modified(|known| std::mem::replace(known, end) != end);
+        }
+    }
+
+    /// Tells the node each change, and removes the segments that nobody needs.
+    async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>) {
+        let (mut told, mut cleaned) = (LogReport::default(), None);
+        loop {
+            let (report, segments, has_unsent) = {
+                let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
+                let off = *is_off && !ledger.has_server();
+                let segments = ledger.end().map(|end| (ledger.oldest_needed(targets), end.state));
+                (LogReport { off, ..ledger.report(Instant::now()) }, segments, unsent.is_some())
+            };
+            let ages = report.waits_ms > 0 || report.behind.iter().any(|(_, ms)| *ms > 0);
+            if report != told {
+                told = report.clone();
+                let input =
+                    Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
+                // An error means that the driver is gone.
+                let _ = inputs.send(input).await;
+            }
+            if let Some((needed, open)) = segments.filter(|_| segments != cleaned) {
+                cleaned = segments;
+                let folder = self.folder.clone();
+                // What stays is removed after the next state.
+                drop(spawn_blocking(move || remove_old(&folder, needed, open)));
+            }
+            sleep(REPORT_EVERY).await;
+            if has_unsent {
+                self.update(|_| ());
+            } else if !ages {
+                self.changed.notified().await;
+            }
+        }
+    }
+}
+
+/// Removes the segments before `needed`, and the oldest ones if there are too many. The segment `open` always stays.
+fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::Result<()> {
+    let (mut keep, mut bytes) = (open, 0);
+    let mut segments = log::segments(&folder.segments())?;
+    segments.sort_unstable();
+    for (id, length) in segments.into_iter().rev().filter(|(id, _)| *id < open) {
+        bytes += length;
+        if bytes > KEPT_BYTES_MAX || Some(id) < needed || id.epoch != open.epoch {
+            break;
+        }
+        keep = id;
+    }
+    log::remove_before(&folder.segments(), keep)
+}

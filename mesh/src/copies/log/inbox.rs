@@ -1,0 +1,252 @@
+//! The target's side: one thread for each instance writes the log that arrives, and syncs it.
+//!
+//! The driver opens and closes a session in the same turn in which the node decides. So a receipt never names a state that
+//! the node does not know, and none follows the decision to take over.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::mem::take;
+use std::path::Path;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{self, Inbox, LogError};
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_sys::files::sync_folder;
+use tokio::sync::watch;
+
+use super::LogFolder;
+use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
+use crate::copies::store_worker::{StoreWorker, StoreWorkers, ckpt};
+
+/// While more bytes wait for the disk, the sender gets no credit. The stream is read all the same: unread bytes would use up the
+/// window of the connection, and leases would wait for this disk.
+const WAITING_BYTES: usize = 2 << 20;
+/// A sender that keeps to its window never gets beyond this.
+const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
+/// After so many bytes the sender gets credit, also without a sync.
+const CREDIT_EVERY: u64 = 16 << 10;
+
+/// The logs that this board receives.
+#[derive(Debug)]
+pub(crate) struct Inboxes {
+    stores: StoreWorkers,
+    sessions: Mutex<BTreeMap<Instance, Arc<Session>>>,
+}
+
+/// One stream from the active, for as long as its receipts count.
+#[derive(Debug)]
+pub(crate) struct Session {
+    epoch: u64,
+    mail: Mutex<Mail>,
+    /// Wakes the thread.
+    posted: Condvar,
+    pub(super) receipt: watch::Sender<Receipt>,
+}
+
+/// The work for the thread of a session.
+#[derive(Debug, Default)]
+struct Mail {
+    /// The newest state of the active's epoch that the node knows to be here.
+    held: Option<CkptId>,
+    records: Vec<(Records, Vec<u8>)>,
+    waiting_bytes: usize,
+    /// The bytes that were read from the stream.
+    read: u64,
+    /// As many, when the last credit was due.
+    credited: u64,
+    is_closed: bool,
+}
+
+/// Why a session has ended.
+#[derive(Debug, thiserror::Error)]
+enum InboxError {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("records came before the first receipt")]
+    TooEarly,
+}
+
+impl Inboxes {
+    pub(in crate::copies) fn new(stores: StoreWorkers) -> Self {
+        Self { stores, sessions: Mutex::default() }
+    }
+
+    /// Begins a session, and ends the one before. `newest` is the newest state of the instance here.
+    pub(crate) fn open(
+        &self,
+        instance: &Instance,
+        epoch: u64,
+        newest: Option<CheckpointId>,
+    ) -> io::Result<Arc<Session>> {
+        self.close(instance);
+        let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
+        let mail = Mutex::new(Mail { held, ..Mail::default() });
+        let (posted, receipt) = Default::default();
+        let session = Arc::new(Session { epoch, mail, posted, receipt });
+        let turn = self.stores.of(instance).map_err(io::Error::other)?.inbox_turn;
+        let folder = self.stores.log_folder(instance);
+        let (own, of) = (session.clone(), instance.clone());
+        let write = move || {
+            let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Err(error) = own.write(&folder) {
+                tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
+            }
+            own.close();
+        };
+        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn(write)?;
+        self.sessions().insert(instance.clone(), session.clone());
+        Ok(session)
+    }
+
+    /// The node is about to learn that this state is here.
+    pub(crate) fn on_stored(&self, instance: &Instance, id: CheckpointId) {
+        if let Some(session) = self.sessions().get(instance).filter(|it| it.epoch == id.epoch.0) {
+            let mut mail = session.mail();
+            mail.held = mail.held.max(Some(ckpt(id)));
+            session.posted.notify_one();
+        }
+    }
+
+    /// No receipt for this instance leaves from now on, until the node allows a new session.
+    pub(crate) fn close(&self, instance: &Instance) {
+        if let Some(session) = self.sessions().remove(instance) {
+            session.close();
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Instance, Arc<Session>>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Inboxes {
+    fn drop(&mut self) {
+        self.sessions().values().for_each(|session| session.close());
+    }
+}
+
+impl Session {
+    /// Ask this after a receipt was read, and before it is sent.
+    pub(super) fn is_closed(&self) -> bool {
+        self.mail().is_closed
+    }
+
+    pub(super) fn close(&self) {
+        self.mail().is_closed = true;
+        self.posted.notify_one();
+        self.receipt.send_modify(|_| ());
+    }
+
+    /// So many bytes were read from the stream in all.
+    pub(super) fn on_read(&self, bytes: u64) {
+        let mut mail = self.mail();
+        mail.read = bytes;
+        self.credit(&mut mail);
+    }
+
+    /// Gives records to the thread. False if the sender has ignored its window.
+    pub(super) fn post(&self, records: Records, bytes: Vec<u8>) -> bool {
+        let mut mail = self.mail();
+        mail.waiting_bytes += bytes.len();
+        mail.records.push((records, bytes));
+        let fits = mail.waiting_bytes <= WAITING_BYTES_MAX;
+        drop(mail);
+        self.posted.notify_one();
+        fits
+    }
+
+    /// Little credit leaves with the next receipt.
+    fn credit(&self, mail: &mut Mail) {
+        if mail.waiting_bytes <= WAITING_BYTES {
+            let is_due = mail.read - mail.credited >= CREDIT_EVERY;
+            mail.credited = if is_due { mail.read } else { mail.credited };
+            self.receipt.send_if_modified(|receipt| {
+                receipt.consumed = mail.read;
+                is_due
+            });
+        }
+    }
+
+    fn mail(&self) -> MutexGuard<'_, Mail> {
+        self.mail.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// All records that wait share one sync.
+    fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
+        let (mut inbox, mut known) = (None::<Inbox>, None);
+        loop {
+            let is_idle =
+                |it: &mut Mail| !it.is_closed && it.held == known && it.records.is_empty();
+            let mut mail = self
+                .posted
+                .wait_while(self.mail(), is_idle)
+                .unwrap_or_else(PoisonError::into_inner);
+            if mail.is_closed {
+                return Ok(());
+            }
+            let (held, arrived) = (mail.held.ok_or(InboxError::TooEarly)?, take(&mut mail.records));
+            mail.waiting_bytes = 0;
+            self.credit(&mut mail);
+            drop(mail);
+            let inbox = match &mut inbox {
+                Some(inbox) => inbox,
+                None => inbox.insert(open_inbox(folder, held)?),
+            };
+            inbox.skip_to(held);
+            // If the newest state cannot be read, the one before and its log remain.
+            if let Some(before) = known.replace(held).filter(|before| *before != held) {
+                inbox.remove_before(before);
+            }
+            for (Records { at, is_packed, .. }, bytes) in arrived {
+                match is_packed {
+                    true => inbox.append(at, &zstd::bulk::decompress(&bytes, BATCH_BYTES_MAX)?)?,
+                    false => inbox.append(at, &bytes)?,
+                }
+            }
+            let synced = Some(inbox.sync()?);
+            self.receipt.send_modify(|receipt| receipt.synced = synced);
+        }
+    }
+}
+
+/// The folder of the store exists, since it holds a state.
+fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
+    for path in [folder.path(), &folder.inbox()] {
+        match fs::create_dir(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
+            _ => sync_folder(path)?,
+        }
+    }
+    // A full disk must get room before anything is written.
+    let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
+    older.map_or(Ok(()), |(before, _)| log::remove_before(&folder.inbox(), before))?;
+    Ok(Inbox::open(&folder.inbox(), held)?)
+}
+
+/// Applies the log that this board has received behind the state `id` to `root`, which holds that state. The session must be
+/// closed. Blocks.
+pub(crate) fn replay(
+    worker: &StoreWorker,
+    id: CheckpointId,
+    root: &Path,
+    options: RestoreOptions,
+) -> Result<(), LogError> {
+    let _turn = worker.inbox_turn.lock().unwrap_or_else(PoisonError::into_inner);
+    let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
+    tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
+    if replayed.dropped_bytes > 0 {
+        tracing::warn!(
+            "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
+             Otherwise synced writes may be lost: suspect the disk",
+            worker.instance,
+            replayed.dropped_bytes
+        );
+    }
+    Ok(())
+}

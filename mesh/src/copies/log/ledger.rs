@@ -1,0 +1,256 @@
+//! Which fsyncs of a service may be answered. No input or output: the caller says what time it is.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::{FsyncNeed, LogReport};
+use hedgerow_files::wire::Progress;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Position;
+
+use super::reachable;
+
+/// A longer segment asks for a new state. That bounds the disk space of the log, and the replay at a takeover.
+const SEGMENT_BYTES: u64 = 32 << 20;
+/// Changes that lie closer together have one age.
+const AGE_STEP: Duration = Duration::from_millis(20);
+/// Entries in each list. Beyond that, the newest entry grows.
+const ENTRIES_MAX: usize = 4096;
+
+/// What is known about the log of one instance, and about the boards that get it.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pub(super) need: FsyncNeed,
+    /// None while no file server is connected.
+    server: Option<Server>,
+    /// The boards with an open stream, and the position up to which each can reproduce the folder.
+    receipts: BTreeMap<NodeId, Position>,
+    /// The boards at whose position the log does not continue.
+    stuck: BTreeSet<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct Server {
+    /// None while the log is broken.
+    end: Option<Position>,
+    /// The newest state at which the log was cut.
+    cut: CkptId,
+    /// The newest fsync that was seen.
+    ticket: u64,
+    waiting: VecDeque<Waiting>,
+    /// Ends of the log that some board lacks, each with the time of its oldest change.
+    unconfirmed: VecDeque<(Position, Instant)>,
+}
+
+/// All fsyncs up to `ticket`.
+#[derive(Debug)]
+struct Waiting {
+    ticket: u64,
+    /// None: the changes are in no log, so the next state must carry them.
+    at: Option<Position>,
+    since: Instant,
+}
+
+impl Ledger {
+    /// The file server has said how far it is.
+    pub(super) fn on_progress(&mut self, progress: &Progress, now: Instant) {
+        let first = || Server { ticket: progress.answered, ..Server::default() };
+        let (server, end) = (self.server.get_or_insert_with(first), reachable(progress.end));
+        if let Some(end) = end {
+            server.cut = end.state;
+            let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
+            unlogged.for_each(|it| it.at = Some(Position::of(end.state)));
+            if server.end != Some(end) {
+                server.note_unconfirmed(end, now);
+            }
+        }
+        server.end = end;
+        if progress.ticket > server.ticket {
+            server.ticket = progress.ticket;
+            let is_full = server.waiting.len() >= ENTRIES_MAX;
+            let joined = is_full.then(|| server.waiting.pop_back()).flatten();
+            let since = joined.map_or(now, |it| it.since);
+            server.waiting.push_back(Waiting { ticket: progress.ticket, at: end, since });
+        }
+    }
+
+    /// The file server has ended, and its fsyncs with it.
+    pub(super) fn on_server_end(&mut self) {
+        self.server = None;
+    }
+
+    /// A board has sent a receipt. None: its stream has ended.
+    pub(super) fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>) {
+        let Some(receipt) = receipt else {
+            self.receipts.remove(&from);
+            return self.set_stuck(from, false);
+        };
+        self.receipts.insert(from, receipt);
+        if let (Some(server), Some(least)) = (&mut self.server, self.receipts.values().min()) {
+            let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
+            server.unconfirmed.drain(..confirmed);
+        }
+    }
+
+    pub(super) fn set_stuck(&mut self, board: NodeId, is_stuck: bool) {
+        match is_stuck {
+            true => self.stuck.insert(board),
+            false => self.stuck.remove(&board),
+        };
+    }
+
+    /// Removes the fsyncs that every needed board has, and returns the newest ticket among them.
+    pub(super) fn take_answer(&mut self) -> Option<u64> {
+        let Self { need, server, receipts, .. } = self;
+        let Server { waiting, cut, .. } = server.as_mut()?;
+        // A state that was made without a cut says nothing about the log.
+        let receipt = |board: &NodeId| receipts.get(board).filter(|has| has.state <= *cut);
+        let is_safe = |waiting: &&Waiting| match need {
+            FsyncNeed::Wait => false,
+            FsyncNeed::Nobody => true,
+            FsyncNeed::Boards(boards) => waiting.at.is_some_and(|at| {
+                boards.iter().all(|board| receipt(board).is_some_and(|has| *has >= at))
+            }),
+        };
+        let count = waiting.iter().take_while(is_safe).count();
+        waiting.drain(..count).next_back().map(|it| it.ticket)
+    }
+
+    /// Whether a file server is connected.
+    pub(super) fn has_server(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// The end of the log. None while it is broken.
+    pub(super) fn end(&self) -> Option<Position> {
+        self.server.as_ref()?.end
+    }
+
+    /// The oldest segment that one of these boards may ask for. None if that is unknown.
+    pub(super) fn oldest_needed(&self, targets: &[NodeId]) -> Option<CkptId> {
+        let mut receipts = targets.iter().map(|target| self.receipts.get(target));
+        receipts.try_fold(self.end()?.state, |oldest, receipt| Some(oldest.min(receipt?.state)))
+    }
+
+    /// The report for the node.
+    pub(super) fn report(&self, now: Instant) -> LogReport {
+        let Some(server) = &self.server else { return LogReport::default() };
+        // 0 means "none".
+        let age_ms =
+            |since: Instant| u32::try_from((now - since).as_millis()).unwrap_or(u32::MAX).max(1);
+        let is_ahead = |has: &Position| has.state > server.cut;
+        let follows = |(board, has): &(&NodeId, &Position)| {
+            server.end.is_some() && !self.stuck.contains(board) && !is_ahead(has)
+        };
+        let behind = self.receipts.iter().filter(follows).map(|(board, has)| {
+            let oldest = server.unconfirmed.iter().find(|(end, _)| end > has);
+            let unknown = if Some(*has) < server.end { u32::MAX } else { 0 };
+            (*board, oldest.map_or(unknown, |(_, since)| age_ms(*since)))
+        });
+        LogReport {
+            wants_state: server.end.is_none_or(|end| end.offset > SEGMENT_BYTES)
+                || self.receipts.values().any(is_ahead),
+            waits_ms: server.waiting.front().map_or(0, |it| age_ms(it.since)),
+            behind: List::capped(behind),
+            off: false,
+        }
+    }
+}
+
+impl Server {
+    fn note_unconfirmed(&mut self, end: Position, now: Instant) {
+        let is_full = self.unconfirmed.len() >= ENTRIES_MAX;
+        match self.unconfirmed.back_mut() {
+            Some((last, since)) if now - *since < AGE_STEP => *last = end,
+            _ => {
+                // The second oldest entry goes, so the oldest one keeps its age.
+                if is_full && let Some((second, _)) = self.unconfirmed.remove(1) {
+                    self.unconfirmed[0].0 = second;
+                }
+                self.unconfirmed.push_back((end, now));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Keypair;
+
+    use super::*;
+
+    fn board(number: u8) -> NodeId {
+        Keypair::from_seed(&[number; 32]).public()
+    }
+
+    fn at(seq: u64, offset: u64) -> Option<Position> {
+        Some(Position { state: CkptId { epoch: 3, seq }, offset })
+    }
+
+    fn needing(boards: &[u8]) -> Ledger {
+        let need = FsyncNeed::Boards(List::capped(boards.iter().copied().map(board)));
+        Ledger { need, ..Ledger::default() }
+    }
+
+    fn sync(ledger: &mut Ledger, ticket: u64, end: Option<Position>) {
+        ledger.on_progress(&Progress { ticket, end, ..Progress::default() }, Instant::now());
+    }
+
+    #[test]
+    fn an_fsync_waits_for_each_needed_board() {
+        let mut ledger = needing(&[1, 2]);
+        sync(&mut ledger, 1, at(1, 100));
+        sync(&mut ledger, 2, at(1, 200));
+        ledger.on_receipt(board(1), at(1, 200));
+        ledger.on_receipt(board(3), at(1, 200));
+        assert_eq!(ledger.take_answer(), None);
+        ledger.on_receipt(board(2), at(1, 199));
+        assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
+        ledger.on_receipt(board(2), at(2, 0));
+        assert_eq!(ledger.take_answer(), None, "the log was not cut at that state");
+        sync(&mut ledger, 2, at(2, 0));
+        assert_eq!(ledger.take_answer(), Some(2));
+    }
+
+    #[test]
+    fn an_fsync_of_a_broken_log_waits_for_the_next_state() {
+        let mut ledger = needing(&[1]);
+        ledger.on_receipt(board(1), at(1, 500));
+        sync(&mut ledger, 1, None);
+        let scratch = super::super::scratch_segment(CkptId { epoch: 3, seq: 2 });
+        sync(&mut ledger, 2, Some(Position::of(scratch)));
+        assert!(ledger.report(Instant::now()).wants_state);
+        assert_eq!(ledger.take_answer(), None);
+        sync(&mut ledger, 2, at(2, 70));
+        assert_eq!(ledger.take_answer(), None);
+        ledger.on_receipt(board(1), at(2, 0));
+        assert_eq!(ledger.take_answer(), Some(2));
+    }
+
+    #[test]
+    fn waiting_fsyncs_follow_a_new_need() {
+        let mut ledger = Ledger::default();
+        sync(&mut ledger, 7, None);
+        assert_eq!(ledger.take_answer(), None);
+        assert!(ledger.report(Instant::now()).waits_ms > 0);
+        ledger.need = FsyncNeed::Nobody;
+        assert_eq!(ledger.take_answer(), Some(7));
+    }
+
+    #[test]
+    fn a_board_is_as_far_behind_as_the_oldest_change_that_it_lacks() {
+        let (mut ledger, begun) = (needing(&[1]), Instant::now());
+        let mut progress = Progress::default();
+        for second in 0..3 {
+            progress.end = at(1, 100 * (second + 1));
+            ledger.on_progress(&progress, begun + Duration::from_secs(second));
+        }
+        ledger.on_receipt(board(1), at(1, 100));
+        let now = begun + Duration::from_secs(3);
+        assert_eq!(*ledger.report(now).behind, [(board(1), 2000)]);
+        ledger.on_receipt(board(1), at(1, 300));
+        assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
+    }
+}

@@ -1,0 +1,180 @@
+//! Sends the log of one instance to one target, and passes its receipts on.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::pace::Pace;
+use hedgerow_network::swarm::Swarm;
+use hedgerow_replication::log::{self, Position};
+use hedgerow_sys::clock;
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::LogFolder;
+use super::feed::Feed;
+use super::messages::{BATCH_BYTES, Hello, Receipt, Records};
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, framed, halves};
+use crate::copies::serve::paced;
+
+/// The pause before the second attempt to open a stream. The target may not know its role yet. The pause doubles …
+const AGAIN_MIN: Duration = Duration::from_millis(10);
+/// … up to this time.
+const AGAIN_MAX: Duration = Duration::from_millis(500);
+/// Fewer bytes are not compressed: an fsync waits for them.
+const PACKED_BYTES_MIN: usize = 16 << 10;
+
+/// Keeps a stream open to one target, until this is dropped.
+#[derive(Debug)]
+pub(super) struct Push {
+    /// Replaces the stream at once.
+    pub(super) anew: Arc<Notify>,
+    _task: JoinSet<()>,
+}
+
+impl Push {
+    pub(super) fn start(
+        feed: Arc<Feed>,
+        to: NodeId,
+        swarms: watch::Receiver<Option<Swarm>>,
+    ) -> Self {
+        let (anew, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let replace = anew.clone();
+        task.spawn(async move {
+            loop {
+                tokio::select! {
+                    () = replace.notified() => {}
+                    () = push(&feed, to, &swarms) => {}
+                }
+            }
+        });
+        Self { anew, _task: task }
+    }
+}
+
+async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) {
+    let mut pause = AGAIN_MIN;
+    loop {
+        let (began, swarm) = (Instant::now(), swarms.borrow().clone());
+        if let Some(swarm) = swarm {
+            let Err(error) = Stream { feed, to }.run(&swarm).await;
+            tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
+        }
+        pause = if began.elapsed() > AGAIN_MAX { AGAIN_MIN } else { (pause * 2).min(AGAIN_MAX) };
+        sleep(pause).await;
+    }
+}
+
+/// One stream. Its receipts count until it is dropped.
+struct Stream<'a> {
+    feed: &'a Feed,
+    to: NodeId,
+}
+
+/// What the two directions of a stream share.
+struct Flow<'p> {
+    pace: Mutex<&'p mut Pace>,
+    credit: Notify,
+    /// The newest receipt.
+    synced: watch::Sender<Option<Position>>,
+}
+
+impl Stream<'_> {
+    async fn run(&self, swarm: &Swarm) -> Result<Infallible, WireError> {
+        let stream = swarm.open_log(self.to).await.map_err(io::Error::other)?;
+        let (mut incoming, mut outgoing) = halves(stream);
+        let Feed { instance, epoch, .. } = self.feed;
+        outgoing.send(&Hello { instance: instance.clone(), epoch: *epoch }).await?;
+        let mut pace = Pace::new();
+        let (credit, synced) = (Notify::new(), watch::Sender::new(None));
+        let flow = Flow { pace: Mutex::new(&mut pace), credit, synced };
+        tokio::select! {
+            ended = self.read_receipts(&mut incoming, &flow) => ended,
+            ended = self.send_records(&mut outgoing, &flow) => ended,
+        }
+    }
+
+    async fn read_receipts(
+        &self,
+        incoming: &mut Incoming,
+        flow: &Flow<'_>,
+    ) -> Result<Infallible, WireError> {
+        let mut patience = SILENCE_MAX;
+        loop {
+            let receipt = incoming.receive(patience).await?;
+            let Receipt { synced, consumed } =
+                receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+            // An idle service sends nothing, and gets nothing.
+            patience = Duration::MAX;
+            self.feed.on_receipt(self.to, synced);
+            flow.synced.send_if_modified(|known| std::mem::replace(known, synced) != synced);
+            let mut pace = flow.pace.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = pace.on_consumed(consumed, clock::now_ns());
+            known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+            flow.credit.notify_one();
+        }
+    }
+
+    async fn send_records(
+        &self,
+        outgoing: &mut Outgoing,
+        flow: &Flow<'_>,
+    ) -> Result<Infallible, WireError> {
+        let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
+        let (mut sent, mut is_stuck) = (None::<Position>, false);
+        loop {
+            let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
+            // A target that has got a newer state needs nothing from before that state.
+            sent = sent.max(synced);
+            if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
+                let folder = self.feed.folder.clone();
+                let read = spawn_blocking(move || message(&folder, from, to)).await;
+                let read = read.map_err(io::Error::from)??;
+                if std::mem::replace(&mut is_stuck, read.is_none()) != is_stuck {
+                    self.feed.set_stuck(self.to, is_stuck);
+                }
+                if let Some((message, next)) = read {
+                    let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
+                    timeout(SILENCE_MAX * 4, sending).await.map_err(|_| WireError::Silent)??;
+                    sent = Some(next);
+                    continue;
+                }
+            } else if std::mem::take(&mut is_stuck) {
+                self.feed.set_stuck(self.to, false);
+            }
+            // Both senders outlive this function.
+            tokio::select! {
+                _ = ends.changed() => {}
+                _ = receipts.changed() => {}
+                () = sleep(SILENCE_MAX), if synced < sent => return Err(WireError::Silent),
+            }
+        }
+    }
+}
+
+impl Drop for Stream<'_> {
+    fn drop(&mut self) {
+        self.feed.on_receipt(self.to, None);
+    }
+}
+
+/// The next message behind `from`, and the position behind it. None: the log does not continue there, so the target needs a
+/// newer state. Blocks.
+fn message(
+    folder: &LogFolder,
+    from: Position,
+    to: Position,
+) -> Result<Option<(Vec<u8>, Position)>, WireError> {
+    let read = log::read(&folder.segments(), from, to, BATCH_BYTES).map_err(io::Error::other)?;
+    let Some((records, next)) = read else { return Ok(None) };
+    let packed = (records.len() >= PACKED_BYTES_MIN).then(|| zstd::bulk::compress(&records, 1));
+    let packed = packed.transpose()?.filter(|packed| packed.len() < records.len());
+    let (is_packed, body) = (packed.is_some(), packed.unwrap_or(records));
+    let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
+    let mut message = framed(&Records { at: from, bytes, is_packed })?;
+    message.extend(body);
+    Ok(Some((message, next)))
+}

@@ -1,0 +1,96 @@
+//! The key `replicate` of a service file: how the state gets to the standby.
+
+use std::ops::Range;
+
+use hedgerow_core::service::spec::{Commit, Engine, Fsync, Replicate};
+use serde::Deserialize;
+
+use super::{File, Isolation, Keep, Millis};
+
+#[derive(Deserialize, Debug, Default)]
+#[serde(deny_unknown_fields, expecting = "keys such as `every` and `commit`")]
+pub(super) struct ReplicateTable {
+    pub(super) every: Option<Millis>,
+    #[serde(default)]
+    commit: CommitWord,
+    commit_timeout: Option<Millis>,
+    #[serde(default)]
+    engine: EngineWord,
+    fsync: Option<FsyncWord>,
+}
+
+#[derive(Deserialize, Debug, Default, Clone, Copy)]
+#[serde(rename_all = "kebab-case")]
+enum EngineWord {
+    #[default]
+    Auto,
+    Folder,
+    Snapshots,
+    Log,
+}
+
+#[derive(Deserialize, Debug, Clone, Copy)]
+#[serde(rename_all = "kebab-case")]
+enum FsyncWord {
+    Standby,
+    Strict,
+    Local,
+}
+
+#[derive(Deserialize, Debug, Default)]
+#[serde(rename_all = "kebab-case")]
+enum CommitWord {
+    #[default]
+    Async,
+    Standby,
+}
+
+impl ReplicateTable {
+    pub(super) fn copies(&self) -> Replicate {
+        Replicate {
+            every_ms: self.every.as_ref().map_or(1_000, |time| time.0),
+            commit: match self.commit {
+                CommitWord::Standby => Commit::Standby,
+                CommitWord::Async => Commit::Async,
+            },
+            commit_timeout_ms: self.commit_timeout.as_ref().map_or(0, |time| time.0),
+        }
+    }
+
+    /// The log lies over an ordinary folder.
+    pub(super) fn engine(&self) -> Engine {
+        match self.engine {
+            EngineWord::Auto if self.fsync.is_none() => Engine::Auto,
+            EngineWord::Auto | EngineWord::Folder | EngineWord::Log => Engine::Folder,
+            EngineWord::Snapshots => Engine::Snapshots,
+        }
+    }
+}
+
+/// What an fsync waits for. None: the service has no write log.
+pub(super) fn log(file: &File) -> Option<Fsync> {
+    let table = file.replicate.as_ref()?.get_ref();
+    match (table.fsync, table.engine, &file.on_isolation) {
+        (Some(FsyncWord::Standby), ..) | (None, EngineWord::Log, Isolation::Fence) => {
+            Some(Fsync::Standby)
+        }
+        (Some(FsyncWord::Local), ..) | (None, EngineWord::Log, _) => Some(Fsync::Local),
+        (Some(FsyncWord::Strict), ..) => Some(Fsync::Strict),
+        (None, ..) => None,
+    }
+}
+
+/// Keys that do not fit the write log.
+pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
+    let (fsync, table) = log(file).zip(file.replicate.as_ref())?;
+    let told = if matches!(table.get_ref().engine, EngineWord::Folder | EngineWord::Snapshots) {
+        "`fsync` needs the write log: remove `engine`, or set it to \"log\""
+    } else if file.keep != Keep::default() {
+        "the write log covers volumes, but no memory and no disk of a container: remove `keep`, or the write log"
+    } else if fsync != Fsync::Local && matches!(file.on_isolation, Isolation::KeepRunning) {
+        "a service with `keep-running` may run twice, so no standby can promise its fsyncs: set `fsync` to \"local\""
+    } else {
+        return None;
+    };
+    Some((table.span(), told.to_owned()))
+}
