@@ -3,7 +3,8 @@
     writer.py DATABASE STATE NOTES
 
 Write N is one transaction. It adds N to a list, and replaces one of many old rows. No setting for durability is changed,
-except `appendfsync always` of redis. Caches and logs are small, so that pages are written and logs are reused within seconds.
+except for `sqlite-extra`, and `appendfsync always` of redis. Caches and logs are small, so that pages are written and logs are
+reused within seconds.
 
 The folder NOTES lies outside of the state:
 
@@ -155,10 +156,12 @@ class Mariadb(Sql):
 
 
 class Sqlite(Sql):
-    def __init__(self, state: Path, journal: str) -> None:
+    def __init__(self, state: Path, journal: str, is_extra: bool = False) -> None:
         self.cursor = sqlite3.connect(state / "counts.db", isolation_level=None).cursor()
         if self.rows(f"PRAGMA journal_mode = {journal}") + self.rows("PRAGMA synchronous") != [(journal,), (2,)]:
             raise RuntimeError(f"this SQLite does not run with the journal `{journal}` and synchronous = FULL")
+        if is_extra:
+            self.cursor.execute("PRAGMA synchronous = EXTRA")
         super().__init__(self.cursor, "blob", "REPLACE INTO slots VALUES (?, ?, ?)", mark="?")
 
     def check(self) -> None:
@@ -221,6 +224,8 @@ DATABASES: dict[str, Callable[[Path, str], Database]] = {
     "mariadb": Mariadb,
     "sqlite-wal": lambda state, _: Sqlite(state, "wal"),
     "sqlite-rollback": lambda state, _: Sqlite(state, "delete"),
+    # The removal of the journal is the commit. Only with EXTRA, which is not the default, does SQLite sync that removal.
+    "sqlite-extra": lambda state, _: Sqlite(state, "delete", is_extra=True),
     "lmdb": lambda state, _: Lmdb(state),
     "redis": Redis,
 }
