@@ -23,6 +23,8 @@ from testbed import BOARDS, PYTHON, Failure, Testbed, of_process, testbed, until
 FILE_SERVER = "hedgerow-files"
 # Enough for a copy of 10 GB on a slow disk.
 PATIENCE_S = 1800
+# The write log makes a state of its changes within a minute.
+NEXT_STATE_S = 62
 
 
 def begin(name: str, *job: str | int) -> socket.socket:
@@ -67,6 +69,12 @@ def settle(boards: Testbed, engine: str, quiet_s: float = 2) -> None:
         time.sleep(quiet_s)
         return abs(bytes_moved() - before) < 200_000 * quiet_s
 
+    def is_copied() -> bool:
+        age_ms = boards.instance(engine).get("copy_age_ms")
+        return age_ms is not None and age_ms / 1000 < time.monotonic() - began
+
+    began = time.monotonic()
+    until("the standby has all changes", is_copied, PATIENCE_S, every_s=0.5)
     until("the boards are quiet", is_quiet, PATIENCE_S, every_s=0)
     boards.protected(engine, engine, PATIENCE_S)
 
@@ -169,7 +177,7 @@ def link_bytes() -> int:
 
 def wear_of(plan: Plan, engine: str) -> dict[str, list[float]]:
     """For each job: the bytes on the disk of the active, on that of the standby, and on the link, for each byte written."""
-    size_mb, seconds, results = 8 if plan.is_quick else 64, plan.seconds or 30, {}
+    size_mb, seconds, results = 8 if plan.is_quick else 64, plan.seconds or 60, {}
     with testbed(plan.program, "wear", plan.preset) as boards:
         give_disks(boards)
         boards.form()
@@ -177,7 +185,9 @@ def wear_of(plan: Plan, engine: str) -> dict[str, list[float]]:
         seen = boards.protected(engine, engine)
 
         def counters() -> list[int]:
-            settle(boards, engine, quiet_s=2 if plan.is_quick else 10)
+            # That state is a part of the cost.
+            time.sleep(NEXT_STATE_S if engine == "log" and not plan.is_quick else 0)
+            settle(boards, engine)
             return [disk_bytes(boards.place / seen["active"]), disk_bytes(boards.place / seen["standby"]), link_bytes()]
 
         jobs: list[tuple[str, int, tuple[str | int, ...]]] = [

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import signal
 import sys
 from pathlib import Path
 
@@ -25,7 +26,9 @@ def main(description: str) -> None:
     parser.add_argument("parts", nargs="*", metavar="part", help="default: all")
     parser.add_argument("--quick", action="store_true", help="short rounds and small files, to try the script")
     parser.add_argument("--rounds", type=int, help="a figure is the median of so many rounds (default: 5; 3 takeovers)")
-    parser.add_argument("--seconds", type=int, help="the length of a round (default: 5 for pgbench, else 30)")
+    parser.add_argument(
+        "--seconds", type=int, help="the length of a round (default: 5 for `postgres`, 30 for `large`, 60 for `wear`)"
+    )
     parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 60 GB of free space")
     parser.add_argument("--jobs", help=f"for `postgres`: some of {','.join(log_postgres.JOBS)}")
     parser.add_argument("--engine", default="log", choices=["log", "folder", "snapshots"], help="the engine to measure")
@@ -46,6 +49,8 @@ def main(description: str) -> None:
     if unknown := (set(args.parts) - set(PARTS)) | (set(plan.jobs) - set(log_postgres.JOBS)):
         parser.error(f"unknown: {', '.join(sorted(unknown))}")
     print(f"{os.cpu_count()} cores, Linux {os.uname().release}, load {os.getloadavg()[0]:.1f} before the start", flush=True)
+    # Ends like Ctrl-C, so that no folder is left.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     has_failed = False
     for part in args.parts or PARTS:
         try:
