@@ -27,6 +27,7 @@ pub(crate) mod uploads;
 
 pub(crate) mod fetch;
 pub(crate) mod messages;
+mod mirror;
 pub(crate) mod serve;
 mod spool;
 #[cfg(test)]
@@ -263,6 +264,14 @@ impl Copies {
         });
         if let Some(older) = self.fetching.insert(instance, task) {
             older.abort();
+        }
+    }
+
+    /// Removes the mirrors of the instances that `is_needed` does not name.
+    pub(crate) fn remove_mirrors(&self, is_needed: impl Fn(&Instance) -> bool) {
+        for queue in self.store_workers.except(is_needed) {
+            // If the disk does not keep up, the next call will do.
+            queue.put(StoreWorker::remove_mirror);
         }
     }
 

@@ -25,6 +25,7 @@ use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::Row;
 use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
@@ -349,9 +350,14 @@ impl Services {
         self.given.watch(node);
     }
 
-    /// Removes the images that no service needs, and sets aside what had to wait. Called now and then.
+    /// Removes the images and mirrors that no service needs, and sets aside what had to wait. Called now and then.
     pub(super) fn tidy(&self, node: &Node) {
         self.sweeper.go_on(node);
+        if let Some(newest) = node.directory().newest() {
+            let is_here =
+                |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(node.id()));
+            self.copies.remove_mirrors(|instance| newest.table.row(instance).is_some_and(is_here));
+        }
         if let Some(containers) = data::needed_containers(node) {
             self.workloads.tidy(containers);
         }

@@ -316,7 +316,10 @@ fn restore_in_place(
         }
         false => {
             worker.free_snapshots();
-            restore_to(worker, id, folder)
+            match worker.begin_from_mirror(id, folder) {
+                true => Ok(()),
+                false => restore_to(worker, id, folder),
+            }
         }
     };
     if placed.as_ref().is_err_and(FolderError::is_loss) {
@@ -342,7 +345,7 @@ fn restore_to(
 }
 
 /// Without the privilege to change owners, all files belong to this process's user.
-fn restore_options() -> RestoreOptions {
+pub(super) fn restore_options() -> RestoreOptions {
     RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() }
 }
 

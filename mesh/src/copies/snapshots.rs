@@ -37,7 +37,7 @@ use hedgerow_replication::{CkptId, SealedManifest, Store, place};
 use hedgerow_sys::beneath::{Folder, Status};
 
 use self::follower::Follower;
-pub(super) use self::worker::LongFill;
+pub(super) use self::worker::{LongFill, UntilStopped};
 use super::folder::{Mark, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;

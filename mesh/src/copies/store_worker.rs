@@ -34,6 +34,7 @@ use super::capture::Tracked;
 use super::emptied::Weight;
 use super::lent::Pins;
 use super::log::LogFolder;
+use super::mirror::Mirror;
 use super::snapshots::{LongFill, StateSnapshots};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
@@ -118,6 +119,7 @@ pub(crate) struct StoreWorker {
     /// The epoch of the folder that was set aside when the service was removed.
     pub(super) retired: Option<Epoch>,
     pub(super) snapshots: Option<StateSnapshots>,
+    pub(super) mirror: Option<Mirror>,
     pub(super) long_fill: Option<LongFill>,
     /// When the next snapshot of an arriving state is due.
     pub(super) fill_next: Option<Instant>,
@@ -169,6 +171,7 @@ impl StoreWorkers {
             let queue = store_workers.start(&mut store_workers.all(), worker)?;
             // After a reboot, their image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
+                worker.remove_mirror();
                 if let Err(error) = worker.snapshots() {
                     tracing::error!(instance = %worker.instance, %error, "its snapshots cannot be used");
                 }
@@ -202,6 +205,11 @@ impl StoreWorkers {
         self.all().get(instance).cloned()
     }
 
+    /// The queues of all stores but those that `is_left_out` names.
+    pub(super) fn except(&self, is_left_out: impl Fn(&Instance) -> bool) -> Vec<Queue> {
+        self.all().values().filter(|queue| !is_left_out(&queue.instance)).cloned().collect()
+    }
+
     /// Where an instance has its write log.
     pub(crate) fn log_folder(&self, instance: &Instance) -> LogFolder {
         LogFolder::in_store(&self.folder(instance))
@@ -224,6 +232,7 @@ impl StoreWorkers {
             since: None,
             retired: None,
             snapshots: None,
+            mirror: None,
             long_fill: None,
             fill_next: None,
             previous: None,
@@ -359,8 +368,8 @@ impl StoreWorker {
     /// node's answer may take.
     pub(super) fn watch_room(&mut self) {
         let told = self.told_full.is_some_and(|at| at.elapsed() < ROOM_AGAIN);
-        // A takeover without a snapshot writes the whole state once more.
-        let next = self.weight.filter(|_| self.snapshots.is_none());
+        // A takeover without a snapshot or a mirror writes the whole state once more.
+        let next = self.weight.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
         let next = next.map_or(0, |(_, weight)| weight.bytes());
         if told || !(is_nearly_full(&self.folder) || has_less(&self.folder, next)) {
             return;
@@ -389,6 +398,7 @@ impl StoreWorker {
             return Ok(());
         }
         (self.previous, self.weight, self.has_begun) = (None, None, false);
+        self.remove_mirror();
         self.empty_image();
         if let Err(error) = self.remove_snapshots() {
             tracing::warn!(instance = %self.instance, %error, "the snapshots of a service stay");

@@ -1,6 +1,7 @@
 //! The write log: what a program has synced outlives every process and every board.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
@@ -187,9 +188,14 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let (active, _) = farm.protected("count", 2);
     farm.cut_power(active);
     farm.up(active);
-    let (active, _) = farm.protected("count", 3);
+    let (active, standby) = farm.protected("count", 3);
+    let home = farm.boards[standby].home.clone();
+    let inode = |path: &str| fs::metadata(home.join(path)).map(|it| it.ino()).ok();
+    until("the standby has a mirror", || inode("copies/count.0/.mirror/count").is_some());
+    let mirrored = inode("copies/count.0/.mirror/count");
     farm.cut_power(active);
     let (next, _) = farm.protected("count", 4);
+    assert_eq!(inode("services/count/state/count"), mirrored, "the state was written anew");
     assert_ne!(next, active);
 
     let starts = farm.lines("count-starts").len();

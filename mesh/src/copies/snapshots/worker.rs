@@ -49,7 +49,7 @@ impl Drop for LongFill {
 }
 
 /// Chunks that can be read until the thread is told to stop.
-struct UntilStopped<'a>(&'a dyn ChunkSource, &'a AtomicBool);
+pub(in crate::copies) struct UntilStopped<'a>(pub &'a dyn ChunkSource, pub &'a AtomicBool);
 
 impl ChunkSource for UntilStopped<'_> {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
@@ -78,9 +78,12 @@ impl StoreWorker {
         Ok(self.snapshots.as_mut())
     }
 
-    /// A state has arrived on this standby. Makes it a snapshot now and then, so that a takeover has little to write.
+    /// A state has arrived on this standby. Makes it a snapshot now and then, or mirrors it, so that a takeover has little to write.
     pub(crate) fn fill(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
+        if spec.later.log.is_some() {
+            return self.mirror_newest(&self.service.join(&**state));
+        }
         let writes = |fill: &LongFill| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
         if self.long_fill.as_ref().is_some_and(writes) {
             return;
@@ -177,7 +180,7 @@ impl StoreWorker {
     }
 
     /// Whether the state folder is one that this board has made. A user's disk or link stays what it is.
-    fn may_replace(&self, link: &Path) -> bool {
+    pub(in crate::copies) fn may_replace(&self, link: &Path) -> bool {
         let on_the_way = link.parent().and_then(|above| above.strip_prefix(&self.service).ok());
         let [service, above] = [Some(&*self.service), link.parent()]
             .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
