@@ -315,8 +315,8 @@ impl Failover {
                 // A former agent has started this process, by a specification that is gone.
                 (it.log.fsync, it.log.is_used) = (Some(Fsync::Standby), true);
             }
-            if it.run == Run::Starting {
-                // Its start may end only after this fsync.
+            if matches!(it.run, Run::Starting | Run::Stopping) {
+                // Its start, or a stop during its start, may end only after this fsync.
                 it.note_began(ctx, instance);
             }
         }
