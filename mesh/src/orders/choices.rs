@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use super::amount::DrillEvery;
 use super::file::image::Keep;
+use super::file::replicate::LOG_COVERS_VOLUMES;
 use super::{Error, Placing, Result};
 
 /// Settings that replace those of the file.
@@ -78,6 +79,9 @@ impl Choices {
             let none = || Error::Usage("`--keep` and `--memory` belong to containers".to_owned());
             let mut all = spec.containers().ok_or_else(none)?;
             (all.memory, all.disk) = (self.keep_memory(), self.keep == Some(Keep::Disk));
+            if spec.later.log.is_some() && (all.memory || all.disk) {
+                return Err(Error::Usage(LOG_COVERS_VOLUMES.to_owned()));
+            }
             let json = all.to_json().map_err(|error| Error::Usage(error.to_string()))?;
             spec.later.containers = Text::capped(&json);
         }

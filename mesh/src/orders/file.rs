@@ -9,7 +9,7 @@ mod health;
 pub(super) mod image;
 mod job;
 mod placement;
-mod replicate;
+pub(super) mod replicate;
 mod routing;
 
 use std::collections::BTreeMap;
@@ -318,9 +318,10 @@ impl Spans {
             SpecError::Name(_) => self.name.clone(),
             SpecError::NoCommand => self.command.clone(),
             SpecError::State(_) => self.state.clone().unwrap_or_default(),
-            SpecError::KeepRunningCommit | SpecError::EngineOfNothing | SpecError::LogOfNothing => {
-                self.replicate.clone().unwrap_or_default()
-            }
+            SpecError::KeepRunningCommit
+            | SpecError::EngineOfNothing
+            | SpecError::LogOfNothing
+            | SpecError::CommitAndFsync => self.replicate.clone().unwrap_or_default(),
             SpecError::History(_) | SpecError::HistoryOfNothing => {
                 self.keep_states.clone().unwrap_or_default()
             }

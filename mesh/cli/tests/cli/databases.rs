@@ -43,6 +43,15 @@ fn acknowledged_writes_of_real_databases_survive_power_cuts() {
 }
 
 #[test]
+fn with_the_write_log_they_need_no_commit() {
+    if let Err(why) = hedgerow_files::check() {
+        report_skip(&why);
+    } else if is_able() {
+        survives("log", &["sqlite-wal", "sqlite-rollback"]);
+    }
+}
+
+#[test]
 fn they_survive_on_boards_with_snapshots_too() {
     let found = Board::new().json(&["doctor"]);
     let found = found.as_array().unwrap().iter().find(|found| found["check"] == "snapshots");

@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 use super::{File, Isolation, Keep, Millis};
 
+pub(in crate::orders) const LOG_COVERS_VOLUMES: &str = "the write log covers volumes, but no memory and no disk of a container: remove `keep`, or the write log";
+
 #[derive(Deserialize, Debug, Default)]
 #[serde(deny_unknown_fields, expecting = "keys such as `every` and `commit`")]
 pub(super) struct ReplicateTable {
@@ -70,13 +72,14 @@ impl ReplicateTable {
 /// What an fsync waits for. None: the service has no write log.
 pub(super) fn log(file: &File) -> Option<Fsync> {
     let table = file.replicate.as_ref()?.get_ref();
-    match (table.fsync, table.engine, &file.on_isolation) {
-        (Some(FsyncWord::Standby), ..) | (None, EngineWord::Log, Isolation::Fence) => {
-            Some(Fsync::Standby)
-        }
-        (Some(FsyncWord::Local), ..) | (None, EngineWord::Log, _) => Some(Fsync::Local),
-        (Some(FsyncWord::Strict), ..) => Some(Fsync::Strict),
-        (None, ..) => None,
+    let can_wait =
+        matches!((&file.on_isolation, &table.commit), (Isolation::Fence, CommitWord::Async));
+    match (table.fsync, table.engine) {
+        (Some(FsyncWord::Standby), _) => Some(Fsync::Standby),
+        (Some(FsyncWord::Strict), _) => Some(Fsync::Strict),
+        (None, EngineWord::Log) if can_wait => Some(Fsync::Standby),
+        (Some(FsyncWord::Local), _) | (None, EngineWord::Log) => Some(Fsync::Local),
+        (None, _) => None,
     }
 }
 
@@ -86,7 +89,7 @@ pub(super) fn wrong(file: &File) -> Option<(Range<usize>, String)> {
     let told = if matches!(table.get_ref().engine, EngineWord::Folder | EngineWord::Snapshots) {
         "`fsync` needs the write log: remove `engine`, or set it to \"log\""
     } else if file.keep != Keep::default() {
-        "the write log covers volumes, but no memory and no disk of a container: remove `keep`, or the write log"
+        LOG_COVERS_VOLUMES
     } else if fsync != Fsync::Local && matches!(file.on_isolation, Isolation::KeepRunning) {
         "a service with `keep-running` may run twice, so no standby can promise its fsyncs: set `fsync` to \"local\""
     } else {

@@ -2,6 +2,7 @@
 
 use hedgerow_core::service::containers::Containers;
 use hedgerow_core::service::health::{Check, Health, LocalPort};
+use hedgerow_core::service::spec::{Commit, Fsync, Replicate};
 
 use super::*;
 
@@ -144,6 +145,12 @@ fn each_mistake_is_told_with_its_place_and_what_to_write() {
             with("on_isolation = \"keep-running\"\nreplicate = { commit = \"standby\" }"),
             "4:13: on_isolation",
         ),
+        (with("replicate = { engine = \"log\" }"), "3:13: the write log needs `state`"),
+        (with("replicate = { engine = \"folder\", fsync = \"local\" }"), "3:13: `fsync` needs the"),
+        (
+            with("on_isolation = \"keep-running\"\nreplicate = { fsync = \"strict\" }"),
+            "4:13: a service with `keep-running` may run twice",
+        ),
         ("name = \"A b\"\ncommand = [\"true\"]".to_owned(), "1:8: `A b` cannot be a service's"),
         ("name = \"a\"\ncommand = []".to_owned(), "2:11: the service has no command"),
         ("name = \"a\"\n".to_owned(), "1:1: missing field `command`"),
@@ -232,4 +239,16 @@ keep = "memory"
         let said = complaint(wrong);
         assert!(said.starts_with(told), "{said}");
     }
+}
+
+#[test]
+fn either_key_turns_the_write_log_on() {
+    let log = |keys: &str| parsed(&with(&format!("state = \"s\"\n{keys}"))).unwrap().later.log;
+    assert_eq!(log(""), None);
+    assert_eq!(log(r#"replicate.engine = "log""#), Some(Fsync::Standby));
+    assert_eq!(log(r#"replicate.fsync = "strict""#), Some(Fsync::Strict));
+    assert_eq!(
+        log("on_isolation = \"keep-running\"\nreplicate.engine = \"log\""),
+        Some(Fsync::Local)
+    );
 }
