@@ -21,12 +21,14 @@ pub struct Touched {
     /// `None` if any name may have changed.
     pub(crate) names: Option<Names>,
     ranges: usize,
+    /// The inode of the last write. Its path is in `names`.
+    written: Option<u64>,
 }
 
 /// Paths, each as it was at the time of its change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
-    /// The entry may have other metadata.
+    /// The entry may have other metadata, or another inode number.
     pub(crate) changed: BTreeSet<RelPath>,
     /// The name may stand for something else, or for nothing. So may all below it.
     pub(crate) replaced: BTreeSet<RelPath>,
@@ -43,7 +45,8 @@ impl Touched {
     /// `None` if anything may have changed: the log between the two is broken, removed or damaged, or names too many files.
     pub fn between(folder: &Path, from: Position, to: Position) -> Option<Self> {
         let names = Some(Names::default());
-        let mut touched = Self { from, to, files: BTreeMap::new(), names, ranges: 0 };
+        let mut touched =
+            Self { from, to, files: BTreeMap::new(), names, ranges: 0, written: None };
         let (disk, mut at) = (OsVfs::at(folder), from);
         while at < to {
             let segment = Segment::open(&disk, at.state).ok()??;
@@ -68,6 +71,14 @@ impl Touched {
     }
 
     fn add(&mut self, change: Change<'_>) {
+        // On exFAT and overlayfs a file can get another number. Then only its path leads to what is known of it.
+        if let Change::Write { path, inode, .. }
+        | Change::Hole { path, inode, .. }
+        | Change::Resize { path, inode, .. } = change
+            && self.written.replace(inode) != Some(inode)
+        {
+            self.add_name(path, false);
+        }
         match change {
             Change::Write { inode, offset, bytes, .. } => {
                 self.add_part(inode, offset..offset + bytes.len() as u64);

@@ -117,6 +117,19 @@ fn an_inode_that_is_used_anew_or_touched_without_a_name_is_read_whole() {
 }
 
 #[test]
+fn a_written_file_whose_inode_number_has_changed_is_read_whole() {
+    let mut scene = Scene::new();
+    let (big, copy) = (scene.service.root.join("d/big"), scene.service.root.join("d/copy"));
+    let folder = fs::File::open(scene.service.root.join("d")).unwrap();
+    let time = folder.metadata().unwrap().modified().unwrap();
+    fs::copy(&big, &copy).unwrap();
+    fs::rename(&copy, &big).unwrap();
+    folder.set_modified(time).unwrap();
+    scene.service.write("d/big", 0, b"one");
+    assert_eq!(scene.capture(), 40);
+}
+
+#[test]
 fn chunks_that_the_sink_has_lost_are_read_again() {
     let mut scene = Scene::new();
     scene.chunks = MemChunks::default();
