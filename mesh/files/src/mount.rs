@@ -52,22 +52,41 @@ pub fn unmount_dead(state: &Path) -> io::Result<bool> {
             return Ok(layer > 0);
         }
         if !top(&here).is_some_and(|mount| mount.ours) {
-            let text = format!("something else is mounted over {}: unmount it", state.display());
-            return Err(io::Error::new(ErrorKind::ResourceBusy, text));
+            return Err(covered(state));
         }
-        let (parent, name) =
-            state.parent().zip(state.file_name()).ok_or(ErrorKind::InvalidInput)?;
-        let parent = Folder::open_real(parent)?;
-        match rustix::mount::unmount(
-            parent.proc_path().join(name),
-            AT_ONCE | UnmountFlags::NOFOLLOW,
-        ) {
-            // A server that ends removes its mount, too.
-            Ok(()) | Err(rustix::io::Errno::INVAL) => {}
-            Err(error) => return Err(error.into()),
-        }
+        unmount_held(&Folder::open_real(state)?)?;
     }
     Err(io::Error::other(format!("the mounts at {} do not go away", state.display())))
+}
+
+/// Removes the mount that `root` is in, if it is that of a file server and still there.
+///
+/// A server that ends removes its mount, too. Its path then leads to the disk below, or to the mount of the next server.
+fn unmount_held(root: &Folder) -> io::Result<()> {
+    let (id, all) = (mount_id(root)?, mounts()?);
+    let Some(held) = all.iter().find(|mount| mount.id == id && mount.ours) else { return Ok(()) };
+    // Even through a descriptor, the kernel takes the topmost mount.
+    if all.iter().any(|other| other.parent == id && other.place == held.place) {
+        return Err(covered(held.place()));
+    }
+    match rustix::mount::unmount(root.proc_path(), AT_ONCE) {
+        // Somebody else was quicker.
+        Ok(()) | Err(rustix::io::Errno::INVAL) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// No other mount gets this number while `folder` is open. Unlike `statx`, this never asks a server.
+fn mount_id(folder: &Folder) -> io::Result<u32> {
+    let about =
+        fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", folder.as_fd().as_raw_fd()))?;
+    let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a descriptor"))
+}
+
+fn covered(state: &Path) -> io::Error {
+    let text = format!("something else is mounted over {}: unmount it", state.display());
+    io::Error::new(ErrorKind::ResourceBusy, text)
 }
 
 /// Opens the file that aborts a connection: write anything to it. Each call that waits for the server then fails.
@@ -121,8 +140,8 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // It fails if somebody else was quicker.
-        let _ = rustix::mount::unmount(self.root.proc_path(), AT_ONCE);
+        // If it fails, the end of the process leaves a dead mount for `unmount_dead`.
+        let _ = unmount_held(&self.root);
     }
 }
 

@@ -101,3 +101,18 @@ fn an_idle_server_does_not_wake_up() {
         before == switches()
     });
 }
+
+#[test]
+fn a_server_that_ends_leaves_a_mount_over_its_own() {
+    let Some(mut served) = Served::new() else { return };
+    let state = served.place.settings.state.clone();
+    rustix::mount::mount("disk", &state, "tmpfs", rustix::mount::MountFlags::empty(), None)
+        .unwrap();
+    fs::write(state.join("file"), "x").unwrap();
+    drop(served.child.stdin.take());
+    served.child.wait().unwrap();
+    assert!(unmount_dead(&state).is_err());
+    assert_eq!(fs::read(state.join("file")).unwrap(), b"x");
+    rustix::mount::unmount(&state, rustix::mount::UnmountFlags::empty()).unwrap();
+    assert!(unmount_dead(&state).unwrap());
+}
