@@ -36,7 +36,7 @@ pub use self::replay::{Replayed, replay, replay_from};
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Parts;
 pub use self::touched::Touched;
-pub use self::writer::Writer;
+pub use self::writer::{Writer, is_lost_and_found};
 pub use crate::capture::is_copied_xattr;
 use crate::manifest::CkptId;
 

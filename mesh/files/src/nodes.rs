@@ -83,6 +83,21 @@ impl Nodes {
         (backwards.len() <= PATH_BYTES_MAX).then_some(backwards)
     }
 
+    /// As [`Nodes::path`], for a name.
+    pub(crate) fn path_of(&self, name: &Name) -> Option<Vec<u8>> {
+        let mut path = self.path(name.parent)?;
+        if !path.is_empty() {
+            path.push(b'/');
+        }
+        path.extend_from_slice(&name.text);
+        (path.len() <= PATH_BYTES_MAX).then_some(path)
+    }
+
+    /// The paths of the known names besides the first.
+    pub(crate) fn other_paths(&self, id: u64) -> impl Iterator<Item = Vec<u8>> {
+        self.aliases.get(&id).into_iter().flatten().filter_map(|name| self.path_of(name))
+    }
+
     /// Notes that `name` leads to this node, and counts `uses` for it.
     pub(crate) fn learn(&mut self, id: u64, sort: Sort, name: Name, uses: u64) {
         let node = self.by_id.entry(id).or_insert(Node { uses: 0, name: None, sort });

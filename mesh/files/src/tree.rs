@@ -15,8 +15,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
-use hedgerow_replication::log::Change;
-use hedgerow_replication::path::PATH_BYTES_MAX;
+use hedgerow_replication::log::{Change, is_lost_and_found};
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
@@ -199,20 +198,24 @@ impl Tree {
                 Err(_) => return self.loggable(None),
             }
         }
-        self.loggable(self.nodes.path(id))
+        let mut path = self.nodes.path(id);
+        // The log drops a change under such a name, but a state may have the file under another one.
+        if path.as_deref().is_some_and(is_lost_and_found) && !self.has_one_name(id) {
+            path = self.nodes.other_paths(id).find(|path| !is_lost_and_found(path));
+        }
+        self.loggable(path)
+    }
+
+    fn has_one_name(&mut self, id: u64) -> bool {
+        self.status(id).is_ok_and(|status| status.links == 1 || status.sort() == Sort::Folder)
     }
 
     /// As [`Tree::logged_path`], for a name.
     fn logged_name(&mut self, name: &Name) -> Option<Vec<u8>> {
-        let path = self.nodes.path(name.parent).map(|parent| match parent.is_empty() {
-            true => name.text.to_vec(),
-            false => [&parent[..], b"/", &name.text].concat(),
-        });
-        self.loggable(path)
+        self.loggable(self.nodes.path_of(name))
     }
 
     fn loggable(&mut self, path: Option<Vec<u8>>) -> Option<Vec<u8>> {
-        let path = path.filter(|path| path.len() <= PATH_BYTES_MAX);
         if path.is_none() {
             self.journal.abandon();
         }

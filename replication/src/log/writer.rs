@@ -127,7 +127,8 @@ impl Open {
     }
 }
 
-fn is_lost_and_found(path: &[u8]) -> bool {
+/// Whether `path` is `lost+found` at the top, or lies in it. No state has such an entry, and no log its changes.
+pub fn is_lost_and_found(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(LOST_AND_FOUND.as_bytes())
 }
 

@@ -105,3 +105,22 @@ fn many_entries_need_few_descriptors() {
     eventually(|| descriptors() < 30);
     served.assert_replays();
 }
+
+#[test]
+fn a_file_in_lost_and_found_is_logged_under_its_other_name() {
+    let Some(place) = Place::new() else { return };
+    let state = &place.settings.state;
+    fs::create_dir(state.join("lost+found")).unwrap();
+    fs::write(state.join("known"), "old").unwrap();
+    fs::hard_link(state.join("known"), state.join("lost+found/known")).unwrap();
+    let served = place.serve();
+    let file = open(served.path("lost+found/known")).unwrap();
+    assert!(served.path("known").exists());
+    file.write_all_at(b"new", 0).unwrap();
+    served.assert_replays();
+    let backing = served.backing();
+    backing.create("unknown", 0o600).unwrap();
+    backing.hard_link("unknown", &backing, "lost+found/unknown").unwrap();
+    fs::write(served.path("lost+found/unknown"), "new").unwrap();
+    assert_eq!(served.control.flush().unwrap().end, None);
+}
