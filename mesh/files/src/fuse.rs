@@ -310,7 +310,7 @@ impl Filesystem for Requests {
             (Ok(offset), SEEK_HOLE) => SeekFrom::Hole(offset),
             _ => return reply.error(errno(Errno::NXIO)),
         };
-        match self.0.opened.file(id.0).and_then(|file| rustix::fs::seek(file, to)) {
+        match self.0.opened.seek(id.0, to) {
             Ok(offset) => reply.offset(offset.cast_signed()),
             Err(error) => reply.error(errno(error)),
         }

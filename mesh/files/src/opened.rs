@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use rustix::fs::SeekFrom;
 use rustix::io::{Errno, Result, retry_on_intr};
 
 use crate::lock;
@@ -91,6 +92,25 @@ impl Opened {
         if let Some(open) = lock(&self.0).by_id.get_mut(&id) {
             open.size = size;
         }
+    }
+
+    /// Finds the next data or hole.
+    pub(crate) fn seek(&self, id: u64, to: SeekFrom) -> Result<u64> {
+        let file = self.file(id)?;
+        if !self.is_mappable(id) {
+            return rustix::fs::seek(file, to);
+        }
+        // A hole of the backing file may have dirty pages in the kernel, so all counts as data.
+        let size = rustix::fs::seek(file, SeekFrom::End(0))?;
+        match to {
+            SeekFrom::Data(offset) if offset < size => Ok(offset),
+            SeekFrom::Hole(offset) if offset < size => Ok(size),
+            _ => Err(Errno::NXIO),
+        }
+    }
+
+    fn is_mappable(&self, id: u64) -> bool {
+        lock(&self.0).mappable.contains_key(&id)
     }
 
     pub(crate) fn any_mappable(&self) -> bool {

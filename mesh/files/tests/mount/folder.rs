@@ -80,10 +80,13 @@ fn programs_sockets_locks_and_holes_work() {
     assert!(rustix::fs::flock(&other, FlockOperation::NonBlockingLockExclusive).is_err());
     one.write_all_at(b"x", 1 << 20).unwrap();
     let plain = served.backing().file("file").unwrap();
-    assert_eq!(
-        rustix::fs::seek(&one, SeekFrom::Data(0)),
-        rustix::fs::seek(&plain, SeekFrom::Data(0))
-    );
+    let data = |file: &fs::File| rustix::fs::seek(file, SeekFrom::Data(0));
+    // It may have a mapping with dirty pages.
+    assert_eq!(data(&one), Ok(0));
+    assert_eq!(rustix::fs::seek(&one, SeekFrom::Hole(0)), Ok((1 << 20) + 1));
+    drop((one, other));
+    let one = fs::File::open(served.path("file")).unwrap();
+    eventually(|| data(&one) == data(&plain));
     let blocks = |file| rustix::fs::fstatvfs(file).unwrap().f_blocks;
     assert_eq!(blocks(&one), blocks(&plain));
     served.assert_replays();
