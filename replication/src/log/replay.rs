@@ -44,7 +44,8 @@ pub struct Replayed {
 /// Applies all that the log in `folder` has behind the state `from` to `root`, and makes it durable.
 ///
 /// `root` must hold exactly that state, and nothing else may use it. Without a segment of that state nothing happens. The log
-/// ends at the first record that is torn or rotten, so the folder is always as it was at some moment.
+/// ends at the first record that is torn or rotten. One call of the service can have several records, so the last call may be
+/// applied in part, as after a power cut.
 ///
 /// # Errors
 /// A disk refuses, the format is unknown, or a change does not fit the folder. After an error or a crash, restore the state

@@ -77,14 +77,17 @@ impl Tree {
         let Some(path) = path else { return self.journal.append(&Change::Touch { inode }) };
         let ranges = differences(write.old, write.new);
         let end = ranges.last().map_or(0, |range| write.offset + range.end as u64);
-        if after.size != write.size.max(end) {
-            self.journal.append(&Change::Resize { path, inode, size: after.size, mtime_ns });
-        } else if ranges.is_empty() {
+        let needs_size = after.size != write.size.max(end);
+        if ranges.is_empty() && !needs_size {
             self.journal.append(&Change::Stamp { path, stamp: after.stamp() });
         }
         for range in ranges {
             let (offset, bytes) = (write.offset + range.start as u64, &write.new[range]);
             self.journal.append(&Change::Write { path, inode, offset, bytes, mtime_ns });
+        }
+        // It comes last: a log that ends before the writes must not give zeros in their place.
+        if needs_size {
+            self.journal.append(&Change::Resize { path, inode, size: after.size, mtime_ns });
         }
     }
 
