@@ -110,9 +110,15 @@ impl Tree {
         }
         let fd = self.opened.file(id)?;
         let hole = mode.intersects(zeroing).then_some((offset, length));
-        match retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length)) {
+        let size = Status::of(&fd)?.size;
+        let result = retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length));
+        // After an error the kernel keeps the old size, though the file may have grown by a part.
+        if result.is_err() && Status::of(&fd).is_ok_and(|status| status.size > size) {
+            let _ = retry_on_intr(|| rustix::fs::ftruncate(&fd, size));
+        }
+        match result {
             Err(error @ (Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)) => Err(error),
-            // The file may have grown by a part, which its size tells.
+            // The time may have changed, and the size if it could not be put back.
             Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) if hole.is_none() => {
                 self.after_resize(id, &fd, Ok(()), None).and(Err(error))
             }
