@@ -318,7 +318,7 @@ impl Filesystem for Requests {
 
     fn fsync(&self, _: &Request, id: INodeNo, _: FileHandle, only_data: bool, reply: ReplyEmpty) {
         match self.0.opened.file(id.0) {
-            Ok(file) => syncs::fsync(&self.0, file, only_data, reply),
+            Ok(file) => syncs::fsync(&self.0, id.0, file, only_data, reply),
             Err(error) => reply.error(errno(error)),
         }
     }
@@ -354,13 +354,13 @@ impl Filesystem for Requests {
     fn fsyncdir(
         &self,
         _: &Request,
-        _: INodeNo,
+        id: INodeNo,
         it: FileHandle,
         only_data: bool,
         reply: ReplyEmpty,
     ) {
         match self.0.listings.folder(it.0) {
-            Ok(folder) => syncs::fsync(&self.0, folder, only_data, reply),
+            Ok(folder) => syncs::fsync(&self.0, id.0, folder, only_data, reply),
             Err(error) => reply.error(errno(error)),
         }
     }

@@ -27,6 +27,8 @@ struct Open {
     handles: u32,
     /// Each change keeps it up to date, so that an append need not read. `u64::MAX`: not known.
     size: u64,
+    /// Why a sync has failed. The disk says that once for each descriptor, and all handles share one.
+    failure: Option<Errno>,
 }
 
 /// What a file is opened for. Its number is the handle that the kernel gets.
@@ -53,8 +55,12 @@ impl Opened {
     /// Counts one more handle. Those that the file has already use `fd` from now on.
     pub(crate) fn insert(&self, id: u64, purpose: Purpose, fd: Arc<OwnedFd>, size: u64) {
         let files = &mut *lock(&self.0);
-        let handles = files.by_id.get(&id).map_or(0, |open| open.handles) + 1;
-        files.by_id.insert(id, Open { fd, writable: purpose != Purpose::Read, handles, size });
+        let before = files.by_id.get(&id);
+        let handles = before.map_or(0, |open| open.handles) + 1;
+        let failure = before.and_then(|open| open.failure);
+        files
+            .by_id
+            .insert(id, Open { fd, writable: purpose != Purpose::Read, handles, size, failure });
         if purpose == Purpose::Both {
             *files.mappable.entry(id).or_default() += 1;
         }
@@ -92,6 +98,14 @@ impl Opened {
         if let Some(open) = lock(&self.0).by_id.get_mut(&id) {
             open.size = size;
         }
+    }
+
+    /// Takes the result of a sync, and returns the one to report. After a failure all fail, until the file's last close.
+    pub(crate) fn note_sync(&self, id: u64, result: Result<()>) -> Result<()> {
+        let mut files = lock(&self.0);
+        let Some(open) = files.by_id.get_mut(&id) else { return result };
+        open.failure = open.failure.or(result.err());
+        open.failure.map_or(Ok(()), Err)
     }
 
     /// Finds the next data or hole.
@@ -155,4 +169,23 @@ pub(crate) fn read_at(fd: &OwnedFd, offset: u64, into: &mut [u8]) -> Result<usiz
         }
     }
     Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_sync_is_reported_until_the_last_close() {
+        let (opened, fd) =
+            (Opened::default(), Arc::new(OwnedFd::from(tempfile::tempfile().unwrap())));
+        opened.insert(2, Purpose::Read, fd.clone(), 0);
+        assert_eq!(opened.note_sync(2, Err(Errno::IO)), Err(Errno::IO));
+        opened.insert(2, Purpose::Write, fd.clone(), 0);
+        opened.release(2, false);
+        assert_eq!(opened.note_sync(2, Ok(())), Err(Errno::IO));
+        opened.release(2, false);
+        opened.insert(2, Purpose::Write, fd, 0);
+        assert_eq!(opened.note_sync(2, Ok(())), Ok(()));
+    }
 }

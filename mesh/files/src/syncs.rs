@@ -32,32 +32,40 @@ struct Disk {
 }
 
 struct Fsync {
+    id: u64,
     file: Arc<OwnedFd>,
     only_data: bool,
     ticket: u64,
     reply: ReplyEmpty,
 }
 
-pub(crate) fn fsync(server: &Server, file: Arc<OwnedFd>, only_data: bool, reply: ReplyEmpty) {
+pub(crate) fn fsync(
+    server: &Server,
+    id: u64,
+    file: Arc<OwnedFd>,
+    only_data: bool,
+    reply: ReplyEmpty,
+) {
     // The follower hears of it first, so that the other boards sync while this one does.
     let ticket = server.look(|tree| tree.journal.ticket());
     let syncs = &server.syncs;
     let mut disk = lock(&syncs.disk);
-    disk.queue.push_back(Fsync { file, only_data, ticket, reply });
+    disk.queue.push_back(Fsync { id, file, only_data, ticket, reply });
     if disk.busy == PARALLEL_MAX {
         return;
     }
     disk.busy += 1;
-    while let Some(Fsync { file, only_data, ticket, reply }) = disk.queue.pop_front() {
+    while let Some(Fsync { id, file, only_data, ticket, reply }) = disk.queue.pop_front() {
         drop(disk);
         let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
-        match sync(file) {
+        let result = sync(file);
+        if result.is_err() {
+            // The backing file may have lost writes that are in the log.
+            server.look(|tree| tree.change(|tree| tree.journal.abandon()));
+        }
+        match server.opened.note_sync(id, result) {
             Ok(()) => syncs.synced(ticket, reply),
-            Err(error) => {
-                // The backing file may have lost writes that are in the log.
-                server.look(|tree| tree.change(|tree| tree.journal.abandon()));
-                reply.error(errno(error));
-            }
+            Err(error) => reply.error(errno(error)),
         }
         disk = lock(&syncs.disk);
     }
