@@ -40,6 +40,7 @@ impl Tree {
         mode: u32,
         caller: Caller,
     ) -> Result<(u64, Status)> {
+        self.check_length(&name)?;
         let parent = self.reach(name.parent)?;
         let inherits = xattrs::has_default_list(&parent);
         let mode = if inherits { mode } else { mode & !(caller.umask & 0o777) };
@@ -63,6 +64,11 @@ impl Tree {
         Ok((id, status))
     }
 
+    /// No state can hold a longer path. Each capture would fail, and fsyncs would wait for ever.
+    fn check_length(&self, name: &Name) -> Result<()> {
+        self.nodes.path_of(name).map(drop).ok_or(Errno::NAMETOOLONG)
+    }
+
     fn log_create(&mut self, name: &Name, status: &Status, target: &[u8]) {
         let entry = match status.sort() {
             Sort::File => NewEntry::File,
@@ -79,6 +85,7 @@ impl Tree {
 
     /// The kernel must later forget the node once more.
     pub(crate) fn link(&mut self, id: u64, name: Name) -> Result<(u64, Status)> {
+        self.check_length(&name)?;
         let (fd, parent) = (self.reach(id)?, self.reach(name.parent)?);
         let from = self.logged_path(id);
         // This follows the link in `/proc`, and no other.
@@ -120,6 +127,7 @@ impl Tree {
         {
             return Err(Errno::INVAL);
         }
+        self.check_length(to)?;
         let moved = self.status_at(from)?;
         let (id, sort) = (self.numbers.swap(moved.inode), moved.sort());
         let other = match self.leaving(to) {

@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 
 use hedgerow_replication::log::{Change, is_copied_xattr};
+use hedgerow_replication::manifest::XATTRS_MAX;
 use rustix::fs::XattrFlags;
 use rustix::io::{Errno, Result};
 
@@ -42,6 +43,7 @@ impl Tree {
         let fd = self.reach(id)?;
         match value {
             Some((value, flags)) => {
+                self.check_room_for_xattr(id, name)?;
                 or_by_path(rustix::fs::fsetxattr(&fd, name, value, flags), &fd, |path| {
                     rustix::fs::setxattr(path, name, value, flags)
                 })?;
@@ -67,6 +69,16 @@ impl Tree {
             self.log_stamp(id);
         }
         Ok(())
+    }
+
+    /// No state can hold more attributes. Each capture would fail, and fsyncs would wait for ever.
+    fn check_room_for_xattr(&mut self, id: u64, name: &[u8]) -> Result<()> {
+        if !is_copied_xattr(name) {
+            return Ok(());
+        }
+        let names = self.xattr_names(id, true)?;
+        let others = names.split(|&byte| byte == 0).filter(|it| *it != name && is_copied_xattr(it));
+        if others.count() < XATTRS_MAX { Ok(()) } else { Err(Errno::NOSPC) }
     }
 
     /// Logs the lists that a new entry has inherited.

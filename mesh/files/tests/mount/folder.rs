@@ -6,7 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Command;
 
-use rustix::fs::{FlockOperation, OFlags, SeekFrom};
+use rustix::fs::{FlockOperation, OFlags, SeekFrom, XattrFlags};
+use rustix::io::Errno;
 
 use crate::harness::{Place, Served, eventually, open};
 
@@ -126,4 +127,23 @@ fn a_file_in_lost_and_found_is_logged_under_its_other_name() {
     backing.hard_link("unknown", &backing, "lost+found/unknown").unwrap();
     fs::write(served.path("lost+found/unknown"), "new").unwrap();
     assert_eq!(served.control.flush().unwrap().end, None);
+}
+
+#[test]
+fn what_no_state_can_hold_is_refused() {
+    let Some(served) = Served::new() else { return };
+    let file = open(served.path("file")).unwrap();
+    let set =
+        |number| rustix::fs::fsetxattr(&file, format!("user.{number}"), b"x", XattrFlags::empty());
+    (0..32).try_for_each(set).unwrap();
+    assert_eq!((set(32), set(0)), (Err(Errno::NOSPC), Ok(())));
+    let (mut folder, name) = (fs::File::open(served.path("")).unwrap(), "x".repeat(255));
+    for _ in 0..16 {
+        rustix::fs::mkdirat(&folder, &name, 0o700.into()).unwrap();
+        folder = rustix::fs::openat(&folder, &name, OFlags::RDONLY, 0.into()).unwrap().into();
+    }
+    assert_eq!(rustix::fs::mkdirat(&folder, "y", 0o700.into()), Err(Errno::NAMETOOLONG));
+    let moved = rustix::fs::renameat(rustix::fs::CWD, served.path("file"), &folder, "y");
+    assert_eq!(moved, Err(Errno::NAMETOOLONG));
+    assert!(served.control.flush().unwrap().end.is_some());
 }
