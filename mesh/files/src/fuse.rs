@@ -93,7 +93,7 @@ impl Filesystem for Requests {
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -103,13 +103,13 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, new, maker) =
-            (named(parent, name), New::Node(device.into()), maker(owner, umask));
+            (named(parent, name), New::Node(device.into()), maker(request, owner, umask));
         self.0.change(&[], move |tree, _| tree.create(name, new, mode, maker), entry(reply));
     }
 
     fn mkdir(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -117,7 +117,7 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, maker) = (named(parent, name), maker(owner, umask));
+        let (name, maker) = (named(parent, name), maker(request, owner, umask));
         self.0.change(
             &[],
             move |tree, _| tree.create(name, New::Folder, mode, maker),
@@ -127,14 +127,14 @@ impl Filesystem for Requests {
 
     fn symlink(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, maker) = (named(parent, name), maker(owner, 0));
+        let (name, maker) = (named(parent, name), maker(request, owner, 0));
         self.0.change(
             target.as_os_str().as_bytes(),
             move |tree, target| tree.create(name, New::Symlink(target), 0o777, maker),
@@ -144,7 +144,7 @@ impl Filesystem for Requests {
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -154,7 +154,7 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (name, maker) = (named(parent, name), maker(owner, umask));
+        let (name, maker) = (named(parent, name), maker(request, owner, umask));
         let (server, purpose) = (self.0.clone(), purpose(OpenFlags(flags)));
         self.0.change(
             &[],

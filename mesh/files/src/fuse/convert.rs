@@ -27,8 +27,8 @@ pub(super) fn named(parent: INodeNo, name: &OsStr) -> Name {
     Name { parent: parent.0, text: name.as_bytes().into() }
 }
 
-pub(super) fn maker(owner: Owner, umask: u32) -> Caller {
-    Caller { uid: owner.uid, gid: owner.gid, pid: 0, umask }
+pub(super) fn maker(request: &Request, owner: Owner, umask: u32) -> Caller {
+    Caller { uid: owner.uid, gid: owner.gid, pid: request.pid(), umask }
 }
 
 pub(super) fn caller(request: &Request) -> Caller {

@@ -232,7 +232,11 @@ fn own(
         set_owner(&fd, Some(caller.uid), Some(gid))?;
         status = Status::of(&fd)?;
     }
-    let privileges = mode & (SETUID | SETGID);
+    let mut privileges = mode & (SETUID | SETGID);
+    // Before Linux 6.0, the kernel leaves this check to the file system.
+    if privileges & SETGID != 0 && !caller.may_keep_setgid(&status) {
+        privileges &= !SETGID;
+    }
     if privileges != 0 && status.sort() != Sort::Folder {
         set_mode(&fd, status.mode | privileges)?;
         status = Status::of(&fd)?;
