@@ -43,7 +43,7 @@ pub struct Settings {
     pub state: PathBuf,
     /// The folder of the log. The server creates it, and removes the segments of earlier servers.
     pub log: PathBuf,
-    /// Where the server listens. Only root can connect.
+    /// Where the server listens. Only root can connect. The server also locks a file of this name with `.lock` added.
     pub socket: PathBuf,
     /// Whether an fsync waits for the agent's answer. If not, it waits only for the own disk.
     pub waits: bool,

@@ -3,19 +3,19 @@
 use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fuser::{Config, Session, SessionACL};
 use hedgerow_replication::log::Writer;
 use hedgerow_sys::beneath::Folder;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::Mode;
-use rustix::io::retry_on_intr;
+use rustix::fs::{FlockOperation, Mode, OFlags};
+use rustix::io::{Errno, retry_on_intr};
 use rustix::net::SocketFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
@@ -71,6 +71,7 @@ impl Running {
         }
         prepare_process();
         let flusher = Flusher::start().map_err(could_not("start a server for", state))?;
+        lock_place(socket).map_err(could_not("mount over", state))?;
         mount::check_place(state).map_err(could_not("mount over", state))?;
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
@@ -107,6 +108,30 @@ impl Running {
             }
         }
     }
+}
+
+/// Locks `SOCKET.lock` until the process ends. Without it, two servers that start together would both find the place free.
+///
+/// Call it after [`Flusher::start`], whose thread would keep the lock of a killed server.
+fn lock_place(socket: &Path) -> io::Result<()> {
+    if let Some(folder) = socket.parent() {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
+    let mut path = socket.as_os_str().to_owned();
+    path.push(".lock");
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = rustix::fs::open(path, flags, Mode::from_raw_mode(0o600))?;
+    let began = Instant::now();
+    while let Err(error) = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        match error {
+            Errno::WOULDBLOCK if began.elapsed() < LOCK_WAIT => thread::sleep(LOCK_PAUSE),
+            Errno::WOULDBLOCK => return Err(io::Error::other("another file server runs there")),
+            error => return Err(error.into()),
+        }
+    }
+    // The workers outlive each value that could own it.
+    std::mem::forget(file);
+    Ok(())
 }
 
 fn prepare_process() {
@@ -181,3 +206,6 @@ const DESCRIPTORS: u64 = 1 << 20;
 const BACKLOG: i32 = 16;
 const EVERY_MS_MIN: u32 = 4;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long a server that is ending may keep the next one waiting.
+const LOCK_WAIT: Duration = Duration::from_secs(3);
+const LOCK_PAUSE: Duration = Duration::from_millis(10);

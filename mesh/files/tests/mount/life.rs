@@ -116,3 +116,16 @@ fn a_server_that_ends_leaves_a_mount_over_its_own() {
     rustix::mount::unmount(&state, rustix::mount::UnmountFlags::empty()).unwrap();
     assert!(unmount_dead(&state).unwrap());
 }
+
+#[test]
+fn of_two_servers_that_start_together_one_mounts() {
+    let Some(place) = Place::new() else { return };
+    let both = thread::scope(|scope| {
+        [(); 2].map(|()| scope.spawn(|| place.spawn())).map(|it| it.join().unwrap())
+    });
+    assert_eq!(both.iter().filter(|(_, line)| line.starts_with("ready ")).count(), 1);
+    assert!(both.iter().any(|(_, line)| line.contains("another file server runs")));
+    for (mut child, _) in both {
+        child.wait().unwrap();
+    }
+}
