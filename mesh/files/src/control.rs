@@ -6,7 +6,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
+use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Result, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
 
@@ -17,7 +19,7 @@ use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
 pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
     let before = server.connections.fetch_add(1, Ordering::SeqCst);
     let mut connection =
-        Connection { server: server.clone(), socket: Arc::new(socket), holds: false };
+        Connection { server: server.clone(), socket: Arc::new(socket), held_until: None };
     if before < CONNECTIONS_MAX {
         // Without a thread, the connection is dropped.
         let _ = thread::Builder::new().name("control".into()).spawn(move || connection.run());
@@ -29,14 +31,16 @@ pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
 struct Connection {
     server: Arc<Server>,
     socket: Arc<OwnedFd>,
-    holds: bool,
+    /// While it holds: when it loses the hold, and is closed.
+    held_until: Option<Instant>,
 }
 
 impl Connection {
     fn run(&mut self) {
         let mut packet = [0; PACKET_BYTES_MAX];
-        while let Ok((length @ 1.., _)) =
-            retry_on_intr(|| rustix::net::recv(&self.socket, &mut packet, RecvFlags::empty()))
+        while self.is_in_time()
+            && let Ok((length @ 1.., _)) =
+                retry_on_intr(|| rustix::net::recv(&self.socket, &mut packet, RecvFlags::empty()))
         {
             let done = match serde_json::from_slice(&packet[..length]) {
                 Ok(request) => self.serve(request),
@@ -50,6 +54,16 @@ impl Connection {
         self.server.look(|tree| tree.journal.hang_up(&self.socket));
     }
 
+    /// Under a hold, it waits for the next request. False if the hold has run out first.
+    fn is_in_time(&self) -> bool {
+        let Some(until) = self.held_until else { return true };
+        let ready = retry_on_intr(|| {
+            let Some(left) = until.checked_duration_since(Instant::now()) else { return Ok(0) };
+            poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], left.try_into().ok().as_ref())
+        });
+        ready == Ok(1)
+    }
+
     fn serve(&mut self, request: Request) -> Result<()> {
         match request {
             Request::Follow => {
@@ -60,14 +74,16 @@ impl Connection {
                 self.server.syncs.answer(ticket);
                 return Ok(());
             }
-            Request::Cut(_) if !self.holds => return self.refuse("a cut needs a hold"),
+            Request::Cut(_) if self.held_until.is_none() => {
+                return self.refuse("a cut needs a hold");
+            }
             Request::Cut(id) => self.server.look(|tree| tree.journal.cut(id)),
             Request::Backing => {}
             Request::Flush => self.server.pages.flush(),
-            Request::Hold if self.holds => {}
+            Request::Hold if self.held_until.is_some() => {}
             Request::Hold => {
                 self.server.hold();
-                self.holds = true;
+                self.held_until = Some(Instant::now() + HOLD_TIME_MAX);
             }
             Request::Release => self.release(),
         }
@@ -76,7 +92,7 @@ impl Connection {
     }
 
     fn release(&mut self) {
-        if std::mem::take(&mut self.holds) {
+        if self.held_until.take().is_some() {
             self.server.release();
         }
     }
@@ -108,3 +124,5 @@ impl Drop for Connection {
 }
 
 const CONNECTIONS_MAX: usize = 16;
+/// An agent that is stopped must not block the service for ever. But a held look may have to read many gigabytes.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(600);
