@@ -10,7 +10,7 @@ use rustix::io::{Errno, Result, retry_on_intr};
 
 use crate::lock;
 
-/// One descriptor for each open file, however often it is open. The service's own limits bound their number.
+/// One descriptor for each open file, however often it is open.
 #[derive(Default)]
 pub(crate) struct Opened(Mutex<Files>);
 
@@ -127,6 +127,10 @@ impl Opened {
         lock(&self.0).mappable.contains_key(&id)
     }
 
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.0).by_id.len()
+    }
+
     pub(crate) fn any_mappable(&self) -> bool {
         !lock(&self.0).mappable.is_empty()
     }
@@ -148,6 +152,10 @@ impl Listings {
         let handle = self.next.fetch_add(1, Ordering::Relaxed);
         lock(&self.by_handle).insert(handle, Arc::new(fd));
         handle
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        lock(&self.by_handle).len()
     }
 
     pub(crate) fn folder(&self, handle: u64) -> Result<Arc<OwnedFd>> {

@@ -18,7 +18,7 @@ use crate::tree::Tree;
 pub(crate) struct Server {
     pub(crate) backing: Folder,
     pub(crate) opened: Arc<Opened>,
-    pub(crate) listings: Listings,
+    pub(crate) listings: Arc<Listings>,
     pub(crate) pages: Pages,
     pub(crate) syncs: Syncs,
     pub(crate) connections: AtomicUsize,
@@ -41,12 +41,13 @@ type Held = Box<dyn FnOnce(&mut Tree) + Send>;
 impl Server {
     pub(crate) fn new(backing: Folder, journal: Journal, waits: bool) -> io::Result<Server> {
         let opened = Arc::new(Opened::default());
+        let listings = Arc::new(Listings::default());
         let syncs = Syncs::new(waits, journal.tickets());
-        let tree = Tree::new(&backing, opened.clone(), journal)?;
+        let tree = Tree::new(&backing, opened.clone(), listings.clone(), journal)?;
         Ok(Server {
             backing,
             opened,
-            listings: Listings::default(),
+            listings,
             pages: Pages::default(),
             syncs,
             connections: AtomicUsize::new(0),

@@ -19,19 +19,21 @@ use hedgerow_replication::log::{Change, is_lost_and_found};
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
+use rustix::process::{Resource, getrlimit};
 
 pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
 pub(crate) use self::entries::New;
 use crate::journal::Journal;
 use crate::nodes::{Name, Nodes, ROOT, Sort};
-use crate::opened::Opened;
+use crate::opened::{Listings, Opened};
 
 pub(crate) struct Tree {
     pub(crate) journal: Journal,
     pub(crate) numbers: Numbers,
     nodes: Nodes,
     opened: Arc<Opened>,
+    listings: Arc<Listings>,
     root: Arc<OwnedFd>,
     device: u64,
     /// Folders that were used lately.
@@ -61,7 +63,12 @@ impl Numbers {
 }
 
 impl Tree {
-    pub(crate) fn new(backing: &Folder, opened: Arc<Opened>, journal: Journal) -> io::Result<Tree> {
+    pub(crate) fn new(
+        backing: &Folder,
+        opened: Arc<Opened>,
+        listings: Arc<Listings>,
+        journal: Journal,
+    ) -> io::Result<Tree> {
         let root = Arc::new(OwnedFd::from(backing.open_itself()?));
         let status = Status::of(&root)?;
         Ok(Tree {
@@ -69,6 +76,7 @@ impl Tree {
             numbers: Numbers { root: status.inode },
             nodes: Nodes::new(),
             opened,
+            listings,
             root,
             device: status.device,
             folders: HashMap::new(),
@@ -113,7 +121,15 @@ impl Tree {
 
     /// A new descriptor, for a listing.
     pub(crate) fn open_folder(&mut self, id: u64) -> Result<OwnedFd> {
+        self.check_descriptors()?;
         open_folder(&*self.reach(id)?, b".")
+    }
+
+    /// Call it before a descriptor is kept for the service. Its own limit does not count mappings or other processes.
+    fn check_descriptors(&self) -> Result<()> {
+        let kept = self.opened.count() + self.listings.count() + self.orphans.len();
+        let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        if kept as u64 + OWN_DESCRIPTORS < allowed { Ok(()) } else { Err(Errno::NFILE) }
     }
 
     /// It uses no descriptor, so the thread with a table of its own may call it.
@@ -269,4 +285,6 @@ fn or_by_path<T>(
 }
 
 const FOLDERS_MAX: usize = 256;
+/// What the service cannot use up: for the cache of folders, the log, the connections and the requests under way.
+const OWN_DESCRIPTORS: u64 = FOLDERS_MAX as u64 + 128;
 const DEPTH_MAX: usize = 1 << 16;

@@ -16,6 +16,7 @@ use crate::trim::differences;
 impl Tree {
     pub(crate) fn open(&mut self, id: u64, purpose: Purpose) -> Result<()> {
         if !self.opened.share(id, purpose) {
+            self.check_descriptors()?;
             let (fd, status) = self.open_file(id, purpose != Purpose::Read)?;
             self.opened.insert(id, purpose, fd, status.size);
         }

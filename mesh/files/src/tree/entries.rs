@@ -41,6 +41,9 @@ impl Tree {
         caller: Caller,
     ) -> Result<(u64, Status)> {
         self.check_length(&name)?;
+        if matches!(new, New::Open(_)) {
+            self.check_descriptors()?;
+        }
         let parent = self.reach(name.parent)?;
         let inherits = xattrs::has_default_list(&parent);
         let mode = if inherits { mode } else { mode & !(caller.umask & 0o777) };
@@ -189,7 +192,11 @@ impl Tree {
     fn leaving(&mut self, name: &Name) -> Result<Leaving> {
         let status = self.status_at(name)?;
         let id = self.numbers.swap(status.inode);
-        let fd = if self.nodes.is_last_name(id, name) { Some(self.reach(id)?) } else { None };
+        let is_last = self.nodes.is_last_name(id, name);
+        if is_last {
+            self.check_descriptors()?;
+        }
+        let fd = if is_last { Some(self.reach(id)?) } else { None };
         Ok(Leaving { id, sort: status.sort(), fd })
     }
 

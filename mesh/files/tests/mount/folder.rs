@@ -147,3 +147,19 @@ fn what_no_state_can_hold_is_refused() {
     assert_eq!(moved, Err(Errno::NAMETOOLONG));
     assert!(served.control.flush().unwrap().end.is_some());
 }
+
+#[test]
+fn the_service_cannot_use_up_the_descriptors_of_the_server() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let Some(served) = Served::new() else { return };
+    let limit = Rlimit { current: Some(400), maximum: Some(400) };
+    prlimit(Some(Pid::from_child(&served.child)), Resource::Nofile, limit).unwrap();
+    let files: Vec<_> = (0..100).map_while(|it| open(served.path(&it.to_string())).ok()).collect();
+    assert_eq!(files.len(), 16);
+    let refused = fs::read_dir(served.path("")).unwrap_err();
+    assert_eq!(Errno::from_io_error(&refused), Some(Errno::NFILE));
+    drop(files);
+    eventually(|| open(served.path("file")).is_ok());
+    served.assert_replays();
+}
