@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-pub(crate) use self::apply::set_meta;
+pub(crate) use self::apply::{may_refuse_meta, set_meta};
 pub use self::update::update;
 use crate::chunk::ChunkSource;
 use crate::cursor::Spot;

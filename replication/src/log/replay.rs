@@ -24,7 +24,7 @@ use super::segment::Segment;
 use super::{Change, LogError, NewEntry, Position, Stamp};
 use crate::cursor::Spot;
 use crate::manifest::{CkptId, Meta};
-use crate::restore::{RestoreError, RestoreOptions, set_meta};
+use crate::restore::{RestoreError, RestoreOptions, may_refuse_meta, set_meta};
 use crate::vfs::{OsVfs, Vfs};
 
 /// What a replay has applied.
@@ -160,7 +160,7 @@ impl Target {
     fn xattr(&mut self, path: &[u8], name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         // Only these need the right to write. An access list sets the mode, which must not be put back then.
         let needs = if name.starts_with(b"user.") { Some(path) } else { above(path) };
-        self.at(path, needs, |spot| {
+        let set = self.at(path, needs, |spot| {
             let set = match value {
                 Some(it) => rustix::fs::lsetxattr(spot.proc_path(), name, it, XattrFlags::empty()),
                 None => rustix::fs::lremovexattr(spot.proc_path(), name),
@@ -170,16 +170,22 @@ impl Target {
                 Err(Errno::NODATA) if value.is_none() => Ok(()),
                 set => Ok(set?),
             }
+        });
+        // This test changes the mode, so it must not come before the attempt with all rights.
+        set.or_else(|error| {
+            let may_refuse =
+                self.at(path, above(path), |spot| Ok(may_refuse_meta(spot, &spot.status()?)));
+            if may_refuse.unwrap_or(false) { Ok(()) } else { Err(error) }
         })
     }
 
     /// Changes the metadata at `path`, with all rights on the way to `needs`.
-    fn at(
+    fn at<T>(
         &mut self,
         path: &[u8],
         needs: Option<&[u8]>,
-        act: impl Fn(&Spot<'_>) -> io::Result<()>,
-    ) -> io::Result<()> {
+        act: impl Fn(&Spot<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
         let Self { root, files, .. } = self;
         let parent = above(path).unwrap_or_default();
         let name = os(path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());

@@ -147,11 +147,7 @@ pub(crate) fn set_meta(
 ) -> Result<(), RestoreError> {
     let place = &spot.shown;
     let now = open.map_or_else(|| spot.status(), Status::of).map_err(name("look at", place))?;
-    // A link has no mode.
-    let unless_kept = |error| match now.is_link() || keeps_modes(spot) {
-        true => Err(error),
-        false => Ok(()),
-    };
+    let unless_kept = |error| if may_refuse_meta(spot, &now) { Ok(()) } else { Err(error) };
     if !options.ignore_owners && (now.uid, now.gid) != (meta.uid, meta.gid) {
         let (uid, gid) = (Some(meta.uid), Some(meta.gid));
         open.map_or_else(|| spot.folder.set_owner(spot.name, uid, gid), |it| fchown(it, uid, gid))
@@ -183,6 +179,12 @@ pub(crate) fn set_meta(
         None => rustix::fs::utimensat(CWD, spot.proc_path(), &times, AtFlags::SYMLINK_NOFOLLOW),
     };
     set.map_err(|error| name("set the time of", place)(error.into()))
+}
+
+/// Whether a refused owner, mode or attribute is no error, since the disk keeps none. If it is one, the mode may have changed.
+pub(crate) fn may_refuse_meta(spot: &Spot<'_>, now: &Status) -> bool {
+    // A link has no mode.
+    !now.is_link() && !keeps_modes(spot)
 }
 
 /// Whether the file system keeps the modes of files. If it does, `spot` has another mode afterwards.
