@@ -125,14 +125,14 @@ impl Target {
                 with_rights(root, &[from, to], || root.hard_link(os(from), root, os(to)))
             }
             Change::Rename { from, to, exchange } => {
-                files.forget_names();
+                files.give_up(root, to)?;
                 with_rights(root, &[from, to], || match exchange {
                     true => root.exchange(os(from), root, os(to)),
                     false => root.rename(os(from), root, os(to)),
                 })
             }
             Change::Remove { path } => {
-                files.forget_names();
+                files.give_up(root, path)?;
                 with_rights(root, &[path], || match root.remove_file(os(path)) {
                     Err(error) if error.kind() == ErrorKind::IsADirectory => {
                         root.remove_folder(os(path))

@@ -11,7 +11,7 @@ use rustix::fs::{FallocateFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 
 use super::os;
-use super::rights::with_rights;
+use super::rights::{above, with_rights};
 
 /// Open files whose times are not set yet.
 #[derive(Default)]
@@ -54,9 +54,14 @@ impl Files {
         Ok(key)
     }
 
-    /// Call it before a name goes away or gets another meaning.
-    pub(super) fn forget_names(&mut self) {
+    /// Call it before `path` goes away or gets another meaning. A removed file keeps its blocks while it is open.
+    pub(super) fn give_up(&mut self, root: &Folder, path: &[u8]) -> io::Result<()> {
         self.names.clear();
+        match with_rights(root, above(path).as_slice(), || root.status(os(path))) {
+            Ok(status) => self.close(&status),
+            // The name is free, or the change itself fails.
+            Err(_) => Ok(()),
+        }
     }
 
     /// Closes this file, if it is open.
