@@ -226,10 +226,9 @@ impl Node {
             tunnels,
         };
         #[cfg(feature = "net")]
-        services.connect(client.clone());
+        services.connect(client.clone(), &swarm);
         #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(no_thread)?;
-        services.use_swarm(&swarm);
         let driver = Driver {
             node,
             swarm,

@@ -178,7 +178,8 @@ impl Services {
 
     /// Starts the work that goes through the node: revisions, given states, telemetry, and releases that become orders. Call this
     /// before the driver runs.
-    pub(super) fn connect(&mut self, client: super::Client) {
+    pub(super) fn connect(&mut self, client: super::Client, swarm: &Swarm) {
+        self.use_swarm(swarm);
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         self.given.start(client.clone());

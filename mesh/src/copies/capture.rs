@@ -181,11 +181,21 @@ pub(crate) fn capture_as(
     if leads_here(&root) && worker.snapshots()?.is_some() {
         return by_snapshot(worker, (id, unless), last, freezer);
     }
+    by_reading(worker, &root, (id, unless), last, freezer)
+}
+
+fn by_reading(
+    worker: &mut StoreWorker,
+    root: &Path,
+    (id, unless): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
     let (store, kept) = worker.parts()?;
-    let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(&root)) {
+    let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
         Some(tracked) => kept.insert(Tracked { looked: None, ..tracked }),
         None => kept.insert(Tracked {
-            folder: TrackedFolder::without_links(&root, page_bytes(), true)?,
+            folder: TrackedFolder::without_links(root, page_bytes(), true)?,
             state: None,
             looked: None,
         }),

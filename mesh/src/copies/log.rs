@@ -28,9 +28,7 @@ use hedgerow_shim::file_server::{SEGMENTS, SOCKET};
 pub(crate) use self::feed::Feeds;
 pub(crate) use self::inbox::{Inboxes, Session, replay};
 pub(crate) use self::receive::receive;
-
-/// The folder of an instance's log, in the folder of its store. The store skips names that begin with a dot.
-const FOLDER: &str = ".log";
+use crate::board::home::WRITE_LOG;
 
 /// Where an instance has its log on this board.
 #[derive(Clone, Debug)]
@@ -38,7 +36,7 @@ pub(crate) struct LogFolder(PathBuf);
 
 impl LogFolder {
     pub(super) fn in_store(store: &Path) -> Self {
-        Self(store.join(FOLDER))
+        Self(store.join(WRITE_LOG))
     }
 
     pub(crate) fn path(&self) -> &Path {

@@ -140,6 +140,12 @@ async fn from_store(
     };
     if wanted.is_none() {
         has_newest(context, name).await?;
+        if Home::at(&context.home).has_write_log(&name.to_string()) {
+            context.note(
+                "This state may lack the last minute of writes, also synced ones: they are in the write log, which only a \
+                 takeover replays. With the operator's key, `export` gets the present state of a running service.",
+            );
+        }
     }
     let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
     write(&state, &store.chunks(&shelf), file).map(|()| (ckpt, at))

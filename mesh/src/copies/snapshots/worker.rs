@@ -84,6 +84,9 @@ impl StoreWorker {
         if spec.later.log.is_some() {
             return self.mirror_newest(&self.service.join(&**state));
         }
+        if self.mirror.is_some() {
+            self.remove_mirror();
+        }
         let writes = |fill: &LongFill| fill.thread.as_ref().is_some_and(|it| !it.is_finished());
         if self.long_fill.as_ref().is_some_and(writes) {
             return;
