@@ -297,6 +297,9 @@ impl StateSnapshots {
 
 /// How this board holds the state of the service in the folder `service`, for its operator. None if it holds none.
 pub(crate) fn told(service: &Path) -> Option<String> {
+    if super::folder::links::is_served(service) {
+        return Some("this board logs each write to its state".to_owned());
+    }
     let link = Mark::read(service).ok().flatten().map(|mark| service.join(mark.state));
     if link.as_deref().is_some_and(is_own_link) {
         return Some("this board holds its state as snapshots".to_owned());

@@ -25,10 +25,12 @@ acked = os.open(notes + "-acked", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 lost = int(([0] + open(notes + "-acked").read().split())[-1]) - number
 with open(notes + "-starts", "a") as starts:
     print(max(lost, 0), file=starts)
+# While an fsync of the folder waits, nobody can list the folder.
+synced = os.open("state", os.O_RDONLY) if notes.endswith("strict") else count
 while True:
     number += 1
     os.write(count, b"%d\n" % number)
-    os.fdatasync(count)
+    os.fdatasync(synced)
     os.write(acked, b"%d\n" % number)
     time.sleep(0.005)
 "#;

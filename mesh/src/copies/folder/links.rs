@@ -120,6 +120,12 @@ pub(crate) fn started_in(service: &Path) -> Option<PathBuf> {
     }
 }
 
+/// Whether a file server is mounted over the state folder. The agent must not look into it then: a call there can wait for an
+/// fsync, which waits for the agent.
+pub(crate) fn is_served(service: &Path) -> bool {
+    started_in(service).is_some_and(|state| hedgerow_files::is_mounted(&state))
+}
+
 /// Removes the mount that a killed file server has left. No process of the service may be left.
 pub(super) fn unmount(service: &Path) {
     if let Some(Err(error)) = started_in(service).map(|it| hedgerow_files::unmount_dead(&it)) {
