@@ -145,7 +145,7 @@ fn each_mistake_is_told_with_its_place_and_what_to_write() {
             with("on_isolation = \"keep-running\"\nreplicate = { commit = \"standby\" }"),
             "4:13: on_isolation",
         ),
-        (with("replicate = { engine = \"log\" }"), "3:13: the write log needs `state`"),
+        (with("replicate = { engine = \"log\" }"), "3:13: `engine` needs `state`"),
         (with("replicate = { engine = \"folder\", fsync = \"local\" }"), "3:13: `fsync` needs the"),
         (
             with("on_isolation = \"keep-running\"\nreplicate = { fsync = \"strict\" }"),
