@@ -251,10 +251,8 @@ impl KnownAssignment {
             records.push(Record::Released { instance: instance.clone(), epoch, to, last });
         }
         records.extend(self.failed_trial.map(|it| Record::TrialFailed(instance.clone(), it)));
-        // Older programs cannot read this record, so it goes as soon as the row has changed.
-        let vouched = self.vouched.filter(|revision| *revision >= self.row.revision);
         records.extend(
-            vouched.map(|revision| Record::Vouched { instance: instance.clone(), revision }),
+            self.vouched.map(|revision| Record::Vouched { instance: instance.clone(), revision }),
         );
         records.extend(self.switching.map(|revision| Record::Switching { instance, revision }));
         records
