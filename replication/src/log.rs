@@ -44,7 +44,7 @@ use crate::manifest::CkptId;
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Longest record, with its length and its checksum.
 pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
-/// Longest segment. A change that does not fit breaks the log.
+/// How much of a segment can be sent. Behind that, the log goes on for the next capture only.
 pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// Most bytes of all segments of an [`Inbox`] together.
 pub const INBOX_BYTES_MAX: u64 = 1 << 30;
@@ -64,6 +64,11 @@ impl Position {
     /// The state itself, with no change behind it.
     pub fn of(state: CkptId) -> Self {
         Self { state, offset: 0 }
+    }
+
+    /// Whether a target can get here from a state. If not, writes are logged as [`Change::Omitted`].
+    pub fn is_sendable(self) -> bool {
+        self.state.epoch != 0 && self.offset < SEGMENT_BYTES_MAX
     }
 
     fn after(self, bytes: usize) -> Self {

@@ -57,6 +57,8 @@ pub enum Change<'a> {
     Xattr { path: &'a [u8], name: &'a [u8], value: Option<&'a [u8]> },
     /// The content of a file without a logged name has changed. Only captures need this.
     Touch { inode: u64 },
+    /// A write without its bytes. Only captures need this, and no target accepts it.
+    Omitted { path: &'a [u8], inode: u64, offset: u64, length: u64 },
 }
 
 impl<'a> Change<'a> {
@@ -66,6 +68,7 @@ impl<'a> Change<'a> {
             Self::Write { path, .. }
             | Self::Resize { path, .. }
             | Self::Hole { path, .. }
+            | Self::Omitted { path, .. }
             | Self::Create { path, .. }
             | Self::Remove { path }
             | Self::Stamp { path, .. }
@@ -90,7 +93,9 @@ impl<'a> Change<'a> {
                 bytes.len() <= WRITE_BYTES_MAX && fits(offset, bytes.len() as u64)
             }
             Self::Resize { size, .. } => fits(size, 0),
-            Self::Hole { offset, length, .. } => fits(offset, length),
+            Self::Hole { offset, length, .. } | Self::Omitted { offset, length, .. } => {
+                fits(offset, length)
+            }
             Self::Create { entry: NewEntry::Symlink(text), .. } => is_text(text, PATH_BYTES_MAX),
             Self::Xattr { name, .. } if !is_copied_xattr(name) => {
                 return Some("has an attribute that belongs to the board");

@@ -6,7 +6,7 @@
 //! A failed sync may leave bytes and names that can be read, but never reach the disk (module [`vfs`](crate::vfs)). Two
 //! rules let the next [`Inbox::open`] repair that:
 //!
-//! - The name of a segment is durable before its first byte is written. So only an empty file is in doubt, and is made anew.
+//! - The name of a segment is durable before its first byte is written. So only an empty file is in doubt, and is made again.
 //! - At most [`UNSYNCED_BYTES_MAX`] of a segment are not synced. So only that much at its end is in doubt, and is written again.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use super::error::name;
 use super::record::{self, Record};
 use super::segment::{Segment, id_of, unless_missing};
-use super::{INBOX_BYTES_MAX, LogError, Position};
+use super::{Change, INBOX_BYTES_MAX, LogError, Position};
 use crate::manifest::CkptId;
 use crate::vfs::{OsVfs, Vfs};
 
@@ -268,8 +268,12 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
         let whole = record::first(&bytes[length..]).filter(|whole| record::verifies(whole, at));
         let whole = whole.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
         length += whole.len();
-        if let Record::Next(id) = record::decode(whole, at)? {
-            return Ok((length, Some(id)));
+        match record::decode(whole, at)? {
+            Record::Next(id) => return Ok((length, Some(id))),
+            Record::Change(Change::Omitted { .. }) => {
+                return Err(LogError::Damaged { at, why: "is a write without its bytes" });
+            }
+            Record::Begin | Record::Change(_) => {}
         }
     }
     Ok((length, None))

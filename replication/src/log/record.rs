@@ -126,6 +126,9 @@ impl Out<'_> {
                 }
             }
             Change::Touch { inode } => self.tag(TOUCH).number(inode),
+            Change::Omitted { path, inode, offset, length } => {
+                self.tag(OMITTED).bytes(path).number(inode).number(offset).number(length)
+            }
         }
     }
 
@@ -184,6 +187,10 @@ impl<'a> In<'a> {
             HOLE => {
                 let (inode, offset, length) = (self.number()?, self.number()?, self.number()?);
                 Change::Hole { path, inode, offset, length, mtime_ns: self.time()? }
+            }
+            OMITTED => {
+                let (inode, offset, length) = (self.number()?, self.number()?, self.number()?);
+                Change::Omitted { path, inode, offset, length }
             }
             CREATE => {
                 let inode = self.number()?;
@@ -267,3 +274,4 @@ const REMOVE: u8 = 9;
 const STAMP: u8 = 10;
 const XATTR: u8 = 11;
 const TOUCH: u8 = 12;
+const OMITTED: u8 = 13;

@@ -143,6 +143,7 @@ impl Target {
             Change::Stamp { path, stamp } => self.stamp(path, stamp),
             Change::Xattr { path, name, value } => self.xattr(path, name, value),
             Change::Touch { .. } => Ok(()),
+            Change::Omitted { .. } => Err(io::Error::other("the log lacks the bytes of a write")),
         }
     }
 

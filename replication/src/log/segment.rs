@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::error::name;
 use super::record::{self, LENGTH_BYTES, Record};
-use super::{Change, LogError, Position};
+use super::{Change, LogError, Position, SEGMENT_BYTES_MAX};
 use crate::chunk::is_zero;
 use crate::manifest::CkptId;
 use crate::vfs::{Vfs, VfsFile};
@@ -18,7 +18,7 @@ use crate::vfs::{Vfs, VfsFile};
 /// long, unless the first one alone is longer. They are empty only if `from` is not before `to`. Behind the last record of a
 /// segment comes the start of the next one. No checksum is computed: the [`Inbox`](super::Inbox) does that.
 ///
-/// `None` if nothing continues at `from`: the segment was removed, or the log broke there.
+/// `None` if nothing continues at `from`: the segment was removed or is full, or the log broke there.
 ///
 /// # Errors
 /// The disk refuses.
@@ -44,7 +44,8 @@ fn read_in(
     to: Position,
     bytes_max: usize,
 ) -> io::Result<Option<(Vec<u8>, Position)>> {
-    let left = file.metadata()?.len().min(limit(from.state, to)).saturating_sub(from.offset);
+    let sendable = limit(from.state, to).min(SEGMENT_BYTES_MAX - 1);
+    let left = file.metadata()?.len().min(sendable).saturating_sub(from.offset);
     let left = usize::try_from(left).unwrap_or(usize::MAX);
     let mut bytes = vec![0; left.min(bytes_max.max(LENGTH_BYTES))];
     file.read_exact_at(&mut bytes, from.offset)?;

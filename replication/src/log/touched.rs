@@ -74,6 +74,7 @@ impl Touched {
         // On exFAT and overlayfs a file can get another number. Then only its path leads to what is known of it.
         if let Change::Write { path, inode, .. }
         | Change::Hole { path, inode, .. }
+        | Change::Omitted { path, inode, .. }
         | Change::Resize { path, inode, .. } = change
             && self.written.replace(inode) != Some(inode)
         {
@@ -83,7 +84,8 @@ impl Touched {
             Change::Write { inode, offset, bytes, .. } => {
                 self.add_part(inode, offset..offset + bytes.len() as u64);
             }
-            Change::Hole { inode, offset, length, .. } => {
+            Change::Hole { inode, offset, length, .. }
+            | Change::Omitted { inode, offset, length, .. } => {
                 self.add_part(inode, offset..offset + length);
             }
             // The file may grow again, and has zeros there then.

@@ -45,7 +45,7 @@ impl Writer {
 
     /// Logs a change that was made. What is no part of a state is left out: attributes of the board, and `lost+found`.
     ///
-    /// A fault of the disk, a full segment, or a change that no record can hold breaks the log.
+    /// A fault of the disk, a segment that has grown without a capture, or a change that no record can hold breaks the log.
     pub fn append(&mut self, change: &Change<'_>) {
         let Some(open) = &mut self.open else { return };
         if matches!(change, Change::Xattr { name, .. } if !is_copied_xattr(name)) {
@@ -54,7 +54,7 @@ impl Writer {
         let is_logged = match change.paths().any(is_lost_and_found) {
             // No target has the entry that a link or a rename brings from there.
             true => !matches!(change, Change::Link { .. } | Change::Rename { .. }),
-            false => change.flaw().is_none() && open.push(&Record::Change(*change)),
+            false => change.flaw().is_none() && open.push_change(*change),
         };
         if !is_logged {
             self.abandon();
@@ -105,13 +105,23 @@ impl Writer {
 
 impl Open {
     /// False if the log breaks.
+    fn push_change(&mut self, change: Change<'_>) -> bool {
+        self.push(&Record::Change(match change {
+            Change::Write { path, inode, offset, bytes, .. } if !self.end().is_sendable() => {
+                Change::Omitted { path, inode, offset, length: bytes.len() as u64 }
+            }
+            change => change,
+        }))
+    }
+
+    /// False if the log breaks.
     fn push(&mut self, record: &Record<'_>) -> bool {
         // An empty segment stays empty, so that its start means "no change since the state".
         if self.end().offset == 0 {
             record::encode(&Record::Begin, self.end(), &mut self.buffer);
         }
         record::encode(record, self.end(), &mut self.buffer);
-        self.end().offset <= SEGMENT_BYTES_MAX && (self.buffer.len() < BUFFER_BYTES || self.flush())
+        self.end().offset <= FILE_BYTES_MAX && (self.buffer.len() < BUFFER_BYTES || self.flush())
     }
 
     /// False if the log breaks.
@@ -134,3 +144,5 @@ pub fn is_lost_and_found(path: &[u8]) -> bool {
 
 /// A buffer of this size is written without a call of [`Writer::flush`].
 const BUFFER_BYTES: usize = 256 << 10;
+/// A longer segment breaks the log. The part that cannot be sent holds about a million writes.
+const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + (64 << 20);

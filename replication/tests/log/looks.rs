@@ -8,7 +8,7 @@ use hedgerow_replication::capture::{Look, OpenFiles, RACY_OPEN_NS, TrackedFolder
 use hedgerow_replication::chunk::{ChunkSink, MemChunks};
 use hedgerow_replication::log::{Change, NewEntry, Position, Stamp, Touched};
 use hedgerow_replication::store::StoreError;
-use hedgerow_replication::{ChunkId, Layer};
+use hedgerow_replication::{ChunkId, CkptId, Layer};
 use hedgerow_sys::beneath::Folder;
 use tempfile::TempDir;
 
@@ -81,6 +81,17 @@ fn only_touched_chunks_are_read_under_any_name() {
 }
 
 #[test]
+fn writes_whose_bytes_are_omitted_are_found() {
+    let mut scene = Scene::new();
+    let scratch = CkptId { epoch: 0, seq: 2 };
+    scene.service.writer.cut(scratch);
+    scene.last = Position::of(scratch);
+    scene.service.write("d/big", 0, &noise(1, 3 * CHUNK));
+    assert_eq!(scene.capture(), 3);
+    assert!(scene.last.offset < 200);
+}
+
+#[test]
 fn a_file_that_moves_away_under_the_first_look_is_not_read_whole() {
     let mut scene = Scene::new();
     scene.service.write("d/big", 0, b"one");
@@ -103,7 +114,7 @@ fn a_change_under_a_name_that_no_look_has_seen_is_found() {
 }
 
 #[test]
-fn an_inode_that_is_used_anew_or_touched_without_a_name_is_read_whole() {
+fn an_inode_that_is_used_again_or_touched_without_a_name_is_read_whole() {
     let mut scene = Scene::new();
     let big = scene.service.root.join("d/big");
     let inode = fs::metadata(&big).unwrap().ino();
@@ -223,7 +234,6 @@ fn a_few_writes_to_a_large_file_cost_little() {
 }
 
 #[test]
-#[ignore = "it waits until the times of a file are a proof"]
 fn a_look_without_the_log_trusts_old_times_only() {
     let mut scene = Scene::new();
     std::thread::sleep(Duration::from_nanos(RACY_OPEN_NS as u64) + Duration::from_secs(1));

@@ -3,8 +3,8 @@
 use std::fs;
 
 use hedgerow_replication::log::{
-    Change, Position, SEGMENT_BYTES_MAX, Touched, WRITE_BYTES_MAX, Writer, read, remove_before,
-    segments,
+    Change, Inbox, Position, SEGMENT_BYTES_MAX, Touched, WRITE_BYTES_MAX, Writer, read,
+    remove_before, segments,
 };
 
 use crate::common::{Scratch, ckpt};
@@ -71,7 +71,7 @@ fn what_is_no_part_of_a_state_is_not_logged() {
 }
 
 #[test]
-fn a_full_segment_breaks_the_log() {
+fn a_full_segment_goes_on_for_captures_only() {
     let scratch = tempfile::tempdir().unwrap();
     let mut writer = Writer::new(scratch.path()).unwrap();
     writer.cut(ckpt(1));
@@ -80,6 +80,18 @@ fn a_full_segment_breaks_the_log() {
         last = writer.flushed().unwrap();
         writer.append(&write("db", 0, &bytes));
     }
-    assert_eq!(writer.flush(), None);
-    assert_eq!(fs::metadata(scratch.path().join("1.1")).unwrap().len(), last.offset);
+    let full = writer.flush().unwrap();
+    assert!(last.is_sendable() && !full.is_sendable());
+    writer.append(&write("db", 0, &bytes));
+    let end = writer.flush().unwrap();
+    assert!(end.offset < full.offset + 100, "the bytes of the write are omitted");
+    writer.cut(ckpt(2));
+    assert_eq!(read(scratch.path(), last, start(2), 4 << 20).unwrap(), None);
+    assert!(!Touched::between(scratch.path(), full, start(2)).unwrap().is_empty());
+
+    let omitted = fs::read(scratch.path().join("1.1")).unwrap().split_off(full.offset as usize);
+    let forged = segment_of(1, &[&[1, 1], &omitted[4..(end.offset - full.offset) as usize - 8]]);
+    let mut inbox = Inbox::open(&scratch.join("inbox"), ckpt(1)).unwrap();
+    let error = inbox.append(start(1), &forged).unwrap_err();
+    assert!(error.to_string().contains("without its bytes"), "{error}");
 }

@@ -105,10 +105,13 @@ impl Looks<'_> {
             end = self.server.cut(scratch_segment(id)).map_err(failed)?.end;
             self.server.release().map_err(failed)?;
         }
+        let mut before = Duration::MAX;
         for _ in 0..OPEN_LOOKS_MAX {
             let began = Instant::now();
             self.look(end, false, draft)?;
-            if began.elapsed() < SHORT_LOOK {
+            let took = began.elapsed();
+            // If the service writes faster than this reads, each further look makes the last one longer.
+            if took < SHORT_LOOK || took >= std::mem::replace(&mut before, took) {
                 break;
             }
             let Some(next) = self.server.flush().map_err(failed)?.end else { break };
