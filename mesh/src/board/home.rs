@@ -41,8 +41,6 @@ const STICKY: u32 = 0o1000;
 pub(crate) const SERVICES: &str = "services";
 /// The folder with the states that are kept for this board and others.
 pub(crate) const COPIES: &str = "copies";
-/// The folder of a write log, in the folder of its store. The store skips names that begin with a dot.
-pub(crate) const WRITE_LOG: &str = ".log";
 /// The folder with the first states of services inside this program.
 pub(crate) const HOSTED: &str = "hosted";
 /// The folder with the logs of services. If there is no tmpfs, their sockets are here, too.
@@ -221,12 +219,6 @@ impl Home {
         let own = self.path.join(COPIES).join(format!("{service}.0"));
         let further = further_instance(service).map(|instance| self.store(&instance));
         further.filter(|further| further.exists() && !own.exists()).unwrap_or(own)
-    }
-
-    /// Whether this board has written or received a write log of a service. Its stored states can be a minute old then.
-    #[doc(hidden)]
-    pub fn has_write_log(&self, service: &str) -> bool {
-        self.store_of(service).join(WRITE_LOG).exists()
     }
 
     /// The folder of this board's store for an instance.

@@ -15,6 +15,7 @@ mod inbox;
 mod ledger;
 mod messages;
 mod push;
+mod reader;
 mod receive;
 
 use std::io;
@@ -22,21 +23,22 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::Position;
 use hedgerow_shim::file_server::{SEGMENTS, SOCKET};
 
 pub(crate) use self::feed::Feeds;
 pub(crate) use self::inbox::{Inboxes, Session, replay};
 pub(crate) use self::receive::receive;
-use crate::board::home::WRITE_LOG;
+
+/// The name in the folder of the store. The store skips names that begin with a dot.
+const NAME: &str = ".log";
 
 /// Where an instance has its log on this board.
 #[derive(Clone, Debug)]
 pub(crate) struct LogFolder(PathBuf);
 
 impl LogFolder {
-    pub(super) fn in_store(store: &Path) -> Self {
-        Self(store.join(WRITE_LOG))
+    pub(crate) fn in_store(store: &Path) -> Self {
+        Self(store.join(NAME))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -44,12 +46,12 @@ impl LogFolder {
     }
 
     /// What the file server of this board writes.
-    pub(super) fn segments(&self) -> PathBuf {
+    pub(crate) fn segments(&self) -> PathBuf {
         self.0.join(SEGMENTS)
     }
 
     /// What other boards have sent.
-    pub(super) fn inbox(&self) -> PathBuf {
+    pub(crate) fn inbox(&self) -> PathBuf {
         self.0.join("inbox")
     }
 
@@ -75,9 +77,4 @@ fn is_absent(error: &io::Error) -> bool {
 /// The name of a segment that follows no state. It tells a capture what has changed while it read the whole folder.
 pub(super) fn scratch_segment(capture: CkptId) -> CkptId {
     CkptId { epoch: 0, seq: capture.seq }
-}
-
-/// The end of the log, if another board can reach it from a state.
-fn reachable(end: Option<Position>) -> Option<Position> {
-    end.filter(|end| end.state.epoch != 0)
 }

@@ -1,11 +1,15 @@
 //! What the data folder shows about the services of this board, also while no agent runs.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::segments;
 use hedgerow_shim::run_folder;
 
 use crate::board::home::{Home, LIVE, RUN, SERVICES};
+use crate::copies::log::LogFolder;
 use crate::copies::store_worker::STATES;
 use crate::copies::{emptied, folder, snapshots};
 
@@ -16,6 +20,17 @@ impl Home {
         let files = fs::read_dir(store).ok()?.flatten();
         let states = files.filter(|file| file.path().extension().is_some_and(|end| end == "pack"));
         states.filter_map(|file| file.metadata().ok()?.modified().ok()).max()
+    }
+
+    /// The folder with the write log that this board has behind a state of a service, as its active or as its standby.
+    #[doc(hidden)]
+    pub fn write_log_behind(&self, service: &str, state: CkptId) -> Option<PathBuf> {
+        let log = LogFolder::in_store(&self.store_of(service));
+        let has_changes = |folder: &PathBuf| {
+            segments(folder)
+                .is_ok_and(|all| all.iter().any(|(id, bytes)| *id == state && *bytes > 0))
+        };
+        [log.segments(), log.inbox()].into_iter().find(has_changes)
     }
 
     /// What is wrong with the state folder of a service on this board, for its operator: its disk is missing, or it

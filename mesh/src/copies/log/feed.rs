@@ -127,10 +127,10 @@ impl Feeds {
         self.swarm.send_replace(Some(swarm.clone()));
     }
 
-    /// A peer has connected anew. The streams to it may lead to an earlier process.
+    /// A peer has connected again. The streams to it may lead to an earlier process.
     pub(in crate::copies) fn on_admitted(&self, peer: &NodeId) {
         let pushes = self.by_instance.values().filter_map(|entry| entry.pushes.get(peer));
-        pushes.for_each(|push| push.anew.notify_one());
+        pushes.for_each(|push| push.replace.notify_one());
     }
 
     /// The instance was removed.
@@ -174,7 +174,7 @@ impl Feeds {
 impl Feed {
     /// A board has sent a receipt. None: its stream has ended.
     pub(super) fn on_receipt(&self, from: NodeId, receipt: Option<Position>) {
-        self.update(|shared| shared.ledger.on_receipt(from, receipt));
+        self.update(|shared| shared.ledger.on_receipt(from, receipt, Instant::now()));
     }
 
     /// Whether the log does not continue at the position of a board, so that it needs a newer state.

@@ -9,6 +9,7 @@ use std::io;
 use std::mem::take;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
@@ -29,12 +30,15 @@ const WAITING_BYTES: usize = 2 << 20;
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 /// After so many bytes the sender gets credit, also without a sync.
 const CREDIT_EVERY: u64 = 16 << 10;
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The logs that this board receives.
 #[derive(Debug)]
 pub(crate) struct Inboxes {
     stores: StoreWorkers,
     sessions: Mutex<BTreeMap<Instance, Arc<Session>>>,
+    /// When a failure was logged last. The active opens the next session at once.
+    warned: Arc<Mutex<Option<Instant>>>,
 }
 
 /// One stream from the active, for as long as its receipts count.
@@ -74,7 +78,7 @@ enum InboxError {
 
 impl Inboxes {
     pub(in crate::copies) fn new(stores: StoreWorkers) -> Self {
-        Self { stores, sessions: Mutex::default() }
+        Self { stores, sessions: Mutex::default(), warned: Arc::default() }
     }
 
     /// Begins a session, and ends the one before. `newest` is the newest state of the instance here.
@@ -91,11 +95,15 @@ impl Inboxes {
         let session = Arc::new(Session { epoch, mail, posted, receipt });
         let turn = self.stores.of(instance).map_err(io::Error::other)?.inbox_turn;
         let folder = self.stores.log_folder(instance);
-        let (own, of) = (session.clone(), instance.clone());
+        let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
             let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(error) = own.write(&folder) {
-                tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
+                let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+                if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
+                    *warned = Some(Instant::now());
+                    tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
+                }
             }
             own.close();
         };

@@ -10,10 +10,14 @@ use hedgerow_files::wire::Progress;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 
-use super::reachable;
-
 /// A longer segment asks for a new state. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
+/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is so long.
+const BURST_BYTES: u64 = 128 << 20;
+/// A board that lacks more than this is getting a burst.
+const LAG_BYTES: u64 = 4 << 20;
+/// So long an fsync waits for boards that are slow, but make progress.
+const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Changes that lie closer together have one age.
 const AGE_STEP: Duration = Duration::from_millis(20);
 /// Entries in each list. Beyond that, the newest entry grows.
@@ -27,6 +31,8 @@ pub(super) struct Ledger {
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
     receipts: BTreeMap<NodeId, Position>,
+    /// When the receipt of each of them has advanced last.
+    advanced: BTreeMap<NodeId, Instant>,
     /// The boards at whose position the log does not continue.
     stuck: BTreeSet<NodeId>,
 }
@@ -57,7 +63,8 @@ impl Ledger {
     /// The file server has said how far it is.
     pub(super) fn on_progress(&mut self, progress: &Progress, now: Instant) {
         let first = || Server { ticket: progress.answered, ..Server::default() };
-        let (server, end) = (self.server.get_or_insert_with(first), reachable(progress.end));
+        let server = self.server.get_or_insert_with(first);
+        let end = progress.end.filter(|end| end.is_sendable());
         if let Some(end) = end {
             server.cut = end.state;
             let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
@@ -82,12 +89,15 @@ impl Ledger {
     }
 
     /// A board has sent a receipt. None: its stream has ended.
-    pub(super) fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>) {
+    pub(super) fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>, now: Instant) {
         let Some(receipt) = receipt else {
             self.receipts.remove(&from);
+            self.advanced.remove(&from);
             return self.set_stuck(from, false);
         };
-        self.receipts.insert(from, receipt);
+        if self.receipts.insert(from, receipt).is_some_and(|before| before < receipt) {
+            self.advanced.insert(from, now);
+        }
         if let (Some(server), Some(least)) = (&mut self.server, self.receipts.values().min()) {
             let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
             server.unconfirmed.drain(..confirmed);
@@ -150,12 +160,28 @@ impl Ledger {
             (*board, oldest.map_or(unknown, |(_, since)| age_ms(*since)))
         });
         LogReport {
-            wants_state: server.end.is_none_or(|end| end.offset > SEGMENT_BYTES)
+            wants_state: server.end.is_none_or(|end| self.is_long(end))
                 || self.receipts.values().any(is_ahead),
-            waits_ms: server.waiting.front().map_or(0, |it| age_ms(it.since)),
+            waits_ms: server.waiting.front().map_or(0, |it| age_ms(self.stalled_since(it, now))),
             behind: List::capped(behind),
             off: false,
         }
+    }
+
+    fn is_long(&self, end: Position) -> bool {
+        let lags = |has: &Position| has.state == end.state && has.offset + LAG_BYTES < end.offset;
+        end.offset > if self.receipts.values().any(lags) { BURST_BYTES } else { SEGMENT_BYTES }
+    }
+
+    /// Since when an fsync has not come closer to its answer. The node gives a standby up by this time, and a standby that works
+    /// through a burst must stay.
+    fn stalled_since(&self, fsync: &Waiting, now: Instant) -> Instant {
+        let FsyncNeed::Boards(boards) = &self.need else { return fsync.since };
+        let lacks =
+            |board: &&NodeId| fsync.at.is_none_or(|at| self.receipts.get(board) < Some(&at));
+        let advanced = boards.iter().filter(lacks).map(|board| self.advanced.get(board)).min();
+        let advanced = advanced.flatten().filter(|_| now - fsync.since < SLOW_WAIT_MAX);
+        advanced.map_or(fsync.since, |at| fsync.since.max(*at))
     }
 }
 
@@ -203,12 +229,12 @@ mod tests {
         let mut ledger = needing(&[1, 2]);
         sync(&mut ledger, 1, at(1, 100));
         sync(&mut ledger, 2, at(1, 200));
-        ledger.on_receipt(board(1), at(1, 200));
-        ledger.on_receipt(board(3), at(1, 200));
+        ledger.on_receipt(board(1), at(1, 200), Instant::now());
+        ledger.on_receipt(board(3), at(1, 200), Instant::now());
         assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(2), at(1, 199));
+        ledger.on_receipt(board(2), at(1, 199), Instant::now());
         assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
-        ledger.on_receipt(board(2), at(2, 0));
+        ledger.on_receipt(board(2), at(2, 0), Instant::now());
         assert_eq!(ledger.take_answer(), None, "the log was not cut at that state");
         sync(&mut ledger, 2, at(2, 0));
         assert_eq!(ledger.take_answer(), Some(2));
@@ -217,7 +243,7 @@ mod tests {
     #[test]
     fn an_fsync_of_a_broken_log_waits_for_the_next_state() {
         let mut ledger = needing(&[1]);
-        ledger.on_receipt(board(1), at(1, 500));
+        ledger.on_receipt(board(1), at(1, 500), Instant::now());
         sync(&mut ledger, 1, None);
         let scratch = super::super::scratch_segment(CkptId { epoch: 3, seq: 2 });
         sync(&mut ledger, 2, Some(Position::of(scratch)));
@@ -225,7 +251,7 @@ mod tests {
         assert_eq!(ledger.take_answer(), None);
         sync(&mut ledger, 2, at(2, 70));
         assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(1), at(2, 0));
+        ledger.on_receipt(board(1), at(2, 0), Instant::now());
         assert_eq!(ledger.take_answer(), Some(2));
     }
 
@@ -240,6 +266,32 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_board_is_not_taken_for_a_stalled_one() {
+        let (mut ledger, begun) = (needing(&[1]), Instant::now());
+        let after = |seconds| begun + Duration::from_secs(seconds);
+        ledger.on_progress(&Progress { ticket: 1, end: at(1, 900), ..Progress::default() }, begun);
+        ledger.on_receipt(board(1), at(1, 100), after(1));
+        assert_eq!(ledger.report(after(2)).waits_ms, 2_000);
+        ledger.on_receipt(board(1), at(1, 200), after(10));
+        ledger.on_receipt(board(1), at(1, 200), after(11));
+        assert_eq!(ledger.report(after(12)).waits_ms, 2_000);
+        ledger.on_receipt(board(1), at(1, 300), after(60));
+        assert_eq!(ledger.report(after(61)).waits_ms, 61_000);
+    }
+
+    #[test]
+    fn a_state_waits_for_the_end_of_a_burst() {
+        let wants_state = |end, has| {
+            let mut ledger = needing(&[1]);
+            sync(&mut ledger, 0, at(1, end));
+            ledger.on_receipt(board(1), at(1, has), Instant::now());
+            ledger.report(Instant::now()).wants_state
+        };
+        assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES + 1, 0));
+        assert!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES));
+    }
+
+    #[test]
     fn a_board_is_as_far_behind_as_the_oldest_change_that_it_lacks() {
         let (mut ledger, begun) = (needing(&[1]), Instant::now());
         let mut progress = Progress::default();
@@ -247,10 +299,10 @@ mod tests {
             progress.end = at(1, 100 * (second + 1));
             ledger.on_progress(&progress, begun + Duration::from_secs(second));
         }
-        ledger.on_receipt(board(1), at(1, 100));
+        ledger.on_receipt(board(1), at(1, 100), Instant::now());
         let now = begun + Duration::from_secs(3);
         assert_eq!(*ledger.report(now).behind, [(board(1), 2000)]);
-        ledger.on_receipt(board(1), at(1, 300));
+        ledger.on_receipt(board(1), at(1, 300), Instant::now());
         assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
     }
 }

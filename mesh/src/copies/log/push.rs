@@ -8,30 +8,28 @@ use std::time::Duration;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::Swarm;
-use hedgerow_replication::log::{self, Position};
+use hedgerow_replication::log::Position;
 use hedgerow_sys::clock;
 use tokio::sync::{Notify, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::LogFolder;
 use super::feed::Feed;
-use super::messages::{BATCH_BYTES, Hello, Receipt, Records};
-use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, framed, halves};
+use super::messages::{Hello, Receipt};
+use super::reader::Reader;
+use crate::copies::messages::{Incoming, Outgoing, SILENCE_MAX, WireError, halves};
 use crate::copies::serve::paced;
 
 /// The pause before the second attempt to open a stream. The target may not know its role yet. The pause doubles …
 const AGAIN_MIN: Duration = Duration::from_millis(10);
 /// … up to this time.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
-/// Fewer bytes are not compressed: an fsync waits for them.
-const PACKED_BYTES_MIN: usize = 16 << 10;
 
 /// Keeps a stream open to one target, until this is dropped.
 #[derive(Debug)]
 pub(super) struct Push {
     /// Replaces the stream at once.
-    pub(super) anew: Arc<Notify>,
+    pub(super) replace: Arc<Notify>,
     _task: JoinSet<()>,
 }
 
@@ -41,17 +39,17 @@ impl Push {
         to: NodeId,
         swarms: watch::Receiver<Option<Swarm>>,
     ) -> Self {
-        let (anew, mut task) = (Arc::new(Notify::new()), JoinSet::new());
-        let replace = anew.clone();
+        let (replace, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let replaced = replace.clone();
         task.spawn(async move {
             loop {
                 tokio::select! {
-                    () = replace.notified() => {}
+                    () = replaced.notified() => {}
                     () = push(&feed, to, &swarms) => {}
                 }
             }
         });
-        Self { anew, _task: task }
+        Self { replace, _task: task }
     }
 }
 
@@ -125,14 +123,13 @@ impl Stream<'_> {
     ) -> Result<Infallible, WireError> {
         let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
         let (mut sent, mut is_stuck) = (None::<Position>, false);
+        let mut reader = Reader::new(self.feed.folder.segments());
         loop {
             let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
             // A target that has got a newer state needs nothing from before that state.
             sent = sent.max(synced);
             if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
-                let folder = self.feed.folder.clone();
-                let read = spawn_blocking(move || message(&folder, from, to)).await;
-                let read = read.map_err(io::Error::from)??;
+                let read = reader.message(from, to).await?;
                 if std::mem::replace(&mut is_stuck, read.is_none()) != is_stuck {
                     self.feed.set_stuck(self.to, is_stuck);
                 }
@@ -159,22 +156,4 @@ impl Drop for Stream<'_> {
     fn drop(&mut self) {
         self.feed.on_receipt(self.to, None);
     }
-}
-
-/// The next message behind `from`, and the position behind it. None: the log does not continue there, so the target needs a
-/// newer state. Blocks.
-fn message(
-    folder: &LogFolder,
-    from: Position,
-    to: Position,
-) -> Result<Option<(Vec<u8>, Position)>, WireError> {
-    let read = log::read(&folder.segments(), from, to, BATCH_BYTES).map_err(io::Error::other)?;
-    let Some((records, next)) = read else { return Ok(None) };
-    let packed = (records.len() >= PACKED_BYTES_MIN).then(|| zstd::bulk::compress(&records, 1));
-    let packed = packed.transpose()?.filter(|packed| packed.len() < records.len());
-    let (is_packed, body) = (packed.is_some(), packed.unwrap_or(records));
-    let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
-    let mut message = framed(&Records { at: from, bytes, is_packed })?;
-    message.extend(body);
-    Ok(Some((message, next)))
 }
