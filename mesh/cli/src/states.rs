@@ -4,6 +4,7 @@ mod archive;
 mod at;
 mod export;
 mod restore;
+mod tail;
 
 use std::collections::BTreeMap;
 

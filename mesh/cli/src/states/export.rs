@@ -20,6 +20,7 @@ use hedgerow_sys::beneath::Folder;
 use serde::Serialize;
 
 use super::restore::{choose as choose_anywhere, id_of, none_so_old};
+use super::tail::WithTail;
 use super::{At, archive, ask, at};
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -138,16 +139,19 @@ async fn from_store(
     let Some((ckpt, at)) = choose(&store, &shelf, wanted) else {
         return Err(elsewhere(context, name, wanted).await);
     };
+    let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
     if wanted.is_none() {
         has_newest(context, name).await?;
-        if Home::at(&context.home).has_write_log(&name.to_string()) {
-            context.note(
-                "This state may lack the last minute of writes, also synced ones: they are in the write log, which only a \
-                 takeover replays. With the operator's key, `export` gets the present state of a running service.",
-            );
+        let log = Home::at(&context.home).write_log_behind(&name.to_string(), ckpt);
+        match log.map(|log| WithTail::of(&state, &store.chunks(&shelf), &log)) {
+            Some(Ok(newer)) => return write(&newer.state, &newer.chunks(), file).map(|()| (ckpt, at)),
+            Some(Err(error)) => context.note(&format!(
+                "This state may lack the last minute of writes, because its write log cannot be applied: {error}. If space is \
+                 missing, let TMPDIR name a larger disk."
+            )),
+            None => {}
         }
     }
-    let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
     write(&state, &store.chunks(&shelf), file).map(|()| (ckpt, at))
 }
 

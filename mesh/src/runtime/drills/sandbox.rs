@@ -7,6 +7,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use hedgerow_replication::Store;
+use hedgerow_replication::log::replay;
 use hedgerow_replication::restore::{RestoreOptions, restore};
 use hedgerow_shim::contain::unshare;
 use hedgerow_shim::{netlink, overlay};
@@ -16,6 +17,7 @@ use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::UnshareFlags;
 
 use crate::board::home::{Home, RUN};
+use crate::copies::log::LogFolder;
 use crate::copies::store_worker::STATES;
 use crate::runtime::backend::Job;
 use crate::runtime::ownership;
@@ -75,12 +77,12 @@ pub(super) fn remove(scratch: &Path) {
     }
 }
 
-/// Writes the newest state of a store to a folder, and checks each chunk. The store goes on taking states meanwhile.
+/// Writes the newest state of a store and the log behind it to a folder, and checks each chunk. The store and the log grow meanwhile.
 fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn Error>> {
     if Folder::open(store).is_err() {
         return Ok(false);
     }
-    let store = Store::open_to_read(store)?;
+    let (inbox, store) = (LogFolder::in_store(store).inbox(), Store::open_to_read(store)?);
     let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
     let state = store.manifest(STATES, newest.ckpt)?;
     let (disk, bytes) = (fstatvfs(folder)?, state.files().map(|(_, body)| body.size));
@@ -90,5 +92,6 @@ fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn
         return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
     }
     restore(&state, &store.chunks(STATES), to, RestoreOptions::default())?;
+    replay(&inbox, newest.ckpt, to, RestoreOptions::default())?;
     Ok(true)
 }
