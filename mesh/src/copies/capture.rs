@@ -33,7 +33,7 @@ use hedgerow_shim::wire::{Refusal, Reply};
 
 use self::priority::Raised;
 use super::emptied::Weight;
-use super::folder::{FolderError, Mark, in_use};
+use super::folder::{FolderError, Mark, in_use, links};
 use super::snapshots::{NoSnapshot, leads_here};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use crate::hosted::Fault;
@@ -175,6 +175,9 @@ pub(crate) fn capture_as(
     // While a file server runs, a state without a cut in its log would be a receipt for changes that it lacks.
     if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
         return logged::capture(worker, server, (id, unless), last, freezer);
+    }
+    if links::is_served(service) {
+        return Err(CaptureFailure::FileServer(std::io::Error::other("it has ended")));
     }
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
