@@ -16,6 +16,7 @@ mod amount;
 mod builds;
 mod choices;
 mod containers;
+mod default_log;
 mod error;
 mod everywhere;
 mod file;

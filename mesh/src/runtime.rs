@@ -35,7 +35,7 @@ pub(crate) mod usage;
 mod versions;
 mod worker;
 mod workers;
-mod write_log;
+pub(crate) mod write_log;
 
 use std::fs;
 use std::os::unix::fs::symlink;

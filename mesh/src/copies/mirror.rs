@@ -1,4 +1,4 @@
-//! A standby's plain folder with a recent state of a service that has the write log. A takeover then writes only what is newer.
+//! A standby's plain folder with a recent, large state of a service that has the write log. A takeover then writes only what is newer.
 //!
 //! The mirror proves nothing: a state counts when it is in the store. So its updates are not synced before a takeover, and
 //! only the process that has written it trusts it.
@@ -21,7 +21,7 @@ use hedgerow_sys::beneath::Folder;
 
 use super::capture::state_bytes;
 use super::folder::restore_options;
-use super::snapshots::{UntilStopped, is_own_link};
+use super::snapshots::{UntilStopped, is_large, is_own_folder, is_own_link};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, has_less};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.
@@ -64,7 +64,8 @@ impl StoreWorker {
         let to = self.store()?.manifest(STATES, ckpt(id))?;
         // States come first on a small disk.
         let needed = state_bytes(&to).saturating_mul(if from.is_some() { 1 } else { 2 });
-        if is_own_link(link) || !self.may_replace(link) || has_less(self.folder(), needed) {
+        let fits = !is_own_link(link) && is_own_folder(&self.service, link);
+        if !is_large(&to) || !fits || has_less(self.folder(), needed) {
             self.remove_mirror();
             return Ok(());
         }
@@ -88,7 +89,7 @@ impl StoreWorker {
         let written = thread.join().ok()?;
         let failed = |error: &MirrorError| {
             if !stop.load(Ordering::Acquire) {
-                tracing::warn!(instance = %self.instance, %error, "the mirror of the state is written anew");
+                tracing::warn!(instance = %self.instance, %error, "the mirror of the state is written again");
             }
         };
         written.inspect_err(failed).ok()

@@ -37,7 +37,8 @@ use hedgerow_replication::{CkptId, SealedManifest, Store, place};
 use hedgerow_sys::beneath::{Folder, Status};
 
 use self::follower::Follower;
-pub(super) use self::worker::{LongFill, UntilStopped};
+pub(crate) use self::worker::is_own_folder;
+pub(super) use self::worker::{LongFill, UntilStopped, is_large};
 use super::folder::{Mark, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;
@@ -100,7 +101,7 @@ pub(crate) enum NoSnapshot {
 pub(crate) fn engine_of(spec: &ServiceSpec) -> Engine {
     // A service inside the program replaces its whole state folder with each checkpoint.
     let hosted = spec.command.first().is_some_and(|program| **program == *hosted::COMMAND);
-    if hosted { Engine::Folder } else { spec.later.engine }
+    if hosted || spec.later.log.is_some() { Engine::Folder } else { spec.later.engine }
 }
 
 /// Whether this path, or the target of a link, is in a folder with snapshots.

@@ -148,6 +148,9 @@ impl Orders {
     pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
         let (mut spec, is_everywhere, written) = self.read(run).await?;
         let history = self.history(&spec.name, is_everywhere).await?;
+        if !is_everywhere && !matches!(run.source, Source::Revision(_)) {
+            self.add_default_log(&mut spec, &history).await?;
+        }
         let mut draft = match &run.source {
             Source::Revision(it) => Draft {
                 history,

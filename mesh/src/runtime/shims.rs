@@ -94,7 +94,7 @@ impl Shims {
         let (later, epoch) = (&job.spec.later, run.epoch);
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
         let launcher = launcher.with_addresses(job.addresses());
-        let launcher = launcher.with_log(write_log::of(thread, job, run)?);
+        let launcher = launcher.with_log(write_log::of(job, run)?);
         let containers = job.spec.containers().unwrap_or_default().containers;
         // A single container writes no name before its lines.
         let labelled = containers.iter().filter(|_| containers.len() > 1);

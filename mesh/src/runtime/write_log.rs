@@ -1,12 +1,15 @@
 //! Decides whether a start gets a file server for the write log.
 
-use hedgerow_core::service::spec::{Fsync, ServiceSpec};
+use hedgerow_core::service::spec::{Engine, Fsync, ServiceSpec};
 use hedgerow_shim::file_server::WriteLog;
 
 use super::backend::{Job, Run};
 use super::error::StartError;
-use super::worker::Thread;
 use crate::copies::folder::links;
+use crate::copies::snapshots::is_own_folder;
+
+const ON_OWN_DISK: &str =
+    "its state folder is a link or has a mounted disk: set `replicate.engine` to \"log\"";
 
 /// Fails if this board cannot keep what the service is promised. Any other service rather runs without the log than not at all.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
@@ -17,13 +20,11 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
 }
 
 /// The log of this run. Call it when the state folder is ready.
-pub(super) fn of(thread: &Thread, job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
+pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
     let Some((fsync, folder)) = job.spec.later.log.zip(run.log.as_ref()) else { return Ok(None) };
     check(&job.spec)?;
-    if let Err(why) = hedgerow_files::check() {
-        thread.remark(format!(
-            "it runs without the write log, so a takeover can lose what it has synced: {why}"
-        ));
+    if let Err(why) = hedgerow_files::check().and_then(|()| check_folder(job)) {
+        tracing::info!("service {} runs without the write log: {why}", job.instance);
         return Ok(None);
     }
     let state = links::started_in(&job.folder).ok_or(StartError::NoStartMark)?;
@@ -33,4 +34,18 @@ pub(super) fn of(thread: &Thread, job: &Job, run: &Run) -> Result<Option<WriteLo
         waits: fsync != Fsync::Local,
         every_ms: job.spec.replicate.every_ms,
     }))
+}
+
+/// Only a file that asks for the log puts a file server over a user's link or disk.
+fn check_folder(job: &Job) -> Result<(), String> {
+    let link = job.folder.join(job.spec.state.as_deref().unwrap_or_default());
+    if job.spec.later.engine != Engine::Auto || is_own_folder(&job.folder, &link) {
+        return Ok(());
+    }
+    Err(ON_OWN_DISK.to_owned())
+}
+
+/// Why a service on this board has no file server, and what to do.
+pub(crate) fn why_off() -> String {
+    hedgerow_files::check().err().unwrap_or_else(|| ON_OWN_DISK.to_owned())
 }

@@ -130,7 +130,7 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     until("a master reigns", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"while date >>state/x; do sleep 0.1; done\"]\n\
-                state = \"state\"\n";
+                state = \"state\"\nreplicate.engine = \"folder\"\n";
     fs::write(&file, text).unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
     until("it has a copy", || founder.ps()[0]["ready"] == true);

@@ -135,7 +135,14 @@ impl Scene {
 
 #[test]
 fn no_path_of_a_service_leads_the_board_astray_or_makes_it_wait() {
+    spoil_all_paths("folder");
+    spoil_all_paths("log");
+}
+
+fn spoil_all_paths(engine: &str) {
     let scene = Scene::new();
+    let file = format!("{SERVICE}replicate.engine = \"{engine}\"");
+    fs::write(scene.board.home.join("nosy.toml"), file).unwrap();
     scene.run().json();
     for how in scene.spoils() {
         scene.spoil(BESIDE, &how);
@@ -149,7 +156,8 @@ fn no_path_of_a_service_leads_the_board_astray_or_makes_it_wait() {
         // These make the board look at the folder. The capture fails without the mark.
         scene.board.json(&["why", "nosy"]);
         scene.board.ask(&["checkpoint", "nosy"]);
-        if !how.starts_with("ln") {
+        // The state folder is a mount point while it has the write log.
+        if !how.starts_with("ln") && engine == "folder" {
             scene.spoil("state", &how);
         }
         scene.restore(&state);

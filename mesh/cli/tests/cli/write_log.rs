@@ -1,7 +1,7 @@
 //! The write log: what a program has synced outlives every process and every board.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
@@ -25,6 +25,9 @@ acked = os.open(notes + "-acked", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 lost = int(([0] + open(notes + "-acked").read().split())[-1]) - number
 with open(notes + "-starts", "a") as starts:
     print(max(lost, 0), file=starts)
+# Only a large state gets a mirror.
+if notes.endswith("count") and number == 0:
+    os.ftruncate(os.open("state/large", os.O_RDWR | os.O_CREAT), 64 << 20)
 # While an fsync of the folder waits, nobody can list the folder.
 synced = os.open("state", os.O_RDONLY) if notes.endswith("strict") else count
 while True:
@@ -178,7 +181,7 @@ impl Drop for Farm {
 #[test]
 fn no_answered_fsync_is_lost_whatever_is_killed() {
     let Some(mut farm) = Farm::new() else { return };
-    farm.run("count", r#"replicate = { engine = "log" }"#);
+    farm.run("count", "");
     let (active, standby) = farm.protected("count", 1);
     assert!(farm.boards[active].text(&["ps"]).prose().contains("loses nothing that was synced"));
 
@@ -197,7 +200,7 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let mirrored = inode("copies/count.0/.mirror/count");
     farm.cut_power(active);
     let (next, _) = farm.protected("count", 4);
-    assert_eq!(inode("services/count/state/count"), mirrored, "the state was written anew");
+    assert_eq!(inode("services/count/state/count"), mirrored, "the state was written again");
     assert_ne!(next, active);
 
     let starts = farm.lines("count-starts").len();
@@ -240,4 +243,42 @@ fn without_a_standby_only_a_strict_service_waits() {
     farm.cut_power(active);
     until("the standby has started it", || farm.lines("usual-starts").len() > starts);
     assert!(farm.lines("usual-starts").iter().all(|lost| lost == "0"));
+}
+
+#[test]
+fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
+    if let Err(why) = hedgerow_files::check() {
+        return report_skip(&why);
+    }
+    let (board, disk) = (Board::founder(), Place::new());
+    until("a master reigns", || board.status().unwrap()["master"]["reigns"] == true);
+    let run = |name: &str, keys: &str| {
+        let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\nstate = 'state'\n{keys}");
+        board.json(&["run", &file(&board, &text)]);
+    };
+    let shows = |name: &str, fsync: &str| {
+        let row = || board.json(&["ps", name])[0].take();
+        until(&format!("{name} shows `{fsync}`"), || {
+            row()["fsync"].as_str().unwrap_or("") == fsync
+        });
+        row()
+    };
+    run("new", "");
+    let before = shows("new", "unprotected");
+    run("new", "");
+    assert_eq!(shows("new", "unprotected")["spec"], before["spec"]);
+
+    run("old", "replicate.engine = 'folder'");
+    run("old", "");
+    shows("old", "");
+    run("old", "replicate.engine = 'log'");
+    shows("old", "unprotected");
+
+    fs::create_dir_all(board.home.join("services/linked")).unwrap();
+    symlink(&disk.0, board.home.join("services/linked/state")).unwrap();
+    run("linked", "");
+    let why = shows("linked", "off")["why"].to_string();
+    assert!(why.contains("is a link or has a mounted disk"), "{why}");
+    run("linked", "replicate.engine = 'log'");
+    shows("linked", "unprotected");
 }

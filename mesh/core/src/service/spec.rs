@@ -415,7 +415,7 @@ impl ServiceSpec {
     }
 
     /// Whether the service has no data, unless one of its images asks for a volume.
-    pub(crate) fn may_lack_data(&self) -> bool {
+    pub fn may_lack_data(&self) -> bool {
         let keeps_nothing = |all: Containers| {
             let mut mounts = all.containers.iter().flat_map(|container| &container.mounts);
             !all.memory

@@ -19,6 +19,7 @@ use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
 use crate::copies::efforts::DeltaView;
+use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.
 const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
@@ -168,6 +169,7 @@ impl Client {
         });
         all.extend(state.map(notice("remembered")));
         all.extend(self.services.workers.remark(name).map(notice("older-copy")));
+        all.extend(fsyncs(view));
         all.extend(failed_drill(view).map(problem("drill-failed")));
         #[cfg(feature = "containers")]
         {
@@ -248,5 +250,19 @@ fn update(update: &Update) -> Remark {
         Update::Reverted(why) => {
             Remark::notice("reverted", format!("its last update was taken back: {}", clean(why)))
         }
+    }
+}
+
+/// What the write log of a running service cannot do now.
+fn fsyncs(view: &InstanceView) -> Option<Remark> {
+    let runs_here = view.starts.is_some();
+    match &*view.fsync {
+        _ if view.state != "running" => None,
+        "waiting" => Some(Remark::problem("fsyncs-wait", "its fsyncs wait for another board")),
+        "off" if runs_here => Some(Remark::notice(
+            "no-write-log",
+            format!("a takeover can lose what it has synced: {}", write_log::why_off()),
+        )),
+        _ => None,
     }
 }

@@ -61,6 +61,26 @@ impl ChunkSource for UntilStopped<'_> {
     }
 }
 
+/// Whether it takes so long to write this state that a standby should do so before a takeover.
+pub(in crate::copies) fn is_large(state: &SealedManifest) -> bool {
+    state_bytes(state) >= LARGE_BYTES || state.entries.len() >= LARGE_ENTRIES
+}
+
+/// Whether the state folder `link` is one that this board has made. A user's disk or link stays what it is.
+pub(crate) fn is_own_folder(service: &Path, link: &Path) -> bool {
+    let on_the_way = link.parent().and_then(|above| above.strip_prefix(service).ok());
+    let [service, above] = [Some(service), link.parent()]
+        .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
+    let is_inside = match (service, above, on_the_way) {
+        (Some(service), Some(above), Some(way)) => above == service.join(way),
+        // It is not there yet.
+        _ => true,
+    };
+    let is_link = at(link, |above, name| above.status(name)).is_ok_and(|it| it.is_link());
+    let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
+    is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
+}
+
 impl StoreWorker {
     /// The snapshots of this instance, if this board has some. Mounts their image after a restart. If one is
     /// being written, waits for it: to write the state anew would take longer.
@@ -173,28 +193,12 @@ impl StoreWorker {
         link: &Path,
         engine: Engine,
     ) -> Result<bool, NoSnapshot> {
-        let is_large = state_bytes(state) >= LARGE_BYTES || state.entries.len() >= LARGE_ENTRIES;
         let wants = match engine {
             Engine::Folder => false,
             Engine::Snapshots => true,
-            Engine::Auto => is_large || self.snapshots()?.is_some(),
+            Engine::Auto => is_large(state) || self.snapshots()?.is_some(),
         };
-        Ok(wants && self.may_replace(link))
-    }
-
-    /// Whether the state folder is one that this board has made. A user's disk or link stays what it is.
-    pub(in crate::copies) fn may_replace(&self, link: &Path) -> bool {
-        let on_the_way = link.parent().and_then(|above| above.strip_prefix(&self.service).ok());
-        let [service, above] = [Some(&*self.service), link.parent()]
-            .map(|path| path.and_then(|path| Some(Way::of(path).ok()?.real)));
-        let is_inside = match (service, above, on_the_way) {
-            (Some(service), Some(above), Some(way)) => above == service.join(way),
-            // It is not there yet.
-            _ => true,
-        };
-        let is_link = at(link, |above, name| above.status(name)).is_ok_and(|it| it.is_link());
-        let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
-        is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
+        Ok(wants && is_own_folder(&self.service, link))
     }
 
     /// Gives the service a folder with this state of the store, as a copy of a snapshot. Returns false if the state

@@ -1,0 +1,84 @@
+//! Which services get the write log although their file does not ask for it.
+//!
+//! The order says so, and no board decides it: all boards of a service must agree. Such an order has the log and the engine
+//! `Auto`. A file that asks for the log gives the engine `Folder`.
+
+use hedgerow_core::service::spec::{Commit, Engine, Fsync, OnIsolation, ServiceSpec};
+use hedgerow_core::wire::WIRE_LOG;
+
+use super::revisions::History;
+use super::{Orders, Progress, Result};
+
+impl Orders {
+    /// A service gets the log together with its first data. Later orders change nothing about that.
+    pub(super) async fn add_default_log(
+        &self,
+        spec: &mut ServiceSpec,
+        history: &History,
+    ) -> Result<()> {
+        if !gains_from_log(spec) {
+            return Ok(());
+        }
+        let has_log = match history.present().map(|it| &it.spec) {
+            Some(present) if !present.may_lack_data() => present.later.log.is_some(),
+            Some(_) => self.all_know_log(spec).await?,
+            None => match self.find(&spec.name).await? {
+                Some(instance) => !instance.fsync.is_empty(),
+                None => self.all_know_log(spec).await?,
+            },
+        };
+        spec.later.log = has_log.then_some(Fsync::Standby);
+        Ok(())
+    }
+
+    async fn all_know_log(&self, spec: &ServiceSpec) -> Result<bool> {
+        let knows = self.board.status().await?.wire >= WIRE_LOG;
+        if !knows {
+            self.report(Progress::Note(&format!(
+                "{} gets no write log, because a board has an older release. When all boards are updated, set \
+                 `replicate.engine` to \"log\".",
+                spec.name
+            )));
+        }
+        Ok(knows)
+    }
+}
+
+/// Whether the file leaves the engine open, and a standby could keep the fsyncs of this service.
+fn gains_from_log(spec: &ServiceSpec) -> bool {
+    let is_open = spec.later.engine == Engine::Auto && spec.later.log.is_none();
+    let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
+    let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);
+    // A program that commits has its promise already.
+    let commits = spec.is_hosted() || spec.replicate.commit == Commit::Standby;
+    is_open && can_wait && !spec.may_lack_data() && !keeps_more && !commits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::orders::ServiceFile;
+
+    #[test]
+    fn only_services_whose_fsyncs_a_standby_can_keep_get_the_log() {
+        let gains = |keys: &str| {
+            let file = ServiceFile::of_text(String::new(), &format!("name = 'a'\n{keys}"));
+            gains_from_log(&file.unwrap().spec)
+        };
+        let (process, container) =
+            ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['/v']");
+        assert!(gains(process) && gains(container));
+        assert!(!gains("command = ['a']") && !gains("image = 'a'"));
+        assert!(!gains(&format!("{container}\nkeep = 'disk'")));
+        for key in [
+            "replicate.engine = 'folder'",
+            "replicate.engine = 'snapshots'",
+            "replicate.fsync = 'local'",
+            "replicate.commit = 'standby'",
+            "on_isolation = 'keep-running'",
+            "spare = 0",
+        ] {
+            assert!(!gains(&format!("{process}\n{key}")), "{key}");
+        }
+    }
+}
