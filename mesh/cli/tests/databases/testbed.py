@@ -170,6 +170,8 @@ class Testbed:
         def look() -> dict[str, Any] | None:
             seen = self.instance(name)
             is_ready = seen.get("state") == "running" and seen["ready"] and seen["standby"] in self.running
+            if is_ready and engine == "log" and not seen.get("fsync"):
+                raise Failure(f"{name} has no write log")
             return seen if is_ready and (engine != "log" or seen.get("fsync") == "protected") else None
 
         return until(f"{name} is protected", look, patience_s, every_s=0.3)

@@ -24,13 +24,18 @@ from testbed import PYTHON, Failure, Testbed, isolate, testbed, until
 @dataclass(frozen=True)
 class Plan:
     program: Path
-    engine: str
+    engine: str | None
     cuts: int
     seed: int
     preset: str
     fsync: str | None
     is_compose: bool
     must_lose: bool
+
+    @property
+    def promise(self) -> str:
+        """The engine whose promise `ps` must show. With `local`, a ready standby is all that there is to wait for."""
+        return "folder" if self.fsync == "local" else self.engine or "log"
 
 
 class Notes:
@@ -83,7 +88,7 @@ def write_image(path: Path) -> None:
 def order_service(boards: Testbed, plan: Plan, name: str, notes: Path) -> None:
     # Other users may be unable to read the repository.
     script = shutil.copy(writer.__file__, notes)
-    replicate = {"engine": plan.engine} | ({"fsync": plan.fsync} if plan.fsync else {})
+    replicate = {key: value for key, value in (("engine", plan.engine), ("fsync", plan.fsync)) if value}
     if plan.is_compose:
         project = boards.place / "project"
         project.mkdir()
@@ -95,12 +100,8 @@ def order_service(boards: Testbed, plan: Plan, name: str, notes: Path) -> None:
             "network_mode": "host",
             "volumes": ["data:/data", "/usr:/usr:ro", f"{notes}:/notes"],
         }
-        compose = {
-            "name": name,
-            "services": {"writer": container},
-            "volumes": {"data": {}},
-            "x-hedgerow": {"replicate": replicate},
-        }
+        compose = {"name": name, "services": {"writer": container}, "volumes": {"data": {}}}
+        compose |= {"x-hedgerow": {"replicate": replicate}} if replicate else {}
         (project / "compose.yaml").write_text(json.dumps(compose, indent=2))
         boards.order("b1", "run", project / "compose.yaml", "--local", "/usr", "--local", notes)
     else:
@@ -108,13 +109,11 @@ def order_service(boards: Testbed, plan: Plan, name: str, notes: Path) -> None:
 
 
 def cut_once(boards: Testbed, plan: Plan, name: str, notes: Notes, delay_s: float) -> None:
-    # With `local`, the log promises nothing, so a ready standby is all that there is to wait for.
-    promise = "folder" if plan.fsync == "local" else plan.engine
-    boards.protected(name, promise)
+    boards.protected(name, plan.promise)
     before = notes.acknowledged()
     until("writes are acknowledged", lambda: notes.acknowledged() > before + 3, every_s=0.02)
     time.sleep(delay_s)
-    active = boards.protected(name, promise)["active"]
+    active = boards.protected(name, plan.promise)["active"]
     boards.cut(active)
     starts = len(notes.losses())
     # The dead board stays off until then, so that its disk cannot help.
@@ -124,7 +123,7 @@ def cut_once(boards: Testbed, plan: Plan, name: str, notes: Notes, delay_s: floa
 
 def try_database(plan: Plan, name: str) -> bool:
     """Whether the result is the expected one."""
-    title = f"{name}, {plan.engine}"
+    title = f"{name}, {plan.engine or 'default engine'}"
     chance = random.Random(f"{plan.seed} {name}")
     try:
         isolate()
