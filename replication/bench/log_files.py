@@ -20,7 +20,6 @@ from log_load import MB, PAGE
 from log_plan import Plan, interleaved
 from testbed import BOARDS, PYTHON, Failure, Testbed, of_process, testbed, until
 
-FILE_SERVER = "hedgerow-files"
 # Enough for a copy of 10 GB on a slow disk.
 PATIENCE_S = 1800
 # The write log makes a state of its changes within a minute.
@@ -154,16 +153,6 @@ def large(plan: Plan) -> Iterator[str]:
             yield f"{size_mb} MB, {engine}: {seen}; takeover {takeover:.2f} s{beside}"
 
 
-def give_disks(boards: Testbed) -> None:
-    """An ext4 on a loop device for each board. Its counter has all that the board writes, with the journal, and nothing else."""
-    for board in BOARDS:
-        image = boards.place / f"{board}.disk"
-        options = "lazy_itable_init=0,lazy_journal_init=0"
-        subprocess.run(["mkfs.ext4", "-q", "-b", "4096", "-E", options, image, "8G"], check=True, stdout=subprocess.DEVNULL)
-        subprocess.run(["mount", "--mkdir", "-o", "loop", image, boards.place / board], check=True)
-        (boards.place / board / "lost+found").rmdir()
-
-
 def disk_bytes(folder: Path) -> int:
     subprocess.run(["sync", "--file-system", folder], check=True)
     device = folder.stat().st_dev
@@ -179,7 +168,8 @@ def wear_of(plan: Plan, engine: str) -> dict[str, list[float]]:
     """For each job: the bytes on the disk of the active, on that of the standby, and on the link, for each byte written."""
     size_mb, seconds, results = 8 if plan.is_quick else 64, plan.seconds or 60, {}
     with testbed(plan.program, "wear", plan.preset) as boards:
-        give_disks(boards)
+        # The counter of such a disk has all that its board writes, with the journal, and nothing else.
+        boards.give_disks("8G")
         boards.form()
         start(boards, engine)
         seen = boards.protected(engine, engine)
@@ -221,10 +211,8 @@ def memory(plan: Plan) -> Iterator[str]:
         boards.form()
         start(boards, "log")
         settle(boards, "log")
-        processes = boards.processes(boards.protected("log", "log")["active"])
-        names = {pid: (of_process(pid, "comm").strip(), of_process(pid, "cmdline").split("\0")[0]) for pid in processes}
-        if len(servers := [pid for pid in processes if FILE_SERVER in names[pid]]) != 1:
-            raise Failure(f"the active has {len(servers)} processes that are called {FILE_SERVER}")
+        if len(servers := boards.file_servers(boards.protected("log", "log")["active"])) != 1:
+            raise Failure(f"the active has {len(servers)} file servers")
 
         def pss_mb(kind: str = "Pss") -> float:
             if not (found := re.search(rf"^{kind}: +(\d+) kB", of_process(servers[0], "smaps_rollup"), re.MULTILINE)):

@@ -13,6 +13,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,6 +23,20 @@ CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 PATIENCE_S = 120
 # Debian's modules belong to this Python, and every user and container can run it.
 PYTHON = "/usr/bin/python3"
+FILE_SERVER = "hedgerow-files"
+AGENT_ENDED = "--- the agent has ended with"
+# The first process of a board. It collects the processes that lost their parent, and starts the agent again as systemd does.
+# A killed agent stays away while the file $0 exists.
+INIT = f"""
+mount -t tmpfs shm /dev/shm
+while :; do
+    "$@"
+    code=$?
+    echo "{AGENT_ENDED} $code"
+    [ $code = 137 ] || sleep 1
+    while [ -e "$0" ]; do sleep 0.05; done
+done
+"""
 
 
 class Failure(Exception):
@@ -66,6 +81,10 @@ def is_alive(pid: int) -> bool:
     return of_process(pid, "stat").rpartition(") ")[2][:1] not in ("", "Z")
 
 
+def port_of(board: str) -> int:
+    return 21001 + BOARDS.index(board)
+
+
 def cgroups(pid: int) -> set[Path]:
     """The folders of the cgroups of a process."""
     root = Path("/sys/fs/cgroup")
@@ -96,6 +115,15 @@ class Testbed:
         ended = self.command(board, *words, "-o", "json")
         return None if ended.returncode else json.loads(ended.stdout)
 
+    def give_disks(self, size: str) -> None:
+        """An ext4 on a loop device for each board. Call it before `form`."""
+        for board in BOARDS:
+            image = self.place / f"{board}.disk"
+            options = ["-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"]
+            subprocess.run(["mkfs.ext4", *options, image, size], check=True, stdout=subprocess.DEVNULL)
+            subprocess.run(["mount", "--mkdir", "-o", "loop", image, self.place / board], check=True)
+            (self.place / board / "lost+found").rmdir()
+
     def form(self) -> None:
         self.order("b1", "init", "home")
         self.up("b1")
@@ -103,6 +131,9 @@ class Testbed:
         for board in BOARDS[1:]:
             ticket = json.loads(self.order("b1", "ticket", "new", "-o", "json"))["ticket"]
             self.order(board, "join", "-", given=ticket)
+            # Any board can then give orders.
+            for name in ("operator.key", "operator.credential"):
+                shutil.copy(self.place / "b1" / name, self.place / board)
             self.up(board)
         until("all boards see each other", lambda: (self.ask("b1", "status") or {}).get("up") == len(BOARDS))
 
@@ -113,21 +144,41 @@ class Testbed:
         self.order("b1", "run", "-", given="".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items()))
 
     def up(self, board: str) -> None:
-        listen = f"/ip4/127.0.0.1/udp/{21001 + BOARDS.index(board)}/quic-v1"
+        listen = f"/ip4/127.0.0.1/udp/{port_of(board)}/quic-v1"
         agent = [str(self.program), "--home", str(self.place / board), "up", "--name", board, "--no-mdns"]
         agent += ["--preset", self.preset, "--listen", listen]
-        # The first process of a namespace must collect the processes that lost their parent.
-        first = 'mount -t tmpfs shm /dev/shm; "$@" & while :; do wait; sleep 0.1; done'
         unshare = "setpriv --pdeathsig KILL unshare --pid --ipc --mount --fork --kill-child --mount-proc".split()
         with open(self.place / f"{board}.log", "a") as log:
             print("--- power on", file=log, flush=True)
-            command = [*unshare, "sh", "-c", first, "board", *agent]
+            command = [*unshare, "sh", "-c", INIT, str(self.hold(board)), *agent]
             self.running[board] = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 
     def processes(self, board: str) -> list[int]:
         return descendants(self.running[board].pid)
+
+    def hold(self, board: str) -> Path:
+        """While this file exists, an agent that has ended is not started again."""
+        return self.place / f"{board}.hold"
+
+    def agents(self, board: str) -> list[int]:
+        start = f"{self.program}\0--home\0"
+        return [pid for pid in self.processes(board) if of_process(pid, "cmdline").startswith(start)]
+
+    def file_servers(self, board: str) -> list[int]:
+        return [pid for pid in self.processes(board) if of_process(pid, "comm").strip() == FILE_SERVER and is_alive(pid)]
+
+    def mounts(self, board: str) -> list[str]:
+        """Where the board has mounts of file servers, alive or dead."""
+        lines = of_process(self.processes(board)[0], "mountinfo").splitlines()
+        return [line.split()[4] for line in lines if " - fuse" in line and str(self.place) in line]
+
+    def note(self, text: str) -> None:
+        """Writes a line into the logs of all boards."""
+        for board in BOARDS:
+            with open(self.place / f"{board}.log", "a") as log:
+                print(f"--- {datetime.now(UTC):%T.%f} {text}", file=log)
 
     def cut(self, board: str) -> float:
         """Kills all processes of a board at once, and waits for their end. Returns the time of the kill."""
@@ -151,15 +202,14 @@ class Testbed:
         until(f"all processes of {board} have ended", is_dead, every_s=0.02)
         return killed
 
+    def seen_by(self, board: str, name: str) -> dict[str, Any]:
+        return next((it for it in self.ask(board, "ps") or [] if it["instance"] == name), {})
+
     def instance(self, name: str) -> dict[str, Any]:
         """The service as its own board sees it. Empty while no living board runs it."""
-
-        def seen_by(board: str) -> dict[str, Any]:
-            return next((it for it in self.ask(board, "ps") or [] if it["instance"] == name), {})
-
         for board in self.running:
-            if active := seen_by(board).get("active"):
-                seen = seen_by(active) if active in self.running else {}
+            if active := self.seen_by(board, name).get("active"):
+                seen = self.seen_by(active, name) if active in self.running else {}
                 if seen.get("active") == active:
                     return seen
         return {}

@@ -8,16 +8,20 @@ import json
 import platform
 import random
 import shutil
+import signal
 import sys
 import tarfile
 import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from multiprocessing import get_context
 from pathlib import Path
 
 import writer
+from faults import Round, check_remains, schedule
+from notes import Notes
 from testbed import PYTHON, Failure, Testbed, isolate, testbed, until
 
 
@@ -31,35 +35,13 @@ class Plan:
     fsync: str | None
     is_compose: bool
     must_lose: bool
+    faults: list[str]
+    moments: list[str]
 
     @property
     def promise(self) -> str:
         """The engine whose promise `ps` must show. With `local`, a ready standby is all that there is to wait for."""
         return "folder" if self.fsync == "local" else self.engine or "log"
-
-
-class Notes:
-    """What the writer notes outside of its state."""
-
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        folder.mkdir()
-        folder.chmod(0o777)
-        for name in ("acknowledged", "starts", "faults"):
-            (folder / name).touch()
-            (folder / name).chmod(0o666)
-
-    def read(self, name: str) -> str:
-        if fault := (self.folder / "faults").read_text():
-            raise Failure(f"the writer has found a fault:\n{fault}")
-        return (self.folder / name).read_text()
-
-    def acknowledged(self) -> int:
-        return int(self.read("acknowledged") or 0)
-
-    def losses(self) -> list[int]:
-        """How many acknowledged writes each start has missed."""
-        return [json.loads(line)["lost"] for line in self.read("starts").split("\n")[:-1]]
 
 
 def write_image(path: Path) -> None:
@@ -110,10 +92,10 @@ def order_service(boards: Testbed, plan: Plan, name: str, notes: Path) -> None:
 
 def cut_once(boards: Testbed, plan: Plan, name: str, notes: Notes, delay_s: float) -> None:
     boards.protected(name, plan.promise)
-    before = notes.acknowledged()
-    until("writes are acknowledged", lambda: notes.acknowledged() > before + 3, every_s=0.02)
+    notes.await_writes()
     time.sleep(delay_s)
     active = boards.protected(name, plan.promise)["active"]
+    boards.note(f"power cut of {active}")
     boards.cut(active)
     starts = len(notes.losses())
     # The dead board stays off until then, so that its disk cannot help.
@@ -125,22 +107,36 @@ def try_database(plan: Plan, name: str) -> bool:
     """Whether the result is the expected one."""
     title = f"{name}, {plan.engine or 'default engine'}"
     chance = random.Random(f"{plan.seed} {name}")
+    # Ends like Ctrl-C, so that no disk stays frozen.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         isolate()
         with testbed(plan.program, name, plan.preset) as boards:
             notes = Notes(boards.place / "notes")
+            if any(fault.startswith(("stall", "full")) for fault in plan.faults):
+                boards.give_disks("2G")
             boards.form()
             order_service(boards, plan, name, notes.folder)
             until("the database has started", notes.losses)
+            faults = schedule(plan.faults, plan.moments, chance)
             for cut in range(1, plan.cuts + 1):
-                began = time.monotonic()
-                cut_once(boards, plan, name, notes, delay_s=2 * chance.random())
-                print(f"{title}: cut {cut} took {time.monotonic() - began:.1f} s, {notes.losses()[-1]} lost", file=sys.stderr)
+                began, starts, seen = time.monotonic(), len(notes.losses()), ""
+                cut_power = partial(cut_once, boards, plan, name, notes, delay_s=2 * chance.random())
+                if plan.faults:
+                    seen = Round(boards, name, plan.promise, notes, chance).play(*next(faults), cut_power) + "; "
+                else:
+                    cut_power()
+                took, lost = time.monotonic() - began, sum(notes.losses()[starts:])
+                print(f"{title}: {seen}cut {cut} took {took:.1f} s, {lost} lost", file=sys.stderr)
+            if plan.faults:
+                boards.order(boards.protected(name, plan.promise)["active"], "stop", name)
+                check_remains(boards, active=None)
             losses = notes.losses()
             lost, writes = sum(losses), notes.acknowledged() + sum(losses)
-            if unasked := len(losses) - plan.cuts - 1:
+            if not plan.faults and (unasked := len(losses) - plan.cuts - 1):
                 print(f"{title}: {unasked} further starts without a power cut", file=sys.stderr)
-            print(f"{title}: {plan.cuts} power cuts, {writes} writes acknowledged, {lost} lost", flush=True)
+            done = f"{plan.cuts} faults and power cuts" if plan.faults else f"{plan.cuts} power cuts"
+            print(f"{title}: {done}, {writes} writes acknowledged, {lost} lost", flush=True)
             if bool(lost) != plan.must_lose:
                 raise Failure(f"lost at each start: {losses}" if lost else "writes had to be lost, and none was")
     except Failure as failure:

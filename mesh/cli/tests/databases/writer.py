@@ -11,8 +11,11 @@ The folder NOTES lies outside of the state:
     acknowledged   the last write that the database has confirmed
     starts         a line of JSON for each start: how many writes it has found, and how many acknowledged ones are missing
     faults         what a check has found, or why the writer has ended
+    alive          locked by the writer and its server, so that the next writer sees whether they are dead
+    disk-is-full   while this file exists, an error only ends the writer
 """
 
+import fcntl
 import glob
 import hashlib
 import json
@@ -78,7 +81,7 @@ def install(data: Path, command: list[str], folder_option: str) -> None:
 
 def serve(command: list[str], connect: Callable[[], T]) -> T:
     """Starts a server, and waits until it has recovered."""
-    server, end = subprocess.Popen(command), time.monotonic() + PATIENCE_S
+    server, end = subprocess.Popen(command, close_fds=False), time.monotonic() + PATIENCE_S
     while True:
         try:
             return connect()
@@ -248,7 +251,19 @@ def acknowledged_in(notes: Path) -> int:
     return int((notes / "acknowledged").read_bytes() or 0)
 
 
+def be_alone(notes: Path) -> None:
+    """Raises if the writer before, or its server, still lives."""
+    alive = os.open(notes / "alive", os.O_RDONLY)
+    os.set_inheritable(alive, True)
+    try:
+        fcntl.flock(alive, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        (notes / "faults").write_text("the service has started while its former processes were alive\n")
+        raise
+
+
 def write_for_ever(name: str, state: Path, notes: Path) -> None:
+    be_alone(notes)
     # A container begins as root, like the well-known images of these servers.
     if name in USERS and os.geteuid() == 0:
         user = pwd.getpwnam(USERS[name])
@@ -260,7 +275,8 @@ def write_for_ever(name: str, state: Path, notes: Path) -> None:
     database = DATABASES[name](state, tempfile.mkdtemp(dir=notes))
     number = examine(database)
     acknowledged = os.open(notes / "acknowledged", os.O_WRONLY)
-    os.pwrite(acknowledged, b"%012d" % number, 0)
+    # A write that was found but never confirmed may be unsynced.
+    os.pwrite(acknowledged, b"%012d" % min(known, number), 0)
     with open(notes / "starts", "a") as file:
         print(json.dumps({"found": number, "lost": max(0, known - number)}), file=file)
     while True:
@@ -274,6 +290,9 @@ def main() -> None:
     try:
         write_for_ever(name, state, notes)
     except Exception:
+        # Damage stays, so a later start finds it.
+        if (notes / "disk-is-full").exists():
+            raise
         # In a power cut, the database may die a moment before its writer.
         time.sleep(1)
         with open(notes / "faults", "a") as file:
