@@ -9,6 +9,7 @@ import select
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -24,6 +25,8 @@ from testbed import BOARDS, PYTHON, Failure, Testbed, of_process, testbed, until
 PATIENCE_S = 1800
 # The write log makes a state of its changes within a minute.
 NEXT_STATE_S = 62
+# A larger file gets only one takeover by default. A second one needs a whole copy on the third board.
+REPEATED_MB_MAX = 2000
 
 
 def begin(name: str, *job: str | int) -> socket.socket:
@@ -109,6 +112,7 @@ def files(plan: Plan) -> Iterator[str]:
 
 def takeover_s(boards: Testbed, engine: str, size_mb: int) -> float:
     """From a power cut during five writes a second to the first answer of another board."""
+    boards.power_on()
     settle(boards, engine)
     active = boards.protected(engine, engine)["active"]
     with begin(engine, "scatter", 1_000_000, 5, False):
@@ -118,20 +122,24 @@ def takeover_s(boards: Testbed, engine: str, size_mb: int) -> float:
     took = time.monotonic() - killed
     if size != size_mb * MB:
         raise Failure(f"after a takeover the file has {size:.0f} bytes")
-    boards.up(active)
     return took
 
 
 def one_file(plan: Plan, engine: str, size_mb: int) -> tuple[str, float]:
     """What is seen while the service runs, and the median time of a takeover."""
+    rounds = plan.rounds or (3 if size_mb <= REPEATED_MB_MAX else 1)
+    # Each board with a role holds the file and a copy in its store. The log takes up to 1 GiB on each side.
+    needed_mb = (2 if rounds == 1 else len(BOARDS)) * (2 * size_mb + min(size_mb, 1100))
     with testbed(plan.program, "large", plan.preset) as boards:
-        # Each board may hold the file and a copy in its store.
-        if shutil.disk_usage(boards.place).free < 2 * len(BOARDS) * size_mb * MB:
-            raise Failure(f"a file of {size_mb} MB needs {2 * len(BOARDS) * size_mb} MB of free space")
+        if shutil.disk_usage(boards.place).free < needed_mb * MB:
+            raise Failure(f"a file of {size_mb} MB needs {needed_mb} MB of free space")
         boards.form()
         start(boards, engine)
+        began = time.monotonic()
         do(engine, "fill", size_mb)
+        print(f"  {size_mb} MB, {engine}: written after {time.monotonic() - began:.0f} s", file=sys.stderr)
         settle(boards, engine)
+        print(f"  {size_mb} MB, {engine}: copied after {time.monotonic() - began:.0f} s", file=sys.stderr)
         active, ages = boards.protected(engine, engine)["active"], []
 
         def note_age() -> None:
@@ -140,7 +148,7 @@ def one_file(plan: Plan, engine: str, size_mb: int) -> tuple[str, float]:
 
         pause = do(engine, "scatter", 5 * (plan.seconds or 30), 5, False, meanwhile=note_age)
         seen = f"the copy is {median(ages):.2f} s old, at most {max(ages):.2f} s; longest pause {pause * 1000:.0f} ms"
-        return seen, median(takeover_s(boards, engine, size_mb) for _ in range(plan.rounds or 3))
+        return seen, median(takeover_s(boards, engine, size_mb) for _ in range(rounds))
 
 
 def large(plan: Plan) -> Iterator[str]:

@@ -25,11 +25,13 @@ def main(description: str) -> None:
     parser.add_argument("program", type=Path)
     parser.add_argument("parts", nargs="*", metavar="part", help="default: all")
     parser.add_argument("--quick", action="store_true", help="short rounds and small files, to try the script")
-    parser.add_argument("--rounds", type=int, help="a figure is the median of so many rounds (default: 5; 3 takeovers)")
+    parser.add_argument(
+        "--rounds", type=int, help="a figure is the median of so many rounds (default: 5; 3 takeovers, or 1 above 2000 MB)"
+    )
     parser.add_argument(
         "--seconds", type=int, help="the length of a round (default: 5 for `postgres`, 30 for `large`, 60 for `wear`)"
     )
-    parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 60 GB of free space")
+    parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 43 GB of free space")
     parser.add_argument("--jobs", help=f"for `postgres`: some of {','.join(log_postgres.JOBS)}")
     parser.add_argument("--engine", default="log", choices=["log", "folder", "snapshots"], help="the engine to measure")
     parser.add_argument("--beside", help="further engines for all parts but `postgres`, such as folder,snapshots")

@@ -66,7 +66,7 @@ class Round:
 
     def recover(self) -> None:
         began = time.monotonic()
-        self.power_on()
+        self.boards.power_on()
         until("the order of this moment has ended", lambda: all(it.poll() is not None for it in self.orders), 2 * PATIENCE_S)
         self.notes.await_writes()
         active = self.boards.protected(self.name, self.promise)["active"]
@@ -80,11 +80,6 @@ class Round:
             raise Failure(f"{log.name} tells of a panic")
         if codes := set(map(int, re.findall(rf"{AGENT_ENDED} (\d+)", text))) - self.exit_codes:
             raise Failure(f"the agent of {log.stem} has ended with {codes.pop()}")
-
-    def power_on(self) -> None:
-        for board in BOARDS:
-            if board not in self.boards.running:
-                self.boards.up(board)
 
     def pause(self, least_s: float, most_s: float) -> None:
         """Short pauses are likelier: the steps of a start or a capture take milliseconds."""
@@ -174,7 +169,7 @@ class Round:
 
     def cut_off(self) -> None:
         """The active loses its network for more than a lease."""
-        self.power_on()
+        self.boards.power_on()
         rules = "".join(f"udp {end} {port_of(self.active)} drop; " for end in ("sport", "dport"))
         tool("nft", f"table inet fault {{ chain input {{ type filter hook input priority 0; {rules}}}; }}")
         began, lived_s = time.monotonic(), 0.0
@@ -193,7 +188,7 @@ class Round:
         self.at_end.callback(tool, "tc", *"qdisc del dev lo root".split())
         tool("tc", *"class add dev lo parent 1: classid 1:1 htb rate 5mbit quantum 1500".split())
         tool("tc", *"qdisc add dev lo parent 1:1 bfifo limit 125000".split())
-        self.power_on()
+        self.boards.power_on()
         self.last(4 * (self.lease_s + self.grace_s))
 
     def last(self, seconds: float, meanwhile: Callable[[], None] = lambda: None) -> None:

@@ -155,6 +155,12 @@ class Testbed:
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 
+    def power_on(self) -> None:
+        """Starts the boards that are off."""
+        for board in BOARDS:
+            if board not in self.running:
+                self.up(board)
+
     def processes(self, board: str) -> list[int]:
         return descendants(self.running[board].pid)
 
