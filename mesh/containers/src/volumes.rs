@@ -52,7 +52,10 @@ impl Volumes {
         for model in plan.containers.iter().flat_map(|planned| models(planned, name)) {
             copy(&model, &new)?;
             if new.list()?.next().is_some() {
-                rustix::fs::syncfs(new.open_itself()?)?;
+                // The file server of a write log ignores this call. Its disk is reached through the folder above the mount.
+                for disk in [&new, &Folder::open(self.path.join(".."))?] {
+                    rustix::fs::syncfs(disk.open_itself()?)?;
+                }
                 break;
             }
         }
