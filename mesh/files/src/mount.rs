@@ -30,9 +30,17 @@ pub fn check() -> Result<(), String> {
              agent this device"
         )
     })?;
-    // This mounts nothing, but needs the same right.
-    rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).map(drop).map_err(|error| {
-        format!("mounting is not allowed here: {error}; give the agent CAP_SYS_ADMIN")
+    // Without options this mounts nothing. The kernel checks the right first, and so do AppArmor and SELinux.
+    match rustix::mount::mount("hedgerow", "/proc", KIND, MountFlags::empty(), None) {
+        Ok(()) | Err(rustix::io::Errno::INVAL) => {}
+        Err(error) => {
+            return Err(format!(
+                "mounting is not allowed here: {error}; give the agent CAP_SYS_ADMIN"
+            ));
+        }
+    }
+    connections().map(drop).map_err(|error| {
+        format!("could not mount fusectl: {error}; mount it at {CONNECTIONS}, or leave the user namespace")
     })
 }
 
@@ -91,17 +99,22 @@ fn covered(state: &Path) -> io::Error {
 
 /// Opens the file that aborts a connection: write anything to it. Each call that waits for the server then fails.
 pub fn open_abort(connection: u32) -> io::Result<File> {
-    let name = format!("{connection}/abort");
-    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-    if let Ok(fd) = rustix::fs::open(format!("{CONNECTIONS}/{name}"), flags, Mode::empty()) {
-        return Ok(fd.into());
+    let (name, flags) = (format!("{connection}/abort"), OFlags::WRONLY | OFlags::CLOEXEC);
+    Ok(rustix::fs::openat(connections()?, name, flags, Mode::empty())?.into())
+}
+
+/// The kernel's folder with the connections of all FUSE mounts.
+fn connections() -> io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    if let Ok(fd) = rustix::fs::open(CONNECTIONS, flags, Mode::empty())
+        && rustix::fs::fstatfs(&fd).is_ok_and(|found| found.f_type == FUSECTL_MAGIC)
+    {
+        return Ok(fd);
     }
-    // This mount is attached nowhere, and lives as long as the file.
+    // This mount is attached nowhere, and lives as long as its files.
     let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(&context)?;
-    let root =
-        rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
-    Ok(rustix::fs::openat(&root, name, flags, Mode::empty())?.into())
+    Ok(rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?)
 }
 
 /// The mount of this server. Dropping it aborts the connection and unmounts.
@@ -224,6 +237,7 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
 }
 
 const KIND: &str = "fuse.hedgerow";
+const FUSECTL_MAGIC: rustix::fs::FsWord = 0x6573_5543;
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 const LINUX_MIN: (u32, u32) = (5, 10);
 const LAYERS_MAX: u32 = 64;
