@@ -22,6 +22,15 @@ impl Home {
         states.filter_map(|file| file.metadata().ok()?.modified().ok()).max()
     }
 
+    /// Whether this board has written the log of a service since it last received one.
+    #[doc(hidden)]
+    pub fn writes_log(&self, service: &str) -> bool {
+        let log = LogFolder::in_store(&self.store_of(service));
+        let changed = |folder: PathBuf| fs::metadata(folder).and_then(|it| it.modified()).ok();
+        let has_received = segments(&log.inbox()).is_ok_and(|all| !all.is_empty());
+        changed(log.segments()) > changed(log.inbox()).filter(|_| has_received)
+    }
+
     /// The folder with the write log that this board has behind a state of a service, as its active or as its standby.
     #[doc(hidden)]
     pub fn write_log_behind(&self, service: &str, state: CkptId) -> Option<PathBuf> {

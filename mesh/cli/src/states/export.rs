@@ -142,12 +142,18 @@ async fn from_store(
     let state = store.manifest(&shelf, ckpt).map_err(|error| unreadable(&error))?;
     if wanted.is_none() {
         has_newest(context, name).await?;
-        let log = Home::at(&context.home).write_log_behind(&name.to_string(), ckpt);
+        let (home, name) = (Home::at(&context.home), name.to_string());
+        if home.writes_log(&name) {
+            context.note(
+                "This board was the active one, and does not sync its own write log. After a crash the archive may lack the last \
+                 minute: export on the standby then, or use the operator's key.",
+            );
+        }
+        let log = home.write_log_behind(&name, ckpt);
         match log.map(|log| WithTail::of(&state, &store.chunks(&shelf), &log)) {
             Some(Ok(newer)) => return write(&newer.state, &newer.chunks(), file).map(|()| (ckpt, at)),
             Some(Err(error)) => context.note(&format!(
-                "This state may lack the last minute of writes, because its write log cannot be applied: {error}. If space is \
-                 missing, let TMPDIR name a larger disk."
+                "This state may lack the last minute of writes, because its write log cannot be applied: {error}."
             )),
             None => {}
         }
