@@ -10,13 +10,20 @@ use super::revisions::History;
 use super::{Orders, Progress, Result};
 
 impl Orders {
-    /// A service gets the log together with its first data. Later orders change nothing about that.
+    /// A service gets the log together with its first data. An order without the log ends that, until a file asks for it.
     pub(super) async fn add_default_log(
         &self,
         spec: &mut ServiceSpec,
         history: &History,
     ) -> Result<()> {
         if !gains_from_log(spec) {
+            let had_log = history.present().is_some_and(|it| it.spec.later.log.is_some());
+            if had_log && leaves_engine_open(spec) {
+                self.report(Progress::Warning(&format!(
+                    "With these settings, {} loses its write log. To get it back later, set `replicate.engine` to \"log\".",
+                    spec.name
+                )));
+            }
             return Ok(());
         }
         let has_log = match history.present().map(|it| &it.spec) {
@@ -44,14 +51,17 @@ impl Orders {
     }
 }
 
+fn leaves_engine_open(spec: &ServiceSpec) -> bool {
+    spec.later.engine == Engine::Auto && spec.later.log.is_none()
+}
+
 /// Whether the file leaves the engine open, and a standby could keep the fsyncs of this service.
 fn gains_from_log(spec: &ServiceSpec) -> bool {
-    let is_open = spec.later.engine == Engine::Auto && spec.later.log.is_none();
     let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
     let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);
     // A program that commits has its promise already.
     let commits = spec.is_hosted() || spec.replicate.commit == Commit::Standby;
-    is_open && can_wait && !spec.may_lack_data() && !keeps_more && !commits
+    leaves_engine_open(spec) && can_wait && !spec.may_lack_data() && !keeps_more && !commits
 }
 
 #[cfg(test)]

@@ -85,12 +85,13 @@ async fn run(play: &mut Play, memory: bool) -> Outcome<bool> {
     image::write(&play.stage.folder().join("image")).map_err(|error| {
         Failure::failed(format!("cannot make an image of this program: {error}"))
     })?;
-    let keep = if memory { "memory" } else { "volumes" };
+    // The demo measures what a death loses without the write log.
+    let (keep, engine) = if memory { ("memory", "") } else { ("volumes", ", engine = \"folder\"") };
     play.timeline.now(&format!("kv gets an image of this program, and `keep = \"{keep}\"`"))?;
     let text = format!(
         "name = \"{NAME}\"\nimage = \"./image\"\nkeep = \"{keep}\"\nvolumes = [\"data:/data\"]\n\
          command = [\"kv\", \"--data\", \"/data\", \"--port\", \"80\", \"--listen\", \"0.0.0.0\", \"--commit\", \"async\"]\n\
-         port = [{{ name = \"http\", port = 80{} }}]\nreplicate = {{ every = {:?} }}\n",
+         port = [{{ name = \"http\", port = 80{} }}]\nreplicate = {{ every = {:?}{engine} }}\n",
         service::published(&play.stage),
         play.every
     );

@@ -88,10 +88,16 @@ pub(super) async fn run(play: &mut Play) -> Outcome<bool> {
             format!("\"sh\", \"-c\", {fill:?}, \"sh\", ")
         }
     };
+    // The demo measures what a death loses without the write log.
+    let engine = match (commit, play.size) {
+        ("async", ..64) => ", engine = \"folder\"",
+        ("async", _) => ", engine = \"snapshots\"",
+        _ => "",
+    };
     let text = format!(
         "name = \"{NAME}\"\ncommand = [{before}{:?}, \"kv\", \"--data\", \"state\", \"--port\", \
          \"${{PORT_HTTP}}\", \"--commit\", \"{commit}\"]\nstate = \"state\"\nport = [{{ name = \
-         \"http\"{published} }}]\nreplicate = {{ every = {:?}, commit = \"{commit}\" }}\n",
+         \"http\"{published} }}]\nreplicate = {{ every = {:?}, commit = \"{commit}\"{engine} }}\n",
         program.display().to_string(),
         play.every,
     );
