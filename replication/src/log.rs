@@ -45,9 +45,9 @@ pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Longest record, with its length and its checksum.
 pub const RECORD_BYTES_MAX: usize = WRITE_BYTES_MAX + (8 << 10);
 /// How much of a segment can be sent. Behind that, the log goes on for the next capture only.
-pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
+pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 /// Most bytes of all segments of an [`Inbox`] together.
-pub const INBOX_BYTES_MAX: u64 = 1 << 30;
+pub const INBOX_BYTES_MAX: u64 = 2 << 30;
 
 /// A place between two records. Of two positions of one lineage the greater is the later.
 #[derive(

@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::fstatvfs;
+
 use super::record::{self, Record};
 use super::segment::{segments, unless_missing};
 use super::{Change, Position, SEGMENT_BYTES_MAX, is_copied_xattr};
@@ -63,7 +65,9 @@ impl Writer {
 
     /// Writes all changes to the files, and returns the position behind them. `None` if the log is broken.
     pub fn flush(&mut self) -> Option<Position> {
-        self.open.take_if(|open| !open.flush());
+        if self.open.as_mut().is_some_and(|open| !open.flush()) {
+            self.abandon();
+        }
         self.flushed()
     }
 
@@ -99,7 +103,10 @@ impl Writer {
 
     /// Breaks the log. Call it after a change that cannot be logged.
     pub fn abandon(&mut self) {
-        self.open = None;
+        if let Some(open) = self.open.take().filter(|open| open.flushed.offset > LONG_BYTES) {
+            // The next state needs the space. What stays is removed after that state.
+            _ = fs::remove_file(self.folder.join(open.flushed.state.to_string()));
+        }
     }
 }
 
@@ -126,10 +133,16 @@ impl Open {
 
     /// False if the log breaks.
     fn flush(&mut self) -> bool {
-        let is_written = self.file.write_all(&self.buffer).is_ok();
-        self.flushed = self.end();
+        let (is_written, end) = (self.file.write_all(&self.buffer).is_ok(), self.end());
+        let before = std::mem::replace(&mut self.flushed, end).offset;
         self.buffer.clear();
-        is_written
+        is_written && (before / LONG_BYTES == end.offset / LONG_BYTES || self.leaves_space())
+    }
+
+    /// The log must not fill the disk of the service.
+    fn leaves_space(&self) -> bool {
+        let free = fstatvfs(&self.file).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        !free.is_ok_and(|free| free < self.flushed.offset * FREE_FACTOR)
     }
 
     fn end(&self) -> Position {
@@ -146,3 +159,7 @@ pub fn is_lost_and_found(path: &[u8]) -> bool {
 const BUFFER_BYTES: usize = 256 << 10;
 /// A longer segment breaks the log. The part that cannot be sent holds about a million writes.
 const FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + (64 << 20);
+/// From this length on, a segment needs …
+const LONG_BYTES: u64 = 64 << 20;
+/// … so many times its length as free space.
+const FREE_FACTOR: u64 = 4;

@@ -12,6 +12,7 @@ use hedgerow_files::wire::{self, Progress, Request};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Position};
+use rustix::fs::statvfs;
 use rustix::net::{SendFlags, send};
 use tokio::net::UnixDatagram;
 use tokio::sync::{Notify, mpsc, watch};
@@ -28,7 +29,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// A file server that does not take a connection is tried again after this time.
 const CONNECT_AGAIN: Duration = Duration::from_millis(200);
 /// Older segments are removed beyond this size, also if a board lacks them. That board then continues from a newer state.
-const KEPT_BYTES_MAX: u64 = 256 << 20;
+const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
 
 /// The logs of the instances whose active is this board. Only the driver calls it, so each call holds before its next effect.
 pub(crate) struct Feeds {
@@ -276,9 +277,14 @@ impl Feed {
             }
             if let Some((needed, open)) = segments.filter(|_| segments != cleaned) {
                 cleaned = segments;
-                let folder = self.folder.clone();
-                // What stays is removed after the next state.
-                drop(spawn_blocking(move || remove_old(&folder, needed, open)));
+                let feed = self.clone();
+                drop(spawn_blocking(move || {
+                    // What stays is removed after the next state.
+                    let _ = remove_old(&feed.folder, needed, open);
+                    let free =
+                        statvfs(feed.folder.path()).map_or(0, |it| it.f_bavail * it.f_frsize);
+                    feed.update(|shared| shared.ledger.free_bytes = free);
+                }));
             }
             sleep(REPORT_EVERY).await;
             if has_unsent {

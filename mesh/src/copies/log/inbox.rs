@@ -30,6 +30,8 @@ const WAITING_BYTES: usize = 2 << 20;
 const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 /// After so many bytes the sender gets credit, also without a sync.
 const CREDIT_EVERY: u64 = 16 << 10;
+/// A longer segment goes as soon as the next state is here.
+const SPARE_BYTES_MAX: u64 = 64 << 20;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The logs that this board receives.
@@ -209,7 +211,11 @@ impl Session {
             inbox.skip_to(held);
             // If the newest state cannot be read, the one before and its log remain.
             if let Some(before) = known.replace(held).filter(|before| *before != held) {
-                inbox.remove_before(before);
+                let older =
+                    log::segments(&folder.inbox())?.into_iter().filter(|(id, _)| *id < held);
+                let is_long =
+                    older.filter(|(id, _)| *id >= before).any(|it| it.1 > SPARE_BYTES_MAX);
+                inbox.remove_before(if is_long { held } else { before });
             }
             for (Records { at, is_packed, .. }, bytes) in arrived {
                 match is_packed {

@@ -12,8 +12,10 @@ use hedgerow_replication::log::Position;
 
 /// A longer segment asks for a new state. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
-/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is so long.
-const BURST_BYTES: u64 = 128 << 20;
+/// While a board still gets the log of a burst, a state would take half of the link. So it waits until the segment is so long, …
+const BURST_BYTES_MAX: u64 = 768 << 20;
+/// … or takes this fraction of the free space.
+const BURST_DISK_DIVISOR: u64 = 16;
 /// A board that lacks more than this is getting a burst.
 const LAG_BYTES: u64 = 4 << 20;
 /// So long an fsync waits for boards that are slow, but make progress.
@@ -27,6 +29,8 @@ const ENTRIES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) need: FsyncNeed,
+    /// The free space on the disk of the log, when the open segment was new.
+    pub(super) free_bytes: u64,
     /// None while no file server is connected.
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
@@ -43,6 +47,8 @@ struct Server {
     end: Option<Position>,
     /// The newest state at which the log was cut.
     cut: CkptId,
+    /// The newest segment that has become too long to be sent.
+    full: Option<CkptId>,
     /// The newest fsync that was seen.
     ticket: u64,
     waiting: VecDeque<Waiting>,
@@ -65,6 +71,8 @@ impl Ledger {
         let first = || Server { ticket: progress.answered, ..Server::default() };
         let server = self.server.get_or_insert_with(first);
         let end = progress.end.filter(|end| end.is_sendable());
+        let full = progress.end.filter(|it| end.is_none() && it.state == server.cut);
+        server.full = full.map(|it| it.state).or(server.full);
         if let Some(end) = end {
             server.cut = end.state;
             let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
@@ -169,8 +177,9 @@ impl Ledger {
     }
 
     fn is_long(&self, end: Position) -> bool {
-        let lags = |has: &Position| has.state == end.state && has.offset + LAG_BYTES < end.offset;
-        end.offset > if self.receipts.values().any(lags) { BURST_BYTES } else { SEGMENT_BYTES }
+        let lags = |has: &Position| has.state < end.state || has.offset + LAG_BYTES < end.offset;
+        let burst = BURST_BYTES_MAX.min(self.free_bytes / BURST_DISK_DIVISOR);
+        end.offset > SEGMENT_BYTES && (end.offset > burst || !self.receipts.values().any(lags))
     }
 
     /// Since when an fsync has not come closer to its answer. The node gives a standby up by this time, and a standby that works
@@ -179,9 +188,15 @@ impl Ledger {
         let FsyncNeed::Boards(boards) = &self.need else { return fsync.since };
         let lacks =
             |board: &&NodeId| fsync.at.is_none_or(|at| self.receipts.get(board) < Some(&at));
-        let advanced = boards.iter().filter(lacks).map(|board| self.advanced.get(board)).min();
+        let full = self.server.as_ref().and_then(|server| server.full);
+        let advanced = |board: &NodeId| match self.receipts.get(board)? {
+            // The burst was too long for the log. Its state comes in one piece, without receipts.
+            has if Some(has.state) <= full => Some(now),
+            _ => self.advanced.get(board).copied(),
+        };
+        let advanced = boards.iter().filter(lacks).map(advanced).min();
         let advanced = advanced.flatten().filter(|_| now - fsync.since < SLOW_WAIT_MAX);
-        advanced.map_or(fsync.since, |at| fsync.since.max(*at))
+        advanced.map_or(fsync.since, |at| fsync.since.max(at))
     }
 }
 
@@ -204,6 +219,7 @@ impl Server {
 #[cfg(test)]
 mod tests {
     use hedgerow_core::base::id::Keypair;
+    use hedgerow_replication::log::SEGMENT_BYTES_MAX;
 
     use super::*;
 
@@ -277,17 +293,24 @@ mod tests {
         assert_eq!(ledger.report(after(12)).waits_ms, 2_000);
         ledger.on_receipt(board(1), at(1, 300), after(60));
         assert_eq!(ledger.report(after(61)).waits_ms, 61_000);
+
+        let mut ledger = needing(&[1]);
+        for (ticket, end) in [(0, at(1, 0)), (1, at(1, SEGMENT_BYTES_MAX))] {
+            ledger.on_progress(&Progress { ticket, end, ..Progress::default() }, begun);
+        }
+        ledger.on_receipt(board(1), at(1, 100), begun);
+        assert_eq!(ledger.report(after(30)).waits_ms, 1, "the state of a burst is on its way");
     }
 
     #[test]
     fn a_state_waits_for_the_end_of_a_burst() {
         let wants_state = |end, has| {
-            let mut ledger = needing(&[1]);
+            let mut ledger = Ledger { free_bytes: 1 << 40, ..needing(&[1]) };
             sync(&mut ledger, 0, at(1, end));
             ledger.on_receipt(board(1), at(1, has), Instant::now());
             ledger.report(Instant::now()).wants_state
         };
-        assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES + 1, 0));
+        assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES_MAX + 1, 0));
         assert!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES));
     }
 
