@@ -22,7 +22,7 @@ impl Node {
     /// Whether a start from a stored state goes on with the log that this board has received behind that state: after a
     /// takeover, and after a recovery from this board. That holds also if the present specification has no log.
     pub fn replays_log(&self, instance: &Instance) -> bool {
-        self.failover.assignment(instance).is_some_and(Assignment::replays_log)
+        self.failover.assignment(instance).is_some_and(|it| it.replays_log(&self.holdings))
     }
 
     /// The age of the newest copy on another board, with the log that this board has.

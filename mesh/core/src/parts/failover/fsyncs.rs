@@ -26,6 +26,7 @@ use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::fsync::{Fsync, FsyncStatus};
 use crate::service::order::Instance;
 use crate::service::spec::ServiceSpec;
+use crate::state::holdings::Holdings;
 use crate::state::hosting::HostedLog;
 use crate::state::table::{CheckpointId, Row};
 
@@ -120,14 +121,20 @@ impl Log {
 }
 
 impl Assignment {
-    /// Whether the state that the row names is complete only with the log that this board has received.
-    pub(crate) fn replays_log(&self) -> bool {
-        self.row.is_taken_over() || self.log.is_recovered
+    /// Whether the state that this epoch starts from is complete only with the log that this board has received.
+    pub(crate) fn replays_log(&self, holdings: &Holdings) -> bool {
+        holdings.start_of(&self.row).is_some_and(|start| self.goes_on_behind(start))
+    }
+
+    /// Whether this epoch continues the tail of that state. After a takeover, a state from before the previous epoch is one that
+    /// this epoch has only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
+    fn goes_on_behind(&self, state: CheckpointId) -> bool {
+        self.row.is_taken_over() && state.epoch == self.row.previous || self.log.is_recovered
     }
 
     /// Whether no other board may go on from the base (rule `base-lacks-the-tail`).
     pub(super) fn base_lacks_tail(&self) -> bool {
-        self.log.is_used && self.replays_log()
+        self.log.is_used && self.goes_on_behind(self.row.base)
     }
 
     /// Whether a process of this epoch may be there.
@@ -329,7 +336,7 @@ impl Failover {
     /// The folder holds the base and the log behind it. From now on it counts, also if the service never starts here.
     pub(super) fn on_replayed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let assignment = self.assignments.get_mut(instance);
-        if let Some(it) = assignment.filter(|it| it.may_write() && it.base_lacks_tail()) {
+        if let Some(it) = assignment.filter(|it| it.may_write() && it.log.is_used) {
             it.note_began(ctx, instance);
             self.tell_copies(instance);
         }

@@ -54,6 +54,10 @@ fn hosted(bench: &Bench) -> HostedLog {
     bench.failover.assignments[&kv()].hosted_log().unwrap()
 }
 
+fn replays(bench: &Bench) -> bool {
+    bench.failover.assignments[&kv()].replays_log(&bench.around.holdings)
+}
+
 fn boards<const N: usize>(nodes: [NodeId; N]) -> FsyncNeed {
     FsyncNeed::Boards(List::capped(nodes))
 }
@@ -185,9 +189,20 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
 fn the_log_is_replayed_after_a_recovery_from_this_board_but_not_after_a_restore() {
     for is_recovery in [false, true] {
         let (mut bench, row) = starting(Fsync::Standby);
-        assert!(bench.failover.assignments[&kv()].replays_log());
+        assert!(replays(&bench));
         bench.failover.recoveries.extend(is_recovery.then_some((kv(), row.base)));
         bench.follows(10, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
-        assert_eq!(bench.failover.assignments[&kv()].replays_log(), is_recovery);
+        assert_eq!(replays(&bench), is_recovery);
     }
+}
+
+#[test]
+fn a_takeover_from_a_restored_state_replays_no_log() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    // Epoch 4 was to start from the same base, on another board.
+    bench.follows(10, vec![Row { epoch: Epoch(5), previous: Epoch(4), ..row }]);
+    assert!(!replays(&bench));
+    assert!(!bench.failover.assignments[&kv()].base_lacks_tail(), "it may be passed on");
+    bench.around.holdings.put(&kv(), state(4, 1));
+    assert!(replays(&bench), "the service did run under epoch 4");
 }
