@@ -164,7 +164,7 @@ names! { RECORDS, record_name, Record:
     Belongs, Admission, Incarnations, Member, Forget, Revocation, Left,
     Term, Table, Identity, Spec, Assigned, Unassigned, Began,
     Released, Switching, LastTableActedOn, Pinned, Grants, Voters, Key, TrialFailed, Forgotten,
-    Vouched,
+    Vouched, Recovers,
 }
 
 names! { CLAIMS, claim_name, Claimed:

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use hedgerow_core::base::id::{Digest16, NodeId, OpId};
+use hedgerow_core::base::id::{Digest16, Epoch, NodeId, OpId};
 use hedgerow_core::interface::journal::{Durable, KnownAssignment, Record};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
@@ -32,6 +32,7 @@ struct Sum {
     table: Option<Table>,
     specs: BTreeSet<[u8; 32]>,
     assigned: BTreeMap<Instance, KnownAssignment>,
+    recoveries: BTreeMap<Instance, Epoch>,
     pinned: Held,
     /// The newest table that the board acted on, and the longest lease that it granted.
     saw: Version,
@@ -72,6 +73,7 @@ impl Sum {
             table: durable.table.clone(),
             specs: durable.specs.keys().copied().collect(),
             assigned: durable.assigned.clone(),
+            recoveries: durable.recoveries.clone(),
             pinned: durable.pinned.clone(),
             saw: durable.last_table_acted_on,
             grants_ms: durable.grants_ms,
@@ -151,6 +153,8 @@ impl Sum {
             Record::Vouched { instance, revision } => {
                 self.with(instance, |tenure| tenure.vouched = Some(*revision));
             }
+            Record::Recovers(of, Some(epoch)) => _ = self.recoveries.insert(of.clone(), *epoch),
+            Record::Recovers(of, None) => _ = self.recoveries.remove(of),
             Record::Pinned { instance, states } => {
                 self.pinned.insert(instance.clone(), states.iter().copied().collect());
                 self.pinned.retain(|_, states| !states.is_empty());

@@ -148,6 +148,9 @@ pub enum Record {
         /// The revision of the row.
         revision: u64,
     },
+    /// If this board gets that epoch of the instance, an operator has recovered it from here (rule `recovery-is-remembered`).
+    /// None forgets that.
+    Recovers(Instance, Option<Epoch>),
 }
 
 /// A new version whose writes are dropped.
@@ -200,6 +203,8 @@ pub struct Durable {
     pub keys: BTreeMap<Instance, KeptKeys>,
     /// The members that an operator has forgotten, each with the order.
     pub forgotten: BTreeMap<NodeId, SignedOrder>,
+    /// The epochs with which an operator recovers instances from this board.
+    pub recoveries: BTreeMap<Instance, Epoch>,
 }
 
 /// The promises that a voter remembers across restarts.
@@ -353,6 +358,8 @@ impl Durable {
             Record::Vouched { instance, revision } => {
                 self.change(&instance, |known| known.vouched = Some(revision));
             }
+            Record::Recovers(instance, Some(epoch)) => _ = self.recoveries.insert(instance, epoch),
+            Record::Recovers(instance, None) => _ = self.recoveries.remove(&instance),
             Record::TrialFailed(instance, trial) => {
                 self.change(&instance, |known| known.failed_trial = Some(trial));
             }
@@ -444,6 +451,8 @@ impl Durable {
             states: List::capped(states.iter().copied()),
         }));
         records.extend(self.keys.iter().map(|(of, key)| Record::Key(of.clone(), key.clone())));
+        let recoveries = self.recoveries.iter();
+        records.extend(recoveries.map(|(of, epoch)| Record::Recovers(of.clone(), Some(*epoch))));
         if self.last_table_acted_on != Version::default() {
             records.push(Record::LastTableActedOn(self.last_table_acted_on));
         }

@@ -140,6 +140,7 @@ impl Node {
             rng: ChaCha8Rng::from_seed(seed),
         };
         node.recall(durable.members.into_values(), durable.forgotten.into_values(), now);
+        node.failover.recall_recoveries(durable.recoveries);
         node.recall_assignments(durable.assigned.into_values(), now);
         Ok(node)
     }

@@ -53,6 +53,7 @@ pub mod orders;
 mod passed;
 mod peak;
 mod preparation;
+mod recoveries;
 pub mod renewal;
 mod repair;
 mod restart;
@@ -88,7 +89,7 @@ use crate::state::change::Change;
 #[doc(hidden)]
 pub use crate::state::holdings::INSTANCES_MAX;
 use crate::state::hosting::Hosting;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::Row;
 use crate::wire::failover::{WantSpec, WantSupport};
 
 /// The name in release 0.1.0.
@@ -125,8 +126,7 @@ pub struct Failover {
     fills: BTreeMap<Instance, FillingBoard>,
     /// The new versions that this board gets ready for.
     preparations: BTreeMap<Instance, preparation::Preparation>,
-    /// The states from which an operator wants to recover instances on this board.
-    recoveries: BTreeMap<Instance, CheckpointId>,
+    recoveries: recoveries::Recoveries,
     /// Whether the computer shuts down, so that nothing starts.
     is_closed: bool,
     watched: without_data::Watched,
@@ -274,7 +274,7 @@ impl Failover {
             passed_over: BTreeMap::new(),
             fills: BTreeMap::new(),
             preparations: BTreeMap::new(),
-            recoveries: BTreeMap::new(),
+            recoveries: Default::default(),
             is_closed: false,
             watched: without_data::Watched::default(),
             proving: BTreeMap::new(),
@@ -336,11 +336,11 @@ impl Failover {
         let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
         self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
         self.preparations.retain(|instance, _| exists(instance));
-        self.recoveries.retain(|instance, _| exists(instance));
         ctx.holdings.retain(exists);
         let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);
         let named = |hash: &[u8; 32]| table.rows.iter().any(|row| row.spec == *hash);
         ctx.specs.retain(|hash| named(hash) || assigned(hash));
+        self.recoveries.forget_past(ctx);
     }
 
     pub(crate) fn handle_timeout(

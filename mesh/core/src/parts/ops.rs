@@ -60,6 +60,8 @@ pub enum DurablePromise {
     TrialFailed(Instance, Epoch),
     /// Under this revision of the row, this board answers no fsync without its standby.
     Vouched(Instance, u64),
+    /// This board replays its log if it gets this epoch.
+    Recovers(Instance, Epoch),
 }
 
 impl Ops {

@@ -116,6 +116,7 @@ impl Failover {
         assignment.released = known.released;
         assignment.switching = known.switching;
         assignment.log.vouched = known.vouched;
+        assignment.log.is_recovered = self.recoveries.has_led_to(&assignment.row);
         assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
         // This board does not remember what a former standby granted to the earlier process.
         assignment.former_until = self.silent_until.max(ctx.now + self.preset.lease);
@@ -135,7 +136,7 @@ impl Failover {
         ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(kept));
         self.note_split(ctx, &instance);
         let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
-        let is_recovered = moved && self.take_recovery(&row);
+        let is_recovered = self.recoveries.has_led_to(&row);
         let assignment = self
             .assignments
             .entry(instance.clone())

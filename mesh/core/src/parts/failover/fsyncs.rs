@@ -28,7 +28,7 @@ use crate::service::order::Instance;
 use crate::service::spec::ServiceSpec;
 use crate::state::holdings::Holdings;
 use crate::state::hosting::HostedLog;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::CheckpointId;
 
 /// A board that is less far behind may be waited for, milliseconds.
 const CLOSE_MS: u32 = 1_000;
@@ -389,11 +389,5 @@ impl Failover {
         if told.is_some_and(|told| told.later.fsync != status) && is_quiet() {
             self.amend_serving(ctx, instance, |it| (it.later.fsync, it.stamp) = (status, stamp));
         }
-    }
-
-    /// Whether an operator's recovery from this board has led to this row.
-    pub(super) fn take_recovery(&mut self, row: &Row) -> bool {
-        let base = self.recoveries.remove(&row.instance());
-        base == Some(row.base) && row.previous == Epoch::default()
     }
 }

@@ -320,6 +320,7 @@ impl Failover {
         | DurablePromise::Released(instance, _)
         | DurablePromise::TrialFailed(instance, _)
         | DurablePromise::Vouched(instance, _)
+        | DurablePromise::Recovers(instance, _)
         | DurablePromise::Switching(instance, _)) = &kept;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         match kept {
@@ -357,7 +358,9 @@ impl Failover {
                 assignment.claim_at = ctx.now;
                 self.tell_copies(instance);
             }
-            DurablePromise::Released(..) | DurablePromise::Switching(..) => {}
+            DurablePromise::Released(..)
+            | DurablePromise::Switching(..)
+            | DurablePromise::Recovers(..) => {}
         }
     }
 }

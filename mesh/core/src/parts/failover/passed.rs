@@ -78,7 +78,7 @@ impl Failover {
                 if !at.is_given() && !ctx.holdings.own(&instance).any(|id| id == *at) {
                     return lacks(service, Some(*at));
                 }
-                self.recoveries.remove(&instance);
+                self.recoveries.forget(ctx, &instance);
                 if let Some(assignment) = self.assignments.get_mut(&instance) {
                     let until = ctx.now + PASSED_PATIENCE;
                     assignment.restoring = Some((*at, until));
@@ -94,10 +94,10 @@ impl Failover {
                 let stateless = spec.state.is_none();
                 let newest = ctx.holdings.own(&instance).next_back();
                 match newest.or(stateless.then(CheckpointId::default)) {
-                    Some(base) => {
-                        self.recoveries.insert(instance, base);
+                    Some(base) if self.recoveries.note(ctx, &row) => {
                         self.claim(ctx, snapshot, &row, Claimed::Recover(base));
                     }
+                    Some(_) => {}
                     None => return lacks(service, None),
                 }
             }

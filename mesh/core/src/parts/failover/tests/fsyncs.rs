@@ -3,6 +3,7 @@
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};
+use crate::service::order::{Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
 
@@ -100,15 +101,8 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
     let mut journal = Durable::default();
     let known = KnownAssignment { began: Some(row.epoch), ..KnownAssignment::new(row.clone()) };
     journal.assigned.insert(kv(), known);
-    for effect in joined(&mut bench, 100) {
-        if let Effect::Persist { record, .. } = effect {
-            journal.apply(record);
-        }
-    }
-    let mut compacted = Durable::default();
-    journal.records().into_iter().for_each(|record| compacted.apply(record));
-    bench.failover = Failover::new(Preset::LAN, 0, at(200));
-    bench.act(200, |f, ctx, _| f.recall(ctx, compacted.assigned[&kv()].clone()));
+    write(&mut journal, joined(&mut bench, 100));
+    restart(&mut bench, 200, &journal);
     let found = Found { epoch: row.epoch, spec: None, ports: List::new() };
     bench.report(200, Report::Found(found));
     tell(&mut bench, 210, 10, &[]);
@@ -185,15 +179,66 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
     assert!(hosted(&bench).proof.is_some() && hosted(&bench).captures_anyway);
 }
 
-#[test]
-fn the_log_is_replayed_after_a_recovery_from_this_board_but_not_after_a_restore() {
-    for is_recovery in [false, true] {
-        let (mut bench, row) = starting(Fsync::Standby);
-        assert!(replays(&bench));
-        bench.failover.recoveries.extend(is_recovery.then_some((kv(), row.base)));
-        bench.follows(10, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
-        assert_eq!(replays(&bench), is_recovery);
+/// This board carries an order of an operator out, under epoch 3.
+fn carry_out(bench: &mut Bench, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
+    let order = signed.order.peek().unwrap();
+    bench.act(ms, |f, ctx, snapshot| {
+        f.carry_out(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
+    })
+}
+
+/// Adds the records among these effects to a journal, and compacts it.
+fn write(journal: &mut Durable, effects: Vec<Effect>) {
+    for effect in effects {
+        if let Effect::Persist { record, .. } = effect {
+            journal.apply(record);
+        }
     }
+    let records = core::mem::take(journal).records();
+    records.into_iter().for_each(|record| journal.apply(record));
+}
+
+fn restart(bench: &mut Bench, ms: u64, journal: &Durable) {
+    bench.failover = Failover::new(Preset::LAN, 0, at(ms));
+    bench.failover.recall_recoveries(journal.recoveries.clone());
+    for known in journal.assigned.values() {
+        bench.act(ms, |f, ctx, _| f.recall(ctx, known.clone()));
+    }
+}
+
+#[test]
+fn the_log_is_replayed_after_a_recovery_from_this_board_whenever_its_agent_restarts() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let mut journal = Durable::default();
+    let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
+    let is_claim = |it: &Effect| matches!(it, Effect::Send { .. });
+    for ms in [10, 20] {
+        let effects = carry_out(&mut bench, ms, &recover);
+        assert!(!effects.iter().any(is_claim), "the order is not durable yet");
+        write(&mut journal, effects);
+    }
+    restart(&mut bench, 30, &journal);
+    let recovered = Row { epoch: Epoch(4), previous: Epoch(0), ..row };
+    write(&mut journal, bench.follows(40, vec![recovered.clone()]));
+    assert!(replays(&bench));
+    restart(&mut bench, 50, &journal);
+    assert!(replays(&bench));
+    write(&mut journal, bench.follows(60, vec![Row { epoch: Epoch(5), ..recovered }]));
+    assert!(!replays(&bench), "that is a restore");
+    assert!(journal.recoveries.is_empty());
+}
+
+#[test]
+fn a_restore_ends_a_recovery_that_was_not_carried_out() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let mut journal = Durable::default();
+    let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
+    let restore = order(8, Action::Restore { service: kv().service, at: row.base });
+    write(&mut journal, carry_out(&mut bench, 10, &recover));
+    write(&mut journal, carry_out(&mut bench, 20, &restore));
+    restart(&mut bench, 30, &journal);
+    bench.follows(40, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
+    assert!(!replays(&bench));
 }
 
 #[test]
