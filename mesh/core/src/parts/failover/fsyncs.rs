@@ -142,6 +142,11 @@ impl Assignment {
         self.has_shim() && self.run_epoch == self.row.epoch
     }
 
+    /// Whether no fsync can depend on another board: there was no log under this epoch, or the process runs without it.
+    fn is_plain(&self) -> bool {
+        !self.log.is_used || self.log.report.off && self.may_write()
+    }
+
     /// Whether the row says that the standby may take over, or may still come to say so.
     fn standby_may_take(&self) -> bool {
         self.row.ready || self.log.vouched == Some(self.row.revision)
@@ -193,7 +198,7 @@ impl Assignment {
     pub(super) fn has_all_fsyncs(&self, ctx: &CallContext<'_>, node: NodeId) -> bool {
         let state = self.log.joining.filter(|it| it.node == node).and_then(|it| it.state);
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
-        !self.log.is_used || state.is_some() && held >= state
+        self.is_plain() || state.is_some() && held >= state
     }
 
     /// Whether a claim may make the standby ready: no later process of this board would answer alone (rule
@@ -224,13 +229,15 @@ impl Assignment {
         let must_be_close = self.may_write() && self.log.waits_for_boards();
         let is_there =
             |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
-        !self.log.is_used || self.row.standby.is_some_and(is_there)
+        self.is_plain() || self.row.standby.is_some_and(is_there)
     }
 
-    /// The board that is to become ready next.
+    /// The board that is to become ready next, if it must join for that.
     fn candidate(&self) -> Option<NodeId> {
         let row = &self.row;
-        row.fill.or(row.standby.filter(|_| !row.ready)).filter(|_| self.should_run())
+        row.fill
+            .or(row.standby.filter(|_| !row.ready))
+            .filter(|_| self.should_run() && !self.is_plain())
     }
 
     /// Stops waiting for a board that is no candidate any more, or that holds fsyncs up.

@@ -251,3 +251,26 @@ fn a_takeover_from_a_restored_state_replays_no_log() {
     bench.around.holdings.put(&kv(), state(4, 1));
     assert!(replays(&bench), "the service did run under epoch 4");
 }
+
+fn tell_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+    let report = LogReport { off: true, ..LogReport::default() };
+    bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
+}
+
+#[test]
+fn without_a_file_server_the_first_state_makes_the_standby_ready() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    bench.report(10, started());
+    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    tell_off(&mut bench, 30);
+    let vouched = bench.failover.assignments[&kv()].log.vouched;
+    assert_eq!(vouched, Some(row.revision), "the journal works while the state is copied");
+    kept(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
+    assert!(!claims(&mut bench, 40, Claimed::Ready));
+    bench.around.holdings.put(&kv(), state(3, 1));
+    bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
+    bench.act(50, |f, ctx, _| f.on_progress(ctx, &kv()));
+    assert!(claims(&mut bench, 50, Claimed::Ready));
+    let log = hosted(&bench);
+    assert!(log.proof.is_none() && !log.is_followed && !log.wants_state, "no capture differs");
+}
