@@ -42,6 +42,10 @@ impl Node {
     ) -> &'static str {
         let ordered = || match self.specs.get(&row.spec)?.fsync()? {
             Fsync::Local => Some(FsyncStatus::Local),
+            // The standby may lack what the version before has synced.
+            _ if serving.is_some_and(|it| it.later.fsync != Some(FsyncStatus::ByTheRow)) => {
+                Some(FsyncStatus::Alone)
+            }
             Fsync::Standby | Fsync::Strict => Some(FsyncStatus::ByTheRow),
         };
         let is_up = self.members.is_up(&row.active);

@@ -20,7 +20,7 @@ pub enum Fsync {
 pub enum FsyncStatus {
     /// They are on the standby if the row says that it is ready.
     ByTheRow,
-    /// They are answered alone, whatever the row says: the instance is on trial.
+    /// The standby may lack some, whatever the row says: the instance is on trial, or the standby has not caught up yet.
     Alone,
     /// They wait for another board.
     Waiting,

@@ -32,6 +32,8 @@ use crate::state::table::CheckpointId;
 
 /// A board that is less far behind may be waited for, milliseconds.
 const CLOSE_MS: u32 = 1_000;
+/// A report of the driver may be so old.
+const REPORT_AGE: Duration = Duration::from_millis(300);
 /// Users are told of an fsync that waits for so long.
 const WAIT_SHOWN: Duration = Duration::from_secs(1);
 /// A board that has held fsyncs up is not waited for during this time, and twice as long each further time …
@@ -64,6 +66,21 @@ pub(super) struct Log {
     told: Option<HostedLog>,
     /// Since when fsyncs need the present boards.
     need_since: Time,
+    earlier: Earlier,
+}
+
+/// Whether a ready standby has the fsyncs from before it was needed. A row stays ready through a trial, and through a change of
+/// the setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Earlier {
+    /// The epoch or the agent is new.
+    #[default]
+    Unknown,
+    /// Fsyncs pass without the standby.
+    Passing,
+    /// They did until then.
+    Lacking(Time),
+    Held,
 }
 
 /// A board that fsyncs wait for, so that it can become ready.
@@ -287,6 +304,39 @@ impl Assignment {
         }
     }
 
+    /// Finds out whether the standby has the fsyncs that have not waited for it.
+    fn follow_earlier(&mut self, now: Time) {
+        let passes = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
+        // A board that becomes ready from now on needs a newer state.
+        let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
+        let log = &mut self.log;
+        let behind = self.row.standby.and_then(|node| log.behind_ms(node));
+        let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
+        log.earlier = match (log.earlier, behind) {
+            _ if passes => Earlier::Passing,
+            (Earlier::Passing, _) => {
+                log.joining = None;
+                Earlier::Lacking(now)
+            }
+            _ if is_unready => Earlier::Held,
+            (Earlier::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
+                Earlier::Held
+            }
+            (Earlier::Unknown, Some(behind)) if behind < WAIT_SHOWN => Earlier::Held,
+            (earlier, _) => earlier,
+        };
+    }
+
+    /// Whether a ready standby may lack an answered fsync.
+    fn may_lack_earlier(&self) -> bool {
+        match self.log.earlier {
+            // The process may turn out to have no file server.
+            Earlier::Unknown => self.may_write(),
+            Earlier::Passing | Earlier::Lacking(_) => true,
+            Earlier::Held => false,
+        }
+    }
+
     /// How the fsyncs of the instance do. None: it has no write log.
     pub(crate) fn fsync_status(&self) -> Option<FsyncStatus> {
         let fsync = self.log.fsync?;
@@ -297,6 +347,7 @@ impl Assignment {
             _ if self.trial.is_pending() => FsyncStatus::Alone,
             _ if self.run == Run::Running && lacks_board => FsyncStatus::Waiting,
             _ if self.log.waits() >= WAIT_SHOWN => FsyncStatus::Waiting,
+            _ if self.row.ready && self.may_lack_earlier() => FsyncStatus::Alone,
             Fsync::Standby | Fsync::Strict => FsyncStatus::ByTheRow,
         })
     }
@@ -367,6 +418,7 @@ impl Failover {
         if let Some(spec) = ctx.specs.get(&it.row.spec).filter(|_| !keeps_setting) {
             it.log.follow(spec);
         }
+        it.follow_earlier(ctx.now);
         if !it.log.is_used {
             return;
         }

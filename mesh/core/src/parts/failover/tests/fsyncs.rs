@@ -3,7 +3,7 @@
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};
-use crate::service::order::{Pace, SignedOrder};
+use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
 
@@ -273,4 +273,41 @@ fn without_a_file_server_the_first_state_makes_the_standby_ready() {
     assert!(claims(&mut bench, 50, Claimed::Ready));
     let log = hosted(&bench);
     assert!(log.proof.is_none() && !log.is_followed && !log.wants_state, "no capture differs");
+}
+
+fn status(bench: &Bench) -> FsyncStatus {
+    bench.failover.assignments[&kv()].fsync_status().unwrap()
+}
+
+#[test]
+fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let one = bench.one;
+    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row.clone() }]);
+    tell(&mut bench, 100, 0, &[(one, 0)]);
+    assert_eq!(status(&bench), FsyncStatus::ByTheRow);
+    bench.failover.assignments.get_mut(&kv()).unwrap().trial = trial::Trial::Open(row.spec);
+    tell(&mut bench, 200, 0, &[]);
+    bench.report(1_000, started());
+    for (ms, behind, shown) in [
+        (1_000, 0, FsyncStatus::Alone),
+        (2_000, 1_500, FsyncStatus::Alone),
+        (2_100, 500, FsyncStatus::ByTheRow),
+    ] {
+        tell(&mut bench, ms, 0, &[(one, behind)]);
+        assert_eq!(status(&bench), shown, "at {ms} ms");
+    }
+}
+
+#[test]
+fn a_service_that_has_moved_is_protected_only_when_the_standby_follows_its_log() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let moved = Row { epoch: Epoch(4), previous: Epoch(3), ready: true, released: true, ..row };
+    bench.follows(10, vec![moved.clone()]);
+    bench.report(20, ended(Exit::Stopped));
+    assert_eq!(starts(&bench.grant(30, bench.one, &moved)), 1);
+    assert_eq!(status(&bench), FsyncStatus::Alone, "it may have no file server");
+    let report = LogReport { behind: List::capped([(bench.one, 0)]), ..LogReport::default() };
+    bench.act(40, |f, ctx, _| f.on_log(ctx, &kv(), moved.epoch, report));
+    assert_eq!(status(&bench), FsyncStatus::ByTheRow);
 }
