@@ -48,6 +48,8 @@ pub struct HostedLog {
     pub(crate) is_followed: bool,
     /// Whether the log needs a new state.
     pub(crate) wants_state: bool,
+    /// Whether an fsync waits for that state.
+    pub(crate) holds_fsyncs: bool,
     /// A number that asks for one capture which begins after `need` holds (rule `needed-before-ready`).
     pub(crate) proof: Option<u64>,
     /// Whether the folder may be captured although the service does not count as running.

@@ -9,6 +9,10 @@ use crate::state::hosting::HostedLog;
 const FOLLOWED_EVERY: Duration = Duration::from_secs(60);
 /// The driver needs a moment to say that the log is content with a new state.
 const WANTED_AGAIN: Duration = Duration::from_millis(500);
+/// That time doubles for a log that breaks again and again, until it has doubled so often.
+const DOUBLED_MAX: u32 = 6;
+/// A log that holds for so long after its pause has a clean record.
+const HOLDS_AFTER: Duration = Duration::from_secs(5);
 
 /// What the captures of an instance have done for its log.
 #[derive(Debug, Default)]
@@ -17,6 +21,12 @@ pub(super) struct Logged {
     proved: Option<u64>,
     /// Until then, targets that follow the log need no timed capture.
     fresh_until: Time,
+    /// How many captures in a row were made for a log that no target could follow.
+    repairs: u32,
+    /// Whether the present capture is one of them.
+    is_repairing: bool,
+    /// The end of the pause after the last one.
+    repair_at: Time,
 }
 
 impl Logged {
@@ -27,7 +37,31 @@ impl Logged {
 
     /// Whether fsyncs or a claim may wait for the next capture.
     pub(super) fn is_asking(&self, log: Option<&HostedLog>) -> bool {
-        log.is_some_and(|log| log.wants_state) || self.open_proof(log).is_some()
+        let is_wanted = log.is_some_and(|log| log.wants_state) && self.paused_until(log).is_none();
+        is_wanted || self.open_proof(log).is_some()
+    }
+
+    /// When the log gets its next state, if it must wait for that. On a full disk, each state repairs it only for a moment.
+    pub(super) fn paused_until(&self, log: Option<&HostedLog>) -> Option<Time> {
+        let may_wait = |log: &HostedLog| log.wants_state && !log.is_followed && !log.holds_fsyncs;
+        (log.is_some_and(may_wait) && self.repairs > 1).then_some(self.repair_at)
+    }
+
+    /// A capture begins. Returns whether it is made for the log, which goes on only behind a state with a new name.
+    pub(super) fn on_capture(&mut self, log: Option<&HostedLog>, now: Time) -> bool {
+        let is_due = self.paused_until(log).is_none_or(|until| until <= now);
+        let wanted = log.filter(|log| log.wants_state && is_due);
+        self.is_repairing = wanted.is_some_and(|log| !log.is_followed);
+        if self.is_repairing {
+            let before = if now < self.repair_at + HOLDS_AFTER { self.repairs } else { 0 };
+            self.repairs = before.min(DOUBLED_MAX) + 1;
+        }
+        wanted.is_some()
+    }
+
+    /// The service starts or ends. Each process has a log of its own.
+    pub(super) fn on_another_run(&mut self) {
+        (self.repairs, self.is_repairing) = (0, false);
     }
 
     /// The earliest time for a capture that nobody waits for.
@@ -44,7 +78,10 @@ impl Logged {
     ) -> Option<Time> {
         self.proved = proof.or(self.proved);
         self.fresh_until = since + FOLLOWED_EVERY;
-        let is_wanted = log?.wants_state;
+        if core::mem::take(&mut self.is_repairing) {
+            self.repair_at = now + WANTED_AGAIN * (1 << (self.repairs - 1));
+        }
+        let is_wanted = self.is_asking(log);
         self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + WANTED_AGAIN))
     }
 

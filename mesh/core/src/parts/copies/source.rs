@@ -186,10 +186,12 @@ impl Source {
 
     fn capture_at(&self) -> Time {
         // After a power cut, a service that commits goes on from the newest state.
-        match self.is_awaited() || self.replicate.commit == Commit::Standby {
+        let at = match self.is_awaited() || self.replicate.commit == Commit::Standby {
             true => self.next_at,
             false => self.next_at.max(self.logged.timed_at(self.log())),
-        }
+        };
+        let paused = self.logged.paused_until(self.log()).filter(|_| self.failed == 0);
+        paused.map_or(at, |until| until.min(at))
     }
 
     /// Whether a capture is worth it. Without a target, or while all targets still fetch the last state, it
@@ -306,6 +308,7 @@ impl Source {
             if self.log().is_some() { runs != self.hosting.runs } else { !self.hosting.runs };
         if begins_anew {
             self.failed = 0;
+            self.logged.on_another_run();
         }
         let is_news = !was_asking || has_turned || begins_anew;
         if is_news && self.failed == 0 && self.logged.is_asking(self.log()) {
@@ -664,8 +667,7 @@ impl Copies {
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
             let last = source.closing;
             let by_hand = core::mem::take(&mut source.by_hand);
-            // The log goes on behind a state with a new name only.
-            let is_wanted = source.log().is_some_and(|log| log.wants_state);
+            let is_wanted = source.logged.on_capture(source.hosting.log.as_ref(), ctx.now);
             let proof = source.logged.open_proof(source.log());
             let unless = source
                 .newest

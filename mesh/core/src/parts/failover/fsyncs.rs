@@ -206,6 +206,7 @@ impl Assignment {
             need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
             is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
             wants_state,
+            holds_fsyncs: wants_state && log.report.waits_ms > 0,
             proof,
             captures_anyway: wants_state && is_held_up || proof.is_some() && self.is_at_rest(),
         })

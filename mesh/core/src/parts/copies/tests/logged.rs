@@ -67,3 +67,27 @@ fn a_capture_that_began_before_a_board_was_needed_proves_nothing() {
     copies.on_captured(&mut board.ctx(60_020), &kv(), next, Ok(unchanged));
     assert!(copies.take_notices().contains(&Notice::Proof(kv(), (hosting.epoch, 7), early)));
 }
+
+#[test]
+fn a_log_that_stays_broken_gets_ever_fewer_states_unless_an_fsync_waits() {
+    let mut board = Surroundings::new();
+    let (mut copies, hosting) = followed(&mut board);
+    let broken = HostedLog { wants_state: true, ..HostedLog::default() };
+    copies.on_hosting(&mut board.ctx(1_000), kv(), with(&hosting, broken.clone()));
+    let mut repairs = Vec::new();
+    for ms in (1_000..100_000).step_by(100) {
+        copies.handle_timeout(&mut board.ctx(ms));
+        for effect in board.effects() {
+            let Effect::Capture { id, unless, .. } = effect else { continue };
+            repairs.extend(unless.is_none().then_some(ms));
+            let capture = Capture { unchanged: unless.is_some(), ..Capture::default() };
+            copies.on_captured(&mut board.ctx(ms), &kv(), id, Ok(capture));
+            let stored = Stored { instance: kv(), id: unless.unwrap_or(id) };
+            copies.on_stored(&mut board.ctx(ms), hosting.targets[0], &stored);
+        }
+    }
+    assert_eq!(repairs, [1_000, 1_500, 2_500, 4_500, 8_500, 16_500, 32_500, 64_500, 96_500]);
+    let held = HostedLog { holds_fsyncs: true, ..broken };
+    copies.on_hosting(&mut board.ctx(100_000), kv(), with(&hosting, held));
+    assert!(matches!(board.effects()[..], [Effect::Capture { unless: None, .. }]));
+}
