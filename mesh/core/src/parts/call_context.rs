@@ -22,7 +22,7 @@ use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::Myself;
 use crate::trust::record::Board;
 use crate::wire::gossip::{Entries, Fact, Facts, News};
-use crate::wire::{Message, WIRE_GROWS, WIRE_PLACES};
+use crate::wire::{Message, WIRE_GROWS, WIRE_LOG, WIRE_PLACES};
 
 /// The data of one call. Every part reads all of it. Only `membership` writes `members` and `directory`, and
 /// only `copies` writes `holdings`. The known voters of the directory change through this context. Other parts
@@ -54,6 +54,11 @@ impl CallContext<'_> {
     /// Whether a member speaks this wire version.
     pub(crate) fn speaks(&self, node: &NodeId, version: u16) -> bool {
         self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
+    }
+
+    /// Whether a board is known to run a release without the write log.
+    pub(crate) fn lacks_log(&self, node: &NodeId) -> bool {
+        self.members.get(node).is_some() && !self.speaks(node, WIRE_LOG)
     }
 
     /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board: because the

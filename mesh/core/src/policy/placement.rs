@@ -18,13 +18,13 @@ use super::paths::{is_metered, is_relayed};
 use crate::base::id::NodeId;
 use crate::service::order::Instance;
 use crate::service::placement::Need;
-use crate::service::spec::ServiceSpec;
+use crate::service::spec::{Fsync, ServiceSpec};
 use crate::state::directory::Directory;
 use crate::state::members::{Member, Members};
 use crate::state::specs::Specs;
 use crate::state::table::{Row, Table};
 use crate::trust::record::{Class, Name};
-use crate::wire::WIRE_PLACES;
+use crate::wire::{WIRE_LOG, WIRE_PLACES};
 
 /// Boards with the same value of this label are near each other.
 const SITE_LABEL: &str = "site";
@@ -184,6 +184,10 @@ impl<'a> Placer<'a> {
         let instance = row.instance();
         let mut choice = Choice::new(self, &instance, spec).beside(&row.active);
         choice.skipped = [Some(row.active), row.standby, row.fill].into_iter().flatten().collect();
+        if matches!(spec.fsync(), Some(Fsync::Standby | Fsync::Strict)) {
+            // Such a board takes no log, so it would never become ready.
+            choice.skipped.extend(self.members.below(WIRE_LOG).map(|it| it.record.node));
+        }
         let avoids_master = !voters_support(self.members, self.table, &row.active);
         let rank = |node: &NodeId, member: &Member| {
             let rank = choice.rank(node, member, self.loads.after_death(node, &row.active));

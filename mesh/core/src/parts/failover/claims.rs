@@ -63,17 +63,24 @@ impl Failover {
         self.tend_job(ctx, snapshot, instance);
         self.tell_fsync_status(ctx, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
-        if let Some(claimed) = self.claim_of(ctx, assignment) {
+        if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment) {
             self.claim(ctx, snapshot, &row, claimed);
         }
     }
 
-    fn claim_of(&self, ctx: &CallContext<'_>, assignment: &Assignment) -> Option<Claimed> {
+    fn claim_of(
+        &self,
+        ctx: &CallContext<'_>,
+        master: Option<NodeId>,
+        assignment: &Assignment,
+    ) -> Option<Claimed> {
         let row = &assignment.row;
         // The successor knows nothing of the grants of the former standby, and may use another preset (rule
         // `former-standby-ignored`).
         let has_switched = assignment.is_switching() && !assignment.rests_on_former(ctx.now);
-        if !has_switched && assignment.gives_standby_up(ctx, &self.preset) {
+        // An older master does not know that claim, but it can replace the standby.
+        let is_understood = master.is_none_or(|master| !ctx.lacks_log(&master));
+        if !has_switched && is_understood && assignment.gives_standby_up(ctx, &self.preset) {
             return Some(Claimed::Unready);
         }
         if row.retiring && !row.removing && assignment.names_forgotten {
@@ -154,7 +161,8 @@ impl Failover {
             // A drained former active stays the standby until the instance has begun here: perhaps no other
             // board can start it.
             let drained = drained && !assignment.is_unused();
-            silent(granted) || drained || unable(node) || left(node)
+            let is_too_old = assignment.needs_followers() && ctx.lacks_log(node);
+            silent(granted) || drained || unable(node) || left(node) || is_too_old
         };
         let holds = |node: &NodeId| {
             let id = ctx.holdings.confirmed(&instance, node);

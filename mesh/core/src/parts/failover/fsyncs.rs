@@ -242,9 +242,14 @@ impl Assignment {
         self.lease.sent(&standby).is_some_and(|sent| now.since(sent) <= preset.heartbeat * 2)
     }
 
+    /// Whether only a board that follows the log can become ready.
+    pub(super) fn needs_followers(&self) -> bool {
+        self.may_write() && self.log.waits_for_boards()
+    }
+
     /// Whether a standby that holds a state could become ready again. After `Unready` it holds one, dead or alive.
     pub(super) fn could_join(&self, now: Time, preset: &Preset) -> bool {
-        let must_be_close = self.may_write() && self.log.waits_for_boards();
+        let must_be_close = self.needs_followers();
         let is_there =
             |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
         self.is_plain() || self.row.standby.is_some_and(is_there)

@@ -24,6 +24,21 @@ fn a_board_that_is_built_without_services_gets_none() {
 }
 
 #[test]
+fn a_board_that_takes_no_log_stands_by_only_if_no_fsync_waits_for_it() {
+    let mut around = Surroundings::new();
+    let active = around.member(1, |_| ());
+    let older = around.member(2, |config| config.board.wire.1 = WIRE_LOG - 1);
+    let (me, row) = (around.me.id(), row("a", active, None));
+    for (fsync, standby) in [(Fsync::Standby, None), (Fsync::Local, Some(older))] {
+        let mut spec = spec();
+        spec.later.log = Some(fsync);
+        let chosen =
+            choose_standby(&row, &spec, &around.members, &Table::default(), &me, &[me].into());
+        assert_eq!(chosen.ok(), standby);
+    }
+}
+
+#[test]
 fn memory_goes_only_to_boards_that_can_restore_it() {
     let mut around = Surroundings::new();
     let mut board = |number, arch: &str, page_bytes, keeps| {

@@ -199,7 +199,7 @@ fn a_silent_standby_is_replaced_sooner_if_it_was_declared_down() {
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
     let claims = |board: &mut Surroundings, ms| {
-        failover.claim_of(&board.ctx(ms), &failover.assignments[&row.instance()])
+        failover.claim_of(&board.ctx(ms), None, &failover.assignments[&row.instance()])
     };
     // A lease and the grace are 1.8 s.
     assert_eq!(claims(&mut board, 3_600), None);

@@ -6,6 +6,7 @@ use crate::interface::journal::{Durable, KnownAssignment};
 use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
+use crate::wire::WIRE_LOG;
 
 /// This board was told to start a service with the log, which it has taken over from `one`.
 fn starting(fsync: Fsync) -> (Bench, Row) {
@@ -310,4 +311,24 @@ fn a_service_that_has_moved_is_protected_only_when_the_standby_follows_its_log()
     let report = LogReport { behind: List::capped([(bench.one, 0)]), ..LogReport::default() };
     bench.act(40, |f, ctx, _| f.on_log(ctx, &kv(), moved.epoch, report));
     assert_eq!(status(&bench), FsyncStatus::ByTheRow);
+}
+
+#[test]
+fn an_older_master_is_asked_for_another_standby_instead_of_unready() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
+    tell(&mut bench, 100, 0, &[]);
+    tell(&mut bench, 3_800, 3_700, &[]);
+    bench.around.links(older);
+    bench.snapshot.master = Some(older);
+    assert_eq!(bench.claims(3_800), [(older, Claimed::NeedStandby)]);
+}
+
+#[test]
+fn a_standby_that_takes_no_log_is_replaced() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.follows(100, vec![Row { standby: Some(older), revision: row.revision + 1, ..row }]);
+    assert!(claims(&mut bench, 100, Claimed::NeedStandby));
 }

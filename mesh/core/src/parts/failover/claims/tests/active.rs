@@ -12,7 +12,7 @@ fn holds(bench: &mut Bench, epoch: u64, seq: u64) {
 /// What this board claims about its row at that time.
 fn claims(bench: &mut Bench, ms: u64) -> Option<Claimed> {
     let assignment = &bench.failover.assignments[&kv()];
-    bench.failover.claim_of(&bench.around.ctx(ms), assignment)
+    bench.failover.claim_of(&bench.around.ctx(ms), None, assignment)
 }
 
 #[test]
