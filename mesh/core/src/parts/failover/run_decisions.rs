@@ -188,7 +188,8 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
         if row.ordinal < wanted.count {
             check_stay(ctx, &basis, row, wanted)?;
         }
-        basis.pending.push(Row { spec: wanted.order, ..changed });
+        let counted = counted(ctx, &basis.pending, changed, wanted);
+        basis.pending.push(counted);
     }
     basis.search.needs(usize::from(wanted.count).saturating_sub(rows.len()));
     let mut added = Vec::new();
@@ -230,6 +231,23 @@ fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, 
     }
     let order = if row.ordinal == 0 || row.retiring { wanted.order } else { row.spec };
     Ok(Row { retiring: false, ..row.with_order(order) })
+}
+
+/// An existing row as it takes capacity from the instances that the order adds (rule `capacity-for-takeovers`).
+fn counted(ctx: &CallContext<'_>, pending: &[Row], changed: Row, wanted: Wanted<'_>) -> Row {
+    // Until the update reaches an instance, it needs what its present version asks for.
+    let shrinks =
+        |it: &ServiceSpec| asks_for_more(it, wanted.spec) && !asks_for_more(wanted.spec, it);
+    let spec =
+        if ctx.specs.get(&changed.spec).is_some_and(shrinks) { changed.spec } else { wanted.order };
+    // A change that is not chosen yet may give it other boards.
+    let newest = pending.iter().rfind(|row| row.instance() == changed.instance());
+    Row { spec, retiring: changed.retiring, ..newest.cloned().unwrap_or(changed) }
+}
+
+fn asks_for_more(spec: &ServiceSpec, than: &ServiceSpec) -> bool {
+    let (one, other) = (Need::of(spec, 0), Need::of(than, 0));
+    one.reserved_mib > other.reserved_mib || one.is_heavy && !other.is_heavy
 }
 
 /// Checks that an instance can run the wanted version on its board, or can move to a board that meets its conditions.

@@ -32,7 +32,10 @@ impl Failover {
             Notice::Change(change) => change.what.rows(),
             _ => Vec::new(),
         });
-        snapshot.pending.iter().chain(unsent.filter_map(|(.., row)| row)).cloned().collect()
+        // All changes are made for the chosen table, so only the first one of a row will count.
+        let mut seen = BTreeSet::new();
+        let rows = snapshot.pending.iter().chain(unsent.filter_map(|(.., row)| row));
+        rows.filter(|row| seen.insert(row.instance())).cloned().collect()
     }
 
     /// Chooses a standby for this row. A board that was of no use is still better than none.

@@ -1,5 +1,6 @@
 //! Tests of operators' orders and of the answers.
 
+mod capacity;
 mod carried_out;
 mod forget;
 mod judged;
