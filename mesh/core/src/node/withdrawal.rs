@@ -30,7 +30,7 @@ use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// A board that has just started connects within this time. Until then, the others take it for a board that stays away.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
-/// How long a master may take to find another standby.
+/// How long a master may take to find another standby, once the row says that one is needed.
 const FOUND_MAX: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
 const REPLACED_MAX: Duration = Duration::from_secs(6);
@@ -57,7 +57,7 @@ pub(super) struct Withdrawal {
     look_at: Time,
     /// When this board sent the newest question that a master has answered with more than "wait".
     cleared: Option<Time>,
-    /// When this board first asked to be replaced as a standby.
+    /// When this board first asked to be replaced as a standby, or last saw that under way.
     stood_aside: Option<Time>,
 }
 
@@ -229,7 +229,8 @@ impl Node {
 
     /// Has other boards take the place of this one as standby. Returns whether that may still happen.
     fn be_replaced(&mut self, now: Time, way: &mut Withdrawal, out: &mut Effects) -> bool {
-        let (me, gone) = (self.me.id(), self.snapshot(now).suspected);
+        let (me, snapshot) = (self.me.id(), self.snapshot(now));
+        let gone = snapshot.suspected;
         let Some(newest) = self.directory.newest() else { return false };
         let is_mine = |row: &&Row| [row.standby, row.fill].contains(&Some(me)) && !row.retiring;
         let rows = newest.table.rows.iter().filter(is_mine);
@@ -239,10 +240,15 @@ impl Node {
         for row in &rows {
             failover.stand_aside(&ctx, &row.instance());
         }
-        rows.iter().any(|row| {
-            let since = *way.stood_aside.get_or_insert(now);
-            now.since(since) < FOUND_MAX || row.fill.is_some_and(|fill| fill != me)
-        })
+        // A new master or a slow disk can delay the change of a row.
+        let is_unheard = |row: &Row| row.standby == Some(me) && row.able != Some(false);
+        let is_under_way = |row: &Row| {
+            snapshot.master.is_some() && is_unheard(row) || row.fill.is_some_and(|fill| fill != me)
+        };
+        if rows.iter().any(is_under_way) {
+            way.stood_aside = Some(now);
+        }
+        !rows.is_empty() && now.since(*way.stood_aside.get_or_insert(now)) < FOUND_MAX
     }
 
     /// Whether another board stands by for that row, is being filled, or could be.
