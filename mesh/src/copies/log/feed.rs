@@ -110,15 +110,16 @@ impl Feeds {
     /// Learns from the runtime when there may be a file server.
     pub(crate) fn on_report(&mut self, instance: &Instance, report: &Report) {
         match report {
-            Report::Started { .. } | Report::Found(_) => self.running.insert(instance.clone()),
+            // A service with a health check runs already while it prepares.
+            Report::Prepares { .. } | Report::Started { .. } | Report::Found(_) => {
+                self.running.insert(instance.clone())
+            }
             Report::Ended { .. } => self.running.remove(instance),
-            // A service with a health check runs already.
-            Report::Prepares { .. } => false,
             _ => return,
         };
         let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
         let is_running = self.running.contains(instance);
-        feed.update(|shared| (shared.is_running, shared.is_off) = (is_running, false));
+        feed.update(|it| (it.is_running, it.is_off) = (is_running, it.is_off && is_running));
         feed.started.notify_one();
     }
 
