@@ -61,7 +61,7 @@ impl Backend for Oci {
         let mut fallback = None;
         // A drill works on a copy.
         let has_data = matches!(state, State::Chosen { .. });
-        let all = self.with_disks(job)?;
+        let (state, all) = state.needs(thread, job, self.with_disks(job))?;
         if all.memory {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
@@ -92,7 +92,8 @@ impl Backend for Oci {
     }
 
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
-        self.images.check(&self.with_disks(job)?, &job.swarm)?;
+        let (state, all) = state.needs(thread, job, self.with_disks(job))?;
+        let (state, ()) = state.needs(thread, job, self.images.check(&all, &job.swarm))?;
         state.prepare(thread, job, None, thread.launch())?;
         // That fills new volumes, so the standby gets their files.
         self.images.command(job, true)?;

@@ -53,7 +53,8 @@ impl Backend for InProcess {
         let hosts = &self.hosts;
         let until = || run.until.0.max(thread.until());
         let is_wanted = || !thread.was_stopped() && clock::now_ns() < until();
-        let service = hosts.find(&job.instance.service, is_wanted)?;
+        let (state, service) =
+            state.needs(thread, job, hosts.find(&job.instance.service, is_wanted))?;
         let queue = state.queue(job)?;
         // Nothing freezes the service before it runs: it is launched below.
         state.prepare(thread, job, None, || ())?;

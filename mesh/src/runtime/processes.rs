@@ -45,7 +45,8 @@ impl Backend for Processes {
     }
 
     fn run(&self, thread: &Thread, job: &Job, run: &Run, state: State) -> Result<Exit, NotRun> {
-        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group)?;
+        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group);
+        let (state, owner) = state.needs(thread, job, owner)?;
         state.prepare(thread, job, owner.clone(), thread.launch())?;
         // A service with containers may have had this name.
         let _ = Folder::open(&job.folder).and_then(|folder| folder.remove_tree(CONTAINERS));
@@ -56,7 +57,8 @@ impl Backend for Processes {
     }
 
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
-        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group)?;
+        let owner = Owner::find(&job.spec.later.user, &job.spec.later.group);
+        let (state, owner) = state.needs(thread, job, owner)?;
         state.prepare(thread, job, owner, thread.launch())?;
         Ok(self.check(job).unwrap_or(Ok(()))?)
     }

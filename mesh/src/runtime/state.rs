@@ -39,6 +39,25 @@ impl State {
         }
     }
 
+    /// Unwraps something that the start needs. If this board lacks it after a takeover, the log is replayed all the same: only
+    /// then can another board get the state (rule `base-lacks-the-tail`).
+    pub(super) fn needs<T>(
+        self,
+        thread: &Thread,
+        job: &Job,
+        found: Result<T, impl Into<NotRun>>,
+    ) -> Result<(Self, T), NotRun> {
+        let error: NotRun = match found {
+            Ok(found) => return Ok((self, found)),
+            Err(error) => error.into(),
+        };
+        let replays = matches!(self, Self::Chosen { begin: Begin::From(_), replays_log: true, .. });
+        if replays && job.spec.later.log.is_some() && matches!(error, NotRun::Failed(_)) {
+            self.prepare(thread, job, None, || ())?;
+        }
+        Err(error)
+    }
+
     /// Prepares the folder of the service, puts the state in it, and gives both to the owner. `then` is called before any
     /// capture can see the folder.
     pub(super) fn prepare(
