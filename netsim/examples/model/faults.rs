@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     StaleTableWins,
     /// A master acts on a table that is only on its own disk.
     ServesBeforeChosen,
-    /// An active runs on the support of one voter (rule `voters-extend-lease`, like all that follow).
+    /// An active runs on the support of one voter (rule `voters-extend-lease`, like the next six).
     OneSupporterIsEnough,
     /// A follower writes a table that takes the service from the board that it supports.
     WritesWhileSupporting,
@@ -47,6 +47,18 @@ pub(crate) enum Fault {
     SupportsBeforeDurable,
     /// A voter restarts with an older release while its promise as a supporter binds.
     DowngradesWhileBound,
+    /// An active answers an fsync alone while its row is ready (rule `alone-only-when-unready`).
+    AloneWhileReady,
+    /// An active answers alone as soon as it has sent `Unready`.
+    AloneOnceClaimed,
+    /// `Unready` does not raise the revision, so a delayed `Ready` still counts (rule `unready-ends-claims`).
+    UnreadyKeepsTheRevision,
+    /// `Ready` and `Filled` leave before they are on disk (rule `vouched-before-claimed`).
+    ClaimsBeforeDurable,
+    /// A board becomes ready without the fsyncs that were answered alone (rule `needed-before-ready`).
+    ReadyWithAnyState,
+    /// During a switch, an fsync needs only the filled board (rule `both-while-switching`).
+    SwitchDropsTheStandby,
 }
 
 impl Fault {
@@ -78,6 +90,12 @@ impl Fault {
             | Self::SupportsAfterMove => "support",
             Self::ForgetsItsSupport | Self::DowngradesWhileBound => "supporter-restarts",
             Self::SupportsBeforeDurable => "support-epochs",
+            Self::AloneWhileReady
+            | Self::AloneOnceClaimed
+            | Self::UnreadyKeepsTheRevision
+            | Self::ClaimsBeforeDurable
+            | Self::ReadyWithAnyState
+            | Self::SwitchDropsTheStandby => super::FSYNCS,
         }
     }
 }

@@ -1,6 +1,8 @@
 //! ```text
 //! cargo run --release -p hedgerow-netsim --example model
 //!
+//! fsyncs: 1 active, 2 targets, rows under way <= 3, any restarts
+//!   204016 unique states
 //! election: 3 masters, workers idle, terms <= 3, epochs <= 1, grants, L = 2, crashes 1 + 0, …
 //!   910549 unique states, depth 36, 4.2 s, exhausted
 //! leases: …     362792 unique states
@@ -8,10 +10,10 @@
 //! restarts: …   773854 unique states
 //! takeover: …  1228086 unique states
 //! support: …    373706 unique states  (and four more runs with support)
-//! together: 6320323 states, …
+//! together: 6524339 states, …
 //!   always     held   a voter votes once in a term
-//!   always     held   at most one container runs      (and two more)
-//!   sometimes  found  a takeover, under a higher epoch  (and eleven more)
+//!   always     held   at most one container runs      (and three more)
+//!   sometimes  found  a takeover, under a higher epoch  (and fourteen more)
 //! ```
 //!
 //! `--break NAME` leaves out one rule, and prints the shortest path to a broken property. `--break all` does
@@ -52,6 +54,9 @@
 //! older release. The fourth has both kinds of lease. In the fifth, master and standby are one board that dies, and
 //! the service must be able to run on without a stop.
 //!
+//! **The run `fsyncs`** has a model of its own, with `ready` and the replacement of a standby: see `fsyncs.rs`. The rest of this
+//! text is about the first model.
+//!
 //! | rule | core |
 //! |---|---|
 //! | `stand`, `win` | `authority/candidate.rs` |
@@ -82,24 +87,28 @@
 //! the simulator exist for that.
 
 mod faults;
+mod fsyncs;
 mod laws;
 mod rules;
 mod state;
 mod tell;
 
 use std::collections::BTreeSet;
+use std::hash::Hash;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
 use faults::Fault;
+use fsyncs::Fsyncs;
 use laws::Mesh;
 use rules::{Bounds, Leases, Rules};
-use state::State;
 
-/// The runs. Each one explores all states within its bounds.
+/// The name of the one run of the second model.
+const FSYNCS: &str = "fsyncs";
+/// The runs of the first model. Each one explores all states within its bounds.
 const RUNS: [(&str, Bounds); 10] = [
     ("election", Bounds { workers: false, terms: 3, epochs: 1, master_crashes: 1, ..DELAYED }),
     ("leases", Bounds { epochs: 1, worker_crashes: 1, ..DELAYED }),
@@ -136,7 +145,7 @@ const PROMPT: Bounds = Bounds {
     death: false,
 };
 
-/// Checks election, leases and takeover exhaustively within small bounds.
+/// Checks election, leases, takeover and fsyncs exhaustively within small bounds.
 #[derive(Parser)]
 struct Arguments {
     /// Leaves out one rule, which must be noticed. `all` does this for one rule after the other.
@@ -152,8 +161,10 @@ struct Outcome {
     unique: usize,
     depth: usize,
     seconds: f64,
-    /// The properties with an example or a counterexample, and the path to it.
-    found: Vec<(&'static str, Vec<State>)>,
+    /// A property that does not hold, and the steps that break it.
+    violated: Option<(&'static str, Vec<String>)>,
+    /// The properties with an example.
+    found: Vec<&'static str>,
 }
 
 fn main() -> ExitCode {
@@ -172,53 +183,81 @@ fn main() -> ExitCode {
     }
 }
 
-fn explore(mesh: Mesh) -> Outcome {
+/// Explores a model. `tell` puts a path into words.
+fn explore<M>(
+    model: M,
+    fault: Option<Fault>,
+    tell: impl Fn(Path<M::State, M::Action>) -> Vec<String>,
+) -> Outcome
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync + 'static,
+    M::Action: Clone + PartialEq,
+{
     let began = Instant::now();
+    let always = names(&model, &Expectation::Always);
     // A single thread finds the shortest path.
-    let threads = if mesh.rules.fault.is_some() { 1 } else { 2 };
-    let builder = mesh.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
+    let threads = if fault.is_some() { 1 } else { 2 };
+    let builder = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
     let checker = builder.spawn_bfs().join();
-    let found = checker.discoveries().into_iter();
+    let mut found = checker.discoveries();
+    let violated = always.into_iter().find_map(|name| Some((name, tell(found.remove(name)?))));
     Outcome {
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),
         seconds: began.elapsed().as_secs_f64(),
-        found: found.map(|(name, path)| (name, path.into_states())).collect(),
+        violated,
+        found: found.into_keys().collect(),
     }
 }
 
+fn explore_mesh(bounds: Bounds, fault: Option<Fault>) -> Outcome {
+    let mesh = Mesh { rules: Rules { bounds, fault } };
+    explore(mesh, fault, |path| tell::steps(&mesh, &path.into_states()))
+}
+
+fn explore_fsyncs(fault: Option<Fault>) -> Outcome {
+    explore(Fsyncs { fault }, fault, |path| {
+        let path = path.into_vec();
+        let steps = path.iter().zip(path.iter().skip(1));
+        steps
+            .filter_map(|((_, event), (next, _))| Some(fsyncs::sentence((*event)?, next)))
+            .collect()
+    })
+}
+
 /// The properties of one kind.
-fn names(expectation: &Expectation) -> BTreeSet<&'static str> {
-    let mesh = Mesh { rules: Rules { bounds: PROMPT, fault: None } };
-    let all = mesh.properties().into_iter();
+fn names(model: &impl Model, expectation: &Expectation) -> BTreeSet<&'static str> {
+    let all = model.properties().into_iter();
     all.filter(|property| property.expectation == *expectation).map(|p| p.name).collect()
 }
 
 fn verify(large: bool) -> ExitCode {
-    let always = names(&Expectation::Always);
     let mut seen = BTreeSet::new();
     let (mut unique, mut seconds) = (0, 0.0);
-    for (name, bounds) in RUNS.into_iter().chain(LARGE_RUNS.into_iter().filter(|_| large)) {
-        let mesh = Mesh { rules: Rules { bounds, fault: None } };
-        let outcome = explore(mesh);
-        let Outcome { unique: states, depth, seconds: took, found } = &outcome;
-        println!("{name}: {}", describe(&bounds));
-        let violated = found.iter().find(|(property, _)| always.contains(property));
-        if let Some((property, path)) = violated {
+    let runs = RUNS.into_iter().chain(LARGE_RUNS.into_iter().filter(|_| large));
+    let runs = runs.map(|(name, bounds)| (name, describe(&bounds), explore_mesh(bounds, None)));
+    let first = (FSYNCS, Fsyncs::describe(), explore_fsyncs(None));
+    for (name, bounds, outcome) in [first].into_iter().chain(runs) {
+        let Outcome { unique: states, depth, seconds: took, violated, found } = outcome;
+        println!("{name}: {bounds}");
+        if let Some((property, steps)) = violated {
             println!("  {states} unique states, depth {depth}, {took:.1} s, VIOLATED: {property}");
-            print_path(&mesh, path);
+            print_path(&steps);
             return ExitCode::FAILURE;
         }
         // Nothing else ends a run early.
         println!("  {states} unique states, depth {depth}, {took:.1} s, exhausted");
-        seen.extend(outcome.found.iter().map(|(property, _)| *property));
-        (unique, seconds) = (unique + outcome.unique, seconds + outcome.seconds);
+        seen.extend(found);
+        (unique, seconds) = (unique + states, seconds + took);
     }
     println!("together: {unique} states, {seconds:.1} s");
-    for property in always {
+    let mesh = Mesh { rules: Rules { bounds: PROMPT, fault: None } };
+    let all = |kind| &names(&mesh, &kind) | &names(&Fsyncs { fault: None }, &kind);
+    for property in all(Expectation::Always) {
         println!("  always     held   {property}");
     }
-    let wanted = names(&Expectation::Sometimes);
+    let wanted = all(Expectation::Sometimes);
     for property in &wanted {
         let found = if seen.contains(property) { "found " } else { "NEVER " };
         println!("  sometimes  {found} {property}");
@@ -244,48 +283,47 @@ fn describe(bounds: &Bounds) -> String {
 }
 
 /// Explores the run that finds a missing rule, with this rule left out.
-fn broken(fault: Fault) -> Option<(Mesh, Outcome, usize)> {
-    let (_, bounds) = RUNS.into_iter().chain(LARGE_RUNS).find(|(name, _)| *name == fault.run())?;
-    let mesh = Mesh { rules: Rules { bounds, fault: Some(fault) } };
-    let outcome = explore(mesh);
-    let always = names(&Expectation::Always);
-    let at = outcome.found.iter().position(|(property, _)| always.contains(property));
-    at.map(|at| (mesh, outcome, at))
+fn broken(fault: Fault) -> Outcome {
+    match RUNS.into_iter().chain(LARGE_RUNS).find(|(name, _)| *name == fault.run()) {
+        Some((_, bounds)) => explore_mesh(bounds, Some(fault)),
+        None => explore_fsyncs(Some(fault)),
+    }
 }
 
 fn break_one(fault: Fault) -> ExitCode {
-    let Some((mesh, outcome, at)) = broken(fault) else {
+    let outcome = broken(fault);
+    let Some((property, steps)) = &outcome.violated else {
         println!("{}: NOT NOTICED", fault.name());
         return ExitCode::FAILURE;
     };
-    let (property, states) = &outcome.found[at];
     println!("{} violates: {property}", fault.name());
-    print_path(&mesh, states);
+    print_path(steps);
     println!("{} unique states, {:.1} s", outcome.unique, outcome.seconds);
     ExitCode::SUCCESS
 }
 
 fn break_all() -> ExitCode {
     let mut all_noticed = true;
-    println!("{:<25} {:<36} {:>5} {:>9} {:>7}", "fault", "violates", "steps", "states", "seconds");
+    println!("{:<26} {:<45} {:>5} {:>9} {:>7}", "fault", "violates", "steps", "states", "seconds");
     for fault in Fault::value_variants() {
-        let Some((_, outcome, at)) = broken(*fault) else {
-            println!("{:<25} NOT NOTICED", fault.name());
+        let (name, outcome) = (fault.name(), broken(*fault));
+        let Some((property, steps)) = &outcome.violated else {
+            println!("{name:<26} NOT NOTICED");
             all_noticed = false;
             continue;
         };
-        let (property, states) = &outcome.found[at];
-        let (name, steps) = (fault.name(), states.len() - 1);
         println!(
-            "{name:<25} {property:<36} {steps:>5} {:>9} {:>7.1}",
-            outcome.unique, outcome.seconds
+            "{name:<26} {property:<45} {:>5} {:>9} {:>7.1}",
+            steps.len(),
+            outcome.unique,
+            outcome.seconds
         );
     }
     if all_noticed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn print_path(mesh: &Mesh, states: &[State]) {
-    for (number, step) in (1..).zip(tell::steps(mesh, states)) {
+fn print_path(steps: &[String]) {
+    for (number, step) in (1..).zip(steps) {
         println!("{number:>4}  {step}");
     }
 }
