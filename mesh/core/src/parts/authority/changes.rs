@@ -42,8 +42,20 @@ impl Authority {
             self.verdicts.push((change.id, Verdict::Unknown));
             return;
         }
+        if self.breaks_promise(ctx, &change) {
+            // While it waited, other decisions would count on the capacity that it frees (rule `capacity-for-takeovers`).
+            self.verdicts.push((change.id, Verdict::Conflict));
+            return;
+        }
         self.waiting.push(change);
         self.propose_waiting(ctx);
+    }
+
+    /// This board may have supported an active before it became master (rule `voters-extend-lease`).
+    fn breaks_promise(&self, ctx: &CallContext<'_>, change: &Change) -> bool {
+        change.what.rows().into_iter().any(|(instance, _, next)| {
+            self.table.row(instance).is_some_and(|row| self.must_keep(row, next, ctx.now))
+        })
     }
 
     /// The results of changes since the last call.
@@ -77,11 +89,7 @@ impl Authority {
         table.orders.retain(|(_, expires)| *expires > unix);
         for change in core::mem::take(&mut self.waiting) {
             let moving = change.what.moves(&table);
-            // This board may have supported an active before it became master (rule `voters-extend-lease`).
-            let is_promised = change.what.rows().into_iter().any(|(instance, _, next)| {
-                self.table.row(instance).is_some_and(|row| self.must_keep(row, next, ctx.now))
-            });
-            let applied = if is_promised {
+            let applied = if self.breaks_promise(ctx, &change) {
                 Err(Verdict::Conflict)
             } else {
                 apply(&mut table, ctx.specs, &change, unix)
