@@ -26,11 +26,14 @@ use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::fsync::{Fsync, FsyncStatus};
 use crate::service::order::Instance;
 use crate::service::spec::ServiceSpec;
+use crate::state::holdings::Holdings;
 use crate::state::hosting::HostedLog;
-use crate::state::table::{CheckpointId, Row};
+use crate::state::table::CheckpointId;
 
 /// A board that is less far behind may be waited for, milliseconds.
 const CLOSE_MS: u32 = 1_000;
+/// A report of the driver may be so old.
+const REPORT_AGE: Duration = Duration::from_millis(300);
 /// Users are told of an fsync that waits for so long.
 const WAIT_SHOWN: Duration = Duration::from_secs(1);
 /// A board that has held fsyncs up is not waited for during this time, and twice as long each further time …
@@ -63,6 +66,21 @@ pub(super) struct Log {
     told: Option<HostedLog>,
     /// Since when fsyncs need the present boards.
     need_since: Time,
+    earlier: Earlier,
+}
+
+/// Whether a ready standby has the fsyncs from before it was needed. A row stays ready through a trial, and through a change of
+/// the setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Earlier {
+    /// The epoch or the agent is new.
+    #[default]
+    Unknown,
+    /// Fsyncs pass without the standby.
+    Passing,
+    /// They did until then.
+    Lacking(Time),
+    Held,
 }
 
 /// A board that fsyncs wait for, so that it can become ready.
@@ -120,19 +138,30 @@ impl Log {
 }
 
 impl Assignment {
-    /// Whether the state that the row names is complete only with the log that this board has received.
-    pub(crate) fn replays_log(&self) -> bool {
-        self.row.is_taken_over() || self.log.is_recovered
+    /// Whether the state that this epoch starts from is complete only with the log that this board has received.
+    pub(crate) fn replays_log(&self, holdings: &Holdings) -> bool {
+        holdings.start_of(&self.row).is_some_and(|start| self.goes_on_behind(start))
+    }
+
+    /// Whether this epoch continues the tail of that state. After a takeover, a state from before the previous epoch is one that
+    /// this epoch has only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
+    fn goes_on_behind(&self, state: CheckpointId) -> bool {
+        self.row.is_taken_over() && state.epoch == self.row.previous || self.log.is_recovered
     }
 
     /// Whether no other board may go on from the base (rule `base-lacks-the-tail`).
     pub(super) fn base_lacks_tail(&self) -> bool {
-        self.log.is_used && self.replays_log()
+        self.log.is_used && self.goes_on_behind(self.row.base)
     }
 
     /// Whether a process of this epoch may be there.
     fn may_write(&self) -> bool {
         self.has_shim() && self.run_epoch == self.row.epoch
+    }
+
+    /// Whether no fsync can depend on another board: there was no log under this epoch, or the process runs without it.
+    fn is_plain(&self) -> bool {
+        !self.log.is_used || self.log.report.off && self.may_write()
     }
 
     /// Whether the row says that the standby may take over, or may still come to say so.
@@ -177,6 +206,7 @@ impl Assignment {
             need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
             is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
             wants_state,
+            holds_fsyncs: wants_state && log.report.waits_ms > 0,
             proof,
             captures_anyway: wants_state && is_held_up || proof.is_some() && self.is_at_rest(),
         })
@@ -186,7 +216,7 @@ impl Assignment {
     pub(super) fn has_all_fsyncs(&self, ctx: &CallContext<'_>, node: NodeId) -> bool {
         let state = self.log.joining.filter(|it| it.node == node).and_then(|it| it.state);
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
-        !self.log.is_used || state.is_some() && held >= state
+        self.is_plain() || state.is_some() && held >= state
     }
 
     /// Whether a claim may make the standby ready: no later process of this board would answer alone (rule
@@ -212,18 +242,25 @@ impl Assignment {
         self.lease.sent(&standby).is_some_and(|sent| now.since(sent) <= preset.heartbeat * 2)
     }
 
-    /// Whether a standby that holds a state could become ready again. After `Unready` it holds one, dead or alive.
-    pub(super) fn could_join(&self, now: Time, preset: &Preset) -> bool {
-        let must_be_close = self.may_write() && self.log.waits_for_boards();
-        let is_there =
-            |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
-        !self.log.is_used || self.row.standby.is_some_and(is_there)
+    /// Whether only a board that follows the log can become ready.
+    pub(super) fn needs_followers(&self) -> bool {
+        self.may_write() && self.log.waits_for_boards()
     }
 
-    /// The board that is to become ready next.
+    /// Whether a standby that holds a state could become ready again. After `Unready` it holds one, dead or alive.
+    pub(super) fn could_join(&self, now: Time, preset: &Preset) -> bool {
+        let must_be_close = self.needs_followers();
+        let is_there =
+            |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
+        self.is_plain() || self.row.standby.is_some_and(is_there)
+    }
+
+    /// The board that is to become ready next, if it must join for that.
     fn candidate(&self) -> Option<NodeId> {
         let row = &self.row;
-        row.fill.or(row.standby.filter(|_| !row.ready)).filter(|_| self.should_run())
+        row.fill
+            .or(row.standby.filter(|_| !row.ready))
+            .filter(|_| self.should_run() && !self.is_plain())
     }
 
     /// Stops waiting for a board that is no candidate any more, or that holds fsyncs up.
@@ -273,6 +310,39 @@ impl Assignment {
         }
     }
 
+    /// Finds out whether the standby has the fsyncs that have not waited for it.
+    fn follow_earlier(&mut self, now: Time) {
+        let passes = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
+        // A board that becomes ready from now on needs a newer state.
+        let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
+        let log = &mut self.log;
+        let behind = self.row.standby.and_then(|node| log.behind_ms(node));
+        let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
+        log.earlier = match (log.earlier, behind) {
+            _ if passes => Earlier::Passing,
+            (Earlier::Passing, _) => {
+                log.joining = None;
+                Earlier::Lacking(now)
+            }
+            _ if is_unready => Earlier::Held,
+            (Earlier::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
+                Earlier::Held
+            }
+            (Earlier::Unknown, Some(behind)) if behind < WAIT_SHOWN => Earlier::Held,
+            (earlier, _) => earlier,
+        };
+    }
+
+    /// Whether a ready standby may lack an answered fsync.
+    fn may_lack_earlier(&self) -> bool {
+        match self.log.earlier {
+            // The process may turn out to have no file server.
+            Earlier::Unknown => self.may_write(),
+            Earlier::Passing | Earlier::Lacking(_) => true,
+            Earlier::Held => false,
+        }
+    }
+
     /// How the fsyncs of the instance do. None: it has no write log.
     pub(crate) fn fsync_status(&self) -> Option<FsyncStatus> {
         let fsync = self.log.fsync?;
@@ -283,6 +353,7 @@ impl Assignment {
             _ if self.trial.is_pending() => FsyncStatus::Alone,
             _ if self.run == Run::Running && lacks_board => FsyncStatus::Waiting,
             _ if self.log.waits() >= WAIT_SHOWN => FsyncStatus::Waiting,
+            _ if self.row.ready && self.may_lack_earlier() => FsyncStatus::Alone,
             Fsync::Standby | Fsync::Strict => FsyncStatus::ByTheRow,
         })
     }
@@ -329,7 +400,7 @@ impl Failover {
     /// The folder holds the base and the log behind it. From now on it counts, also if the service never starts here.
     pub(super) fn on_replayed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let assignment = self.assignments.get_mut(instance);
-        if let Some(it) = assignment.filter(|it| it.may_write() && it.base_lacks_tail()) {
+        if let Some(it) = assignment.filter(|it| it.may_write() && it.log.is_used) {
             it.note_began(ctx, instance);
             self.tell_copies(instance);
         }
@@ -353,6 +424,7 @@ impl Failover {
         if let Some(spec) = ctx.specs.get(&it.row.spec).filter(|_| !keeps_setting) {
             it.log.follow(spec);
         }
+        it.follow_earlier(ctx.now);
         if !it.log.is_used {
             return;
         }
@@ -382,11 +454,5 @@ impl Failover {
         if told.is_some_and(|told| told.later.fsync != status) && is_quiet() {
             self.amend_serving(ctx, instance, |it| (it.later.fsync, it.stamp) = (status, stamp));
         }
-    }
-
-    /// Whether an operator's recovery from this board has led to this row.
-    pub(super) fn take_recovery(&mut self, row: &Row) -> bool {
-        let base = self.recoveries.remove(&row.instance());
-        base == Some(row.base) && row.previous == Epoch::default()
     }
 }

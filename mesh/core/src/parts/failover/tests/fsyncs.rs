@@ -3,8 +3,10 @@
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};
+use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
+use crate::wire::WIRE_LOG;
 
 /// This board was told to start a service with the log, which it has taken over from `one`.
 fn starting(fsync: Fsync) -> (Bench, Row) {
@@ -54,6 +56,10 @@ fn hosted(bench: &Bench) -> HostedLog {
     bench.failover.assignments[&kv()].hosted_log().unwrap()
 }
 
+fn replays(bench: &Bench) -> bool {
+    bench.failover.assignments[&kv()].replays_log(&bench.around.holdings)
+}
+
 fn boards<const N: usize>(nodes: [NodeId; N]) -> FsyncNeed {
     FsyncNeed::Boards(List::capped(nodes))
 }
@@ -96,15 +102,8 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
     let mut journal = Durable::default();
     let known = KnownAssignment { began: Some(row.epoch), ..KnownAssignment::new(row.clone()) };
     journal.assigned.insert(kv(), known);
-    for effect in joined(&mut bench, 100) {
-        if let Effect::Persist { record, .. } = effect {
-            journal.apply(record);
-        }
-    }
-    let mut compacted = Durable::default();
-    journal.records().into_iter().for_each(|record| compacted.apply(record));
-    bench.failover = Failover::new(Preset::LAN, 0, at(200));
-    bench.act(200, |f, ctx, _| f.recall(ctx, compacted.assigned[&kv()].clone()));
+    write(&mut journal, joined(&mut bench, 100));
+    restart(&mut bench, 200, &journal);
     let found = Found { epoch: row.epoch, spec: None, ports: List::new() };
     bench.report(200, Report::Found(found));
     tell(&mut bench, 210, 10, &[]);
@@ -181,13 +180,155 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
     assert!(hosted(&bench).proof.is_some() && hosted(&bench).captures_anyway);
 }
 
-#[test]
-fn the_log_is_replayed_after_a_recovery_from_this_board_but_not_after_a_restore() {
-    for is_recovery in [false, true] {
-        let (mut bench, row) = starting(Fsync::Standby);
-        assert!(bench.failover.assignments[&kv()].replays_log());
-        bench.failover.recoveries.extend(is_recovery.then_some((kv(), row.base)));
-        bench.follows(10, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
-        assert_eq!(bench.failover.assignments[&kv()].replays_log(), is_recovery);
+/// This board carries an order of an operator out, under epoch 3.
+fn carry_out(bench: &mut Bench, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
+    let order = signed.order.peek().unwrap();
+    bench.act(ms, |f, ctx, snapshot| {
+        f.carry_out(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
+    })
+}
+
+/// Adds the records among these effects to a journal, and compacts it.
+fn write(journal: &mut Durable, effects: Vec<Effect>) {
+    for effect in effects {
+        if let Effect::Persist { record, .. } = effect {
+            journal.apply(record);
+        }
     }
+    let records = core::mem::take(journal).records();
+    records.into_iter().for_each(|record| journal.apply(record));
+}
+
+fn restart(bench: &mut Bench, ms: u64, journal: &Durable) {
+    bench.failover = Failover::new(Preset::LAN, 0, at(ms));
+    bench.failover.recall_recoveries(journal.recoveries.clone());
+    for known in journal.assigned.values() {
+        bench.act(ms, |f, ctx, _| f.recall(ctx, known.clone()));
+    }
+}
+
+#[test]
+fn the_log_is_replayed_after_a_recovery_from_this_board_whenever_its_agent_restarts() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let mut journal = Durable::default();
+    let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
+    let is_claim = |it: &Effect| matches!(it, Effect::Send { .. });
+    for ms in [10, 20] {
+        let effects = carry_out(&mut bench, ms, &recover);
+        assert!(!effects.iter().any(is_claim), "the order is not durable yet");
+        write(&mut journal, effects);
+    }
+    restart(&mut bench, 30, &journal);
+    let recovered = Row { epoch: Epoch(4), previous: Epoch(0), ..row };
+    write(&mut journal, bench.follows(40, vec![recovered.clone()]));
+    assert!(replays(&bench));
+    restart(&mut bench, 50, &journal);
+    assert!(replays(&bench));
+    write(&mut journal, bench.follows(60, vec![Row { epoch: Epoch(5), ..recovered }]));
+    assert!(!replays(&bench), "that is a restore");
+    assert!(journal.recoveries.is_empty());
+}
+
+#[test]
+fn a_restore_ends_a_recovery_that_was_not_carried_out() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let mut journal = Durable::default();
+    let recover = order(7, Action::Recover { service: kv().service, from: bench.me });
+    let restore = order(8, Action::Restore { service: kv().service, at: row.base });
+    write(&mut journal, carry_out(&mut bench, 10, &recover));
+    write(&mut journal, carry_out(&mut bench, 20, &restore));
+    restart(&mut bench, 30, &journal);
+    bench.follows(40, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
+    assert!(!replays(&bench));
+}
+
+#[test]
+fn a_takeover_from_a_restored_state_replays_no_log() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    // Epoch 4 was to start from the same base, on another board.
+    bench.follows(10, vec![Row { epoch: Epoch(5), previous: Epoch(4), ..row }]);
+    assert!(!replays(&bench));
+    assert!(!bench.failover.assignments[&kv()].base_lacks_tail(), "it may be passed on");
+    bench.around.holdings.put(&kv(), state(4, 1));
+    assert!(replays(&bench), "the service did run under epoch 4");
+}
+
+fn tell_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+    let report = LogReport { off: true, ..LogReport::default() };
+    bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
+}
+
+#[test]
+fn without_a_file_server_the_first_state_makes_the_standby_ready() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    bench.report(10, started());
+    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    tell_off(&mut bench, 30);
+    let vouched = bench.failover.assignments[&kv()].log.vouched;
+    assert_eq!(vouched, Some(row.revision), "the journal works while the state is copied");
+    kept(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
+    assert!(!claims(&mut bench, 40, Claimed::Ready));
+    bench.around.holdings.put(&kv(), state(3, 1));
+    bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
+    bench.act(50, |f, ctx, _| f.on_progress(ctx, &kv()));
+    assert!(claims(&mut bench, 50, Claimed::Ready));
+    let log = hosted(&bench);
+    assert!(log.proof.is_none() && !log.is_followed && !log.wants_state, "no capture differs");
+}
+
+fn status(bench: &Bench) -> FsyncStatus {
+    bench.failover.assignments[&kv()].fsync_status().unwrap()
+}
+
+#[test]
+fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let one = bench.one;
+    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row.clone() }]);
+    tell(&mut bench, 100, 0, &[(one, 0)]);
+    assert_eq!(status(&bench), FsyncStatus::ByTheRow);
+    bench.failover.assignments.get_mut(&kv()).unwrap().trial = trial::Trial::Open(row.spec);
+    tell(&mut bench, 200, 0, &[]);
+    bench.report(1_000, started());
+    for (ms, behind, shown) in [
+        (1_000, 0, FsyncStatus::Alone),
+        (2_000, 1_500, FsyncStatus::Alone),
+        (2_100, 500, FsyncStatus::ByTheRow),
+    ] {
+        tell(&mut bench, ms, 0, &[(one, behind)]);
+        assert_eq!(status(&bench), shown, "at {ms} ms");
+    }
+}
+
+#[test]
+fn a_service_that_has_moved_is_protected_only_when_the_standby_follows_its_log() {
+    let (mut bench, row) = starting(Fsync::Standby);
+    let moved = Row { epoch: Epoch(4), previous: Epoch(3), ready: true, released: true, ..row };
+    bench.follows(10, vec![moved.clone()]);
+    bench.report(20, ended(Exit::Stopped));
+    assert_eq!(starts(&bench.grant(30, bench.one, &moved)), 1);
+    assert_eq!(status(&bench), FsyncStatus::Alone, "it may have no file server");
+    let report = LogReport { behind: List::capped([(bench.one, 0)]), ..LogReport::default() };
+    bench.act(40, |f, ctx, _| f.on_log(ctx, &kv(), moved.epoch, report));
+    assert_eq!(status(&bench), FsyncStatus::ByTheRow);
+}
+
+#[test]
+fn an_older_master_is_asked_for_another_standby_instead_of_unready() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
+    tell(&mut bench, 100, 0, &[]);
+    tell(&mut bench, 3_800, 3_700, &[]);
+    bench.around.links(older);
+    bench.snapshot.master = Some(older);
+    assert_eq!(bench.claims(3_800), [(older, Claimed::NeedStandby)]);
+}
+
+#[test]
+fn a_standby_that_takes_no_log_is_replaced() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.follows(100, vec![Row { standby: Some(older), revision: row.revision + 1, ..row }]);
+    assert!(claims(&mut bench, 100, Claimed::NeedStandby));
 }
