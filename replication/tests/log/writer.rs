@@ -91,7 +91,7 @@ fn a_full_segment_goes_on_for_captures_only() {
 
     let omitted = fs::read(scratch.path().join("1.1")).unwrap().split_off(full.offset as usize);
     let forged = segment_of(1, &[&[1, 1], &omitted[4..(end.offset - full.offset) as usize - 8]]);
-    let mut inbox = Inbox::open(&scratch.join("inbox"), ckpt(1)).unwrap();
+    let mut inbox = Inbox::open(&scratch.path().join("inbox"), ckpt(1)).unwrap();
     let error = inbox.append(start(1), &forged).unwrap_err();
     assert!(error.to_string().contains("without its bytes"), "{error}");
 }
