@@ -129,7 +129,8 @@ impl Explain for ServiceReason {
             Self::CopiedSeldom(seconds) => write!(
                 f,
                 "its state is copied only every {seconds} s, because it stands still while its \
-                 large files are read. {failover} to a board with snapshots ends that"
+                 large files are read. The write log ends that, and so does {failover} to a board \
+                 with snapshots"
             ),
             Self::StandbyAway => f.write_str(
                 "unprotected: its standby is not up; another board replaces it if it stays away",
