@@ -76,7 +76,7 @@ mod tests {
             gains_from_log(&file.unwrap().spec)
         };
         let (process, container) =
-            ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['/v']");
+            ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['v:/v']");
         assert!(gains(process) && gains(container));
         assert!(!gains("command = ['a']") && !gains("image = 'a'"));
         assert!(!gains(&format!("{container}\nkeep = 'disk'")));
