@@ -95,7 +95,9 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
         (false, true) => "standby cannot start it",
         (false, false) => "standby not ready",
     };
-    let age = instance.copy_age_ms.map(|ms| format!(", {} old", text::age(ms)));
+    // Without a ready standby, a service with the write log has only the age of its last whole state, which promises nothing.
+    let age = instance.copy_age_ms.filter(|_| instance.ready || instance.fsync.is_empty());
+    let age = age.map(|ms| format!(", {} old", text::age(ms)));
     let next = instance.fill.as_ref().map(|next| format!(", {next} is filling"));
     let parts = [age, instance.drill.as_ref().map(drill), next];
     ready.to_owned() + &parts.into_iter().flatten().collect::<String>()
@@ -104,14 +106,17 @@ pub(crate) fn copy(instance: &InstanceView) -> String {
 /// What the death of the active would lose now. Only for a running service with the write log: for others, that is the age of the copy.
 pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
     let age = instance.copy_age_ms.filter(|_| instance.ready).map(text::age);
-    let behind = age.map_or("all since the last copy".to_owned(), |age| format!("the last {age}"));
+    let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));
     Some(match &*instance.fsync {
         _ if instance.state != "running" => return None,
         "protected" => "a death loses nothing that was synced".to_owned(),
         "unprotected" => "unprotected: fsyncs reach only its own board".to_owned(),
         "waiting" => "fsyncs wait for a standby".to_owned(),
-        "local" => format!("a death loses {behind}"),
-        "off" => format!("its board has no write log: a death loses {behind}"),
+        "local" => format!("a death loses {}", behind("what the standby has not got yet")),
+        "off" => {
+            let behind = behind("all since the last copy");
+            format!("its board has no write log: a death loses {behind}")
+        }
         _ => return None,
     })
 }

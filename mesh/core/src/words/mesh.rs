@@ -212,7 +212,7 @@ impl Refusal {
                 "the first message could not be read; check that both sides run Hedgerow"
             }
             Self::WireVersion => {
-                "the board's version of Hedgerow is too old or too new for the mesh; update the older one"
+                "the board's version of Hedgerow is too old or too new for the mesh or its services; update the older one"
             }
             Self::ForeignMesh => {
                 "the board belongs to another mesh; it must join with a ticket of this one"
