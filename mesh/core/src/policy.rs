@@ -1,7 +1,9 @@
-//! Choices as pure functions: which board runs a service, which board relays, and which instance gets clients.
+//! Choices as pure functions: which board runs a service, which board relays, which instance gets clients, and how many
+//! instances a service has.
 
 pub(crate) mod capacity;
 pub mod paths;
 pub mod placement;
 pub(crate) mod rebalance;
+pub mod scaling;
 pub mod weights;

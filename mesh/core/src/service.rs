@@ -11,4 +11,5 @@ pub mod networks;
 pub mod order;
 pub mod placement;
 pub mod routing;
+pub mod scaling;
 pub mod spec;

@@ -1,0 +1,103 @@
+//! Policies for scaling: how many instances each service should have.
+//!
+//! ```text
+//! telemetry ─▶ View ─▶ Policy::decide ─▶ Proposal ─▶ the master checks it ─▶ the table
+//! ```
+//!
+//! A policy runs on the master's board, but outside the node. It only proposes. So a policy that is wrong can waste capacity
+//! within the limits of a service file, and can break no rule.
+
+mod reactive;
+mod view;
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::reactive::Reactive;
+pub use self::view::{BoardLoad, Fill, History, InstanceLoad, Readiness, ServiceLoad, View};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::service::scaling::REACTIVE;
+
+/// The time between two calls of a policy.
+pub const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Decides how many instances services should have, and which of them get clients.
+///
+/// One value serves all services that name the policy. It is called on the master's board only, so its memory begins anew
+/// on another master.
+///
+/// # History
+/// The table holds no history, and voters keep none for each other. Each board keeps seven days of what it has measured. The master
+/// also notes the [demand](ServiceLoad::demand_millicores) of each service that scales, since the boards that carried the last peak
+/// may be off. A policy that [wants it](Policy::wants_history) finds that demand in [`ServiceLoad::history`], merged from all
+/// former masters that are up.
+pub trait Policy: Send {
+    /// Called about every [`INTERVAL`]. `now` never goes back, and is no time of day: see [`View::unix`].
+    ///
+    /// Repeat a proposal for as long as it holds. The master may refuse it or follow it in part, and the next view shows the result.
+    fn decide(&mut self, now: Time, view: &View) -> Vec<Proposal>;
+
+    /// Whether the views shall have [`ServiceLoad::history`]. It is asked once.
+    fn wants_history(&self) -> bool {
+        false
+    }
+}
+
+/// The policy of this name that every board has. `manual` is none: it is never asked.
+pub fn built_in(name: &str) -> Option<Box<dyn Policy>> {
+    match name {
+        REACTIVE => Some(Box::new(Reactive::default())),
+        _ => None,
+    }
+}
+
+/// A change that a policy wants. `why` names the figures that caused it, for `events`, `why` and the dashboard.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Proposal {
+    /// The service should have so many instances. It grows at once, and shrinks by one instance at a time.
+    #[non_exhaustive]
+    Count {
+        /// The service.
+        service: String,
+        /// The master keeps it between `min` and `max`.
+        count: u16,
+        /// Boards that shall get no role in a new instance.
+        avoid: Vec<NodeId>,
+        /// The figures, for people.
+        why: String,
+    },
+    /// New clients should go to the instances by these weights. An operator's `route` comes first.
+    #[non_exhaustive]
+    Weights {
+        /// The service.
+        service: String,
+        /// By ordinal. Further instances get 1. Empty: the boards compute the weights again.
+        weights: Vec<u8>,
+        /// The figures, for people.
+        why: String,
+    },
+}
+
+impl Proposal {
+    /// See [`Proposal::Count`].
+    pub fn count(service: &ServiceLoad, count: u16, why: impl Into<String>) -> Self {
+        Self::Count { service: service.name.clone(), count, avoid: Vec::new(), why: why.into() }
+    }
+
+    /// See [`Proposal::Weights`].
+    pub fn weights(service: &ServiceLoad, weights: Vec<u8>, why: impl Into<String>) -> Self {
+        Self::Weights { service: service.name.clone(), weights, why: why.into() }
+    }
+
+    /// The same count, with no new role for these boards.
+    #[must_use]
+    pub fn avoiding(mut self, boards: impl IntoIterator<Item = NodeId>) -> Self {
+        if let Self::Count { avoid, .. } = &mut self {
+            avoid.extend(boards);
+        }
+        self
+    }
+}

@@ -1,0 +1,207 @@
+//! The policy `reactive`: a service grows while its use is high, and shrinks while it is low.
+//!
+//! The thresholds for the CPU are those of Rausch et al., "A System for Operating Energy-Aware Cloudlets". The rule for memory
+//! and disk is Algorithm 3 of Das and Sidhanta.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Fill, INTERVAL, InstanceLoad, Policy, Proposal, Readiness, ServiceLoad, View};
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::service::routing::WEIGHT_UNNAMED;
+use crate::words::scaling as words;
+
+/// From this use on, the CPU does not show how much more the clients want, percent.
+const SATURATED: u32 = 95;
+/// The figures of an instance say nothing until it has served for a whole sample.
+const SETTLES_IN: Duration = Duration::from_secs(3);
+/// After this time, a new instance that does not serve delays no further step.
+const START_PATIENCE: Duration = Duration::from_secs(120);
+/// A shard that was full gets clients again when it is so many percent below the threshold.
+const REOPENS_BELOW: u32 = 5;
+
+/// See the module. It keeps a service between `min` and `max` of its view, so a policy on top of it sets a floor by raising `min`.
+#[derive(Clone, Debug, Default)]
+pub struct Reactive {
+    courses: BTreeMap<String, Course>,
+}
+
+/// The recent past of one service.
+#[derive(Clone, Debug, Default)]
+struct Course {
+    count: u16,
+    starts_until: Time,
+    settled_at: Time,
+    busy: Spell,
+    full: Spell,
+    idle: Spell,
+    /// The count that the present overload has asked for, and why.
+    wish: Option<(u16, String)>,
+}
+
+/// Since when a condition has held.
+#[derive(Clone, Copy, Debug, Default)]
+struct Spell(Option<Time>);
+
+impl Policy for Reactive {
+    fn decide(&mut self, now: Time, view: &View) -> Vec<Proposal> {
+        let mut before = core::mem::take(&mut self.courses);
+        let mut proposals = Vec::new();
+        for service in &view.services {
+            let mut course = before.remove(&service.name).unwrap_or_default();
+            proposals.extend(course.count(now, service, view));
+            proposals.extend(weights(service));
+            self.courses.insert(service.name.clone(), course);
+        }
+        proposals
+    }
+}
+
+impl Course {
+    fn count(&mut self, now: Time, service: &ServiceLoad, view: &View) -> Option<Proposal> {
+        let (count, min, max) = (service.count(), service.scaling.min, service.scaling.max);
+        let mut shrinks = None;
+        if self.is_settled(now, service) {
+            self.follow_cpu(now, service);
+            shrinks = self.follow_idle(now, service);
+            if let Some(why) = self.follow_fill(now, service).filter(|_| count < max) {
+                return Some(
+                    Proposal::count(service, count + 1, why).avoiding(full(service, view)),
+                );
+            }
+        }
+        match self.wish.clone() {
+            Some((wish, why)) if wish > count && wish >= min => {
+                // Another instance on the same board would have no CPU of its own.
+                let own = service.instances.iter().filter_map(|it| it.board);
+                let own = own.filter(|_| service.is_sharded && service.scaling.millicores == 0);
+                Some(Proposal::count(service, wish, why).avoiding(own))
+            }
+            _ if count < min => Some(Proposal::count(service, min, words::limit("min", min))),
+            _ if count > max => Some(Proposal::count(service, max, words::limit("max", max))),
+            _ => {
+                shrinks.filter(|_| count > min).map(|why| Proposal::count(service, count - 1, why))
+            }
+        }
+    }
+
+    /// Whether the figures show the effect of the last change. Until then, no time counts.
+    fn is_settled(&mut self, now: Time, service: &ServiceLoad) -> bool {
+        let any = |readiness| service.instances.iter().any(|it| it.readiness == readiness);
+        let is_new = core::mem::replace(&mut self.count, service.count()) != service.count();
+        if is_new {
+            self.starts_until = now + START_PATIENCE;
+        }
+        // Overload may make instances fail. So only the starts after a change are awaited.
+        if !any(Readiness::Starts) {
+            self.starts_until = now;
+        }
+        if is_new || now < self.starts_until || any(Readiness::Retires) {
+            self.settled_at = now + SETTLES_IN;
+            self.busy = Spell(self.wish.is_some().then_some(now));
+            (self.full, self.idle) = Default::default();
+        }
+        now >= self.settled_at
+    }
+
+    /// The first step adds one instance. If the replicas are still saturated, each further step doubles them, in half the time.
+    fn follow_cpu(&mut self, now: Time, service: &ServiceLoad) {
+        let (scaling, count) = (&service.scaling, service.count());
+        let Some(cpu) = service.cpu().filter(|it| it.percent() > scaling.above_percent.into())
+        else {
+            (self.busy, self.wish) = Default::default();
+            return;
+        };
+        let wished = self.wish.as_ref().map(|(wish, _)| count.max(*wish));
+        let doubled = wished.filter(|_| cpu.percent() >= SATURATED && !service.is_sharded);
+        let wait = scaling.grow_after() / if doubled.is_some() { 2 } else { 1 };
+        if self.busy.has_lasted(now, true, wait) {
+            let one_more = wished.unwrap_or_default().max(count.saturating_add(1));
+            let wish = doubled.map_or(one_more, |it| it.saturating_mul(2)).min(scaling.max);
+            self.wish = Some((wish, words::busy(cpu, scaling, doubled.is_some())));
+            self.busy = Spell(Some(now));
+        }
+    }
+
+    /// Why another shard is needed.
+    fn follow_fill(&mut self, now: Time, service: &ServiceLoad) -> Option<String> {
+        let scaling = &service.scaling;
+        let each: Option<Vec<_>> = service.serving().map(fullest).collect();
+        let least = each.and_then(|all| all.into_iter().min_by_key(|(_, percent)| *percent));
+        let least =
+            least.filter(|(_, it)| service.is_sharded && *it > scaling.above_percent.into());
+        let is_due = self.full.has_lasted(now, least.is_some(), scaling.grow_after());
+        least.filter(|_| is_due).map(|least| words::full(least, scaling))
+    }
+
+    /// Why one instance can go. A missing figure is never a reason.
+    fn follow_idle(&mut self, now: Time, service: &ServiceLoad) -> Option<String> {
+        let (scaling, count) = (&service.scaling, u64::from(service.count()));
+        let is_low = |fill: Option<Fill>| {
+            fill.is_some_and(|fill| fill.percent() < scaling.below_percent.into())
+        };
+        let can_give = |it: &InstanceLoad| {
+            let has_little = || !scaling.retire.is_empty() && is_low(it.memory) && is_low(it.disk);
+            it.readiness == Readiness::Serves
+                && it.cpu.is_some()
+                && (!service.is_sharded || has_little())
+        };
+        // With thresholds that are close to each other, the service would grow again at once.
+        let others_carry = |cpu: &Fill| {
+            let last = service.instances.last().and_then(|it| it.cpu).unwrap_or_default();
+            let after = Fill { total: cpu.total.saturating_sub(last.total), ..*cpu };
+            count > 1 && after.percent() < scaling.above_percent.into()
+        };
+        let cpu = service.cpu().filter(|cpu| {
+            is_low(Some(*cpu)) && others_carry(cpu) && service.instances.iter().all(can_give)
+        });
+        let is_due = self.idle.has_lasted(now, cpu.is_some(), scaling.shrink_after());
+        cpu.filter(|_| is_due).map(|cpu| words::idle(cpu, scaling, service.is_sharded))
+    }
+}
+
+impl Spell {
+    fn has_lasted(&mut self, now: Time, holds: bool, time: Duration) -> bool {
+        self.0 = holds.then(|| self.0.unwrap_or(now));
+        // Calls come a little early or late. That must not cost a whole interval.
+        self.0.is_some_and(|since| now.since(since) + INTERVAL * 3 / 4 >= time)
+    }
+}
+
+/// Of memory and disk, the one that is fuller, and its percentage.
+fn fullest(instance: &InstanceLoad) -> Option<(&'static str, u32)> {
+    let both = [("memory", instance.memory), ("disk", instance.disk)].into_iter();
+    both.filter_map(|(what, fill)| Some((what, fill?.percent()))).max_by_key(|(_, it)| *it)
+}
+
+/// The boards on which a new shard would be full at once.
+fn full(service: &ServiceLoad, view: &View) -> Vec<NodeId> {
+    let is_full = |fill: &Fill| fill.percent() > service.scaling.above_percent.into();
+    let boards = view.boards.iter().filter(|it| it.memory.iter().chain(&it.disk).any(is_full));
+    boards.filter_map(|it| it.node).collect()
+}
+
+/// A full shard gets no new clients while another one has room.
+fn weights(service: &ServiceLoad) -> Option<Proposal> {
+    let above = u32::from(service.scaling.above_percent);
+    let fills: Vec<_> = service.instances.iter().map(fullest).collect();
+    let is_closed = |(ordinal, fill): (usize, &Option<(_, u32)>)| {
+        let was_closed = service.weights.get(ordinal) == Some(&0);
+        let threshold = if was_closed { above.saturating_sub(REOPENS_BELOW) } else { above };
+        service.is_sharded && fill.map_or(was_closed, |(_, percent)| percent > threshold)
+    };
+    let mut closed: Vec<bool> = fills.iter().enumerate().map(is_closed).collect();
+    if closed.iter().all(|is| *is) {
+        // Those that are below the threshold take the clients, or else all do.
+        closed = fills.iter().map(|fill| fill.is_none_or(|(_, percent)| percent > above)).collect();
+    }
+    let last = closed.iter().rposition(|is| *is).filter(|_| closed.contains(&false));
+    closed.truncate(last.map_or(0, |last| last + 1));
+    let weights: Vec<u8> = closed.iter().map(|is| if *is { 0 } else { WEIGHT_UNNAMED }).collect();
+    (weights != service.weights)
+        .then(|| Proposal::weights(service, weights, words::fills(&fills, &service.scaling)))
+}
+
+#[cfg(test)]
+mod tests;
