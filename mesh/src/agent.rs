@@ -174,7 +174,8 @@ impl Node {
         nat: NatSettings,
         installed: Option<PathBuf>,
     ) -> Result<Self, StartError> {
-        let options = Options { hosts: Hosts::new(Overrun::Abort), installed };
+        let options =
+            Options { hosts: Hosts::new(Overrun::Abort), installed, policies: Default::default() };
         Self::start_hosting(settings, nat, options, hardware, Terms::COMMANDS).await
     }
 

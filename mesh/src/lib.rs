@@ -17,6 +17,7 @@
 //! | send a small message to all boards | [`Mesh::topic`] |
 //! | run a part of your program on one board at a time | [`Mesh::service`] and [`Hosted`] |
 //! | find the board that runs a service | [`Mesh::resolve`] |
+//! | set the number of instances by your own rule | [`Builder::policy`] and [`scaling`] |
 //! | stop without an interruption of services | [`Mesh::shutdown`]; dropping a `Mesh` is a crash |
 //! | test all that in one process | [`Meshes::builder`] |
 //!
@@ -90,6 +91,8 @@ pub mod orders;
 mod remote;
 #[cfg(feature = "net")]
 mod runtime;
+#[cfg(feature = "net")]
+pub mod scaling;
 #[cfg(feature = "net")]
 mod telemetry;
 #[cfg(feature = "net")]

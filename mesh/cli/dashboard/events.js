@@ -14,13 +14,13 @@ const PAGE_ROWS = 100;
 /** The kinds of events for each sign. Other kinds are notes. @type {[IconName, string][]} */
 const SIGNS = [
   ["bad", "member-down failing drill-failed halted isolated copy-failed unable split-ran recovered-twice"],
-  ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged"],
+  ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged not-scaled"],
   ["good", "member-up recovered admitted undrained"],
   ["leave", "drained member-left left"],
   ["move", "taken-over moved"],
   ["master", "master-is"],
   ["plus", "ordered"],
-  ["edit", "changed"],
+  ["edit", "changed scaled scaling"],
   ["start", "resumed started"],
   ["stop", "stopped"],
   ["restart", "restored"],

@@ -20,7 +20,7 @@ import { badge, bind, callout, empty, facts, heading, muted, options, prose, rea
 
 /** @import { Chart } from "./chart.js" */
 /** @import { Mesh, Placed, Service } from "./model.js" */
-/** @import { Container, Detail, Job } from "./types.js" */
+/** @import { Container, Detail, Job, Scaling } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
 /** @typedef {{placed: Placed, container: Container}} ContainerRow */
@@ -116,7 +116,7 @@ function subtitle({ instances: [{ about, published = [], bound = [], addresses =
 
 /** @param {Mesh} mesh @param {Service} service @param {Record<string, Detail>} details @param {ContainerRow[]} rows */
 function summary(mesh, service, details, rows) {
-  const { job, update } = service.instances[0];
+  const { job, scaling, update } = service.instances[0];
   const isOwn = (/** @type {string | undefined} */ name) => service.instances.some((it) => it.instance === name);
   const events = (store.events ?? []).filter((it) => isOwn(it.instance)).slice(-EVENTS_MAX);
   const uncopied = mesh.status.not_copied?.[service.name];
@@ -127,6 +127,7 @@ function summary(mesh, service, details, rows) {
       ? callout("off", "No standby has a copy of these paths of the board: ", h("code", uncopied.join(", ")))
       : null,
     job && section("Job", null, jobFacts(job)),
+    scaling && section("Scaling", null, scalingFacts(scaling)),
     section("Instances", null, instanceTable(mesh, placedHere(mesh, service), details)),
     service.instances[0].isEverywhere &&
       callout("off", `It runs on every board that fits. The tables show ${mesh.status.name}, and the charts all boards.`),
@@ -250,6 +251,17 @@ function jobFacts({ schedule, time_zone: zone, next, running, last, is_overdue: 
     ["Last result", result ?? muted("It has not run yet.")],
     last !== null && ["Last run", [when(last.turn.started), muted(` · run ${last.turn.number}`)]],
     next !== null && ["Next run", [when(next), isOverdue && h("span.tag.warn", "overdue")]],
+  ]);
+}
+
+/** @param {Scaling} scaling */
+function scalingFacts({ policy, is_chosen: isChosen, min, max, wanted, retiring, gap, decision, decided_at: at }) {
+  return facts([
+    ["Policy", [h("code", policy), isChosen && muted(" · chosen by an operator")]],
+    ["Instances", [`${min} to ${max}`, wanted !== null && h("span.tag.warn", `no room for ${wanted}`)]],
+    gap !== null && ["Paused", `while ${gap} is stopped or removed`],
+    retiring !== null && ["Retiring", `${retiring} hands its data over`],
+    decision !== null && at !== null && ["Last decision", [prose(decision), muted(` · ${format.ago(at * 1000)}`)]],
   ]);
 }
 

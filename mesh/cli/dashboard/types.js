@@ -53,6 +53,20 @@
  * @property {{node: string, at: number, took_ms: number, fault: string}} [drill]
  * @property {"on-trial" | {reverted: string}} [update]
  * @property {Job} [job]
+ * @property {Scaling} [scaling]
+ */
+
+/**
+ * @typedef {object} Scaling
+ * @property {string} policy
+ * @property {boolean} is_chosen
+ * @property {number} min
+ * @property {number} max
+ * @property {number | null} wanted
+ * @property {string | null} retiring
+ * @property {string | null} gap
+ * @property {string | null} decision
+ * @property {number | null} decided_at
  */
 
 /**

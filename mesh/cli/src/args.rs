@@ -204,7 +204,8 @@ pub(crate) enum Command {
     /// Change the number of replicas or shards of a service.
     ///
     /// It waits until the new instances serve, and the others have ended. The instances that stay are not restarted. Shards that
-    /// go keep their data. The next `run` sets the number of its file again.
+    /// go keep their data. The next `run` sets the number of its file again. If the file has `scale`, the number lasts until its
+    /// policy changes it.
     Scale {
         /// The service, or NAME=COUNT.
         #[arg(value_name = "SERVICE")]
@@ -212,6 +213,9 @@ pub(crate) enum Command {
         /// The number of instances, 1 to 64.
         #[arg(allow_negative_numbers = true)]
         count: Option<String>,
+        /// Let this policy set the number from now on: reactive, manual, or one of the boards' program. `auto` means that of the file.
+        #[arg(long)]
+        policy: Option<String>,
     },
     /// Show or set how clients are spread over the instances of a service.
     ///

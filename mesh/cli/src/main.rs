@@ -144,8 +144,8 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Failover { name, to, fast } => {
             say(context, service::failover(context, &name, to.as_deref(), fast))
         }
-        Command::Scale { name, count } => {
-            client(service::placement::scale(context, &name, count.as_deref()))
+        Command::Scale { name, count, policy } => {
+            client(service::placement::scale(context, &name, count.as_deref(), policy.as_deref()))
         }
         Command::Route(args) => client(service::route::route(context, args)),
         Command::Rebalance { dry_run } => client(service::placement::rebalance(context, dry_run)),

@@ -11,4 +11,5 @@ pub mod neighbours;
 pub mod reason;
 pub mod recording;
 pub mod report;
+pub mod scaling;
 pub mod views;

@@ -16,6 +16,7 @@ mod paths;
 mod recover;
 mod remote;
 mod routes;
+mod scaling;
 mod services;
 mod stalls;
 mod states;

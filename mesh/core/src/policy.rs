@@ -2,6 +2,7 @@
 //! instances a service has.
 
 pub(crate) mod capacity;
+pub(crate) mod growth;
 pub mod paths;
 pub mod placement;
 pub(crate) mod rebalance;

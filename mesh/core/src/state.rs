@@ -9,6 +9,7 @@ pub mod links;
 pub mod members;
 pub(crate) mod noted;
 pub mod routes;
+pub mod scales;
 pub mod specs;
 pub mod table;
 pub mod voters;

@@ -52,6 +52,8 @@ pub const WIRE_JOBS: u16 = 4;
 pub const WIRE_ROUTES: u16 = 4;
 /// The first wire version with the write log.
 pub const WIRE_LOG: u16 = 4;
+/// The first wire version in which services scale by a policy.
+pub const WIRE_SCALES: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

@@ -20,6 +20,7 @@ use core::fmt;
 use serde::{Serialize, Serializer};
 
 pub use self::event::{sentence, sentence_in};
+pub use self::scaling::decision;
 pub use self::terms::{Explain, Terms};
 use crate::interface::io::Reply;
 use crate::interface::reason::{

@@ -12,6 +12,7 @@ mod here;
 #[cfg(feature = "orders")]
 mod orders;
 mod revisions;
+mod scaling;
 mod settings;
 mod states;
 mod sweep;
@@ -38,6 +39,7 @@ use self::data::{Look, board_names, look_through};
 pub use self::here::Detail;
 pub(super) use self::here::Here;
 use self::revisions::Duties;
+pub(crate) use self::scaling::Policies;
 pub(crate) use self::settings::Wish;
 use self::settings::Wishes;
 use self::sweep::Sweeper;
@@ -69,6 +71,8 @@ pub(crate) struct Options {
     pub(crate) hosts: Hosts,
     /// The file of the program `hedgerow`, if this is that program.
     pub(crate) installed: Option<PathBuf>,
+    /// Its policies for scaling.
+    pub(crate) policies: Policies,
 }
 
 /// See the module.
@@ -81,6 +85,7 @@ pub(super) struct Services {
     sweeper: Sweeper,
     duties: Duties,
     given: given::Given,
+    policies: Policies,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     metering: Metering,
     telemetry: Arc<telemetry::Shared>,
@@ -102,7 +107,7 @@ impl Services {
     /// Adopts the instances that an earlier agent left running, and starts the thread of updates.
     pub(super) fn start(
         settings: &Settings,
-        Options { hosts, installed }: Options,
+        Options { hosts, installed, policies }: Options,
         (home, lock): (&Path, &Arc<HomeLock>),
         identity: Keypair,
         stores: Stores,
@@ -144,6 +149,7 @@ impl Services {
             sweeper,
             duties: Duties::default(),
             given: given::Given::default(),
+            policies,
             looks,
             metering,
             telemetry: telemetry::Shared::new(home, lock),
@@ -186,6 +192,7 @@ impl Services {
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
         tokio::spawn(client.clone().supply_free_cpu());
+        scaling::start(&client, self.policies.clone());
         self.duties.start(client);
     }
 

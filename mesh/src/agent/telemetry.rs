@@ -7,6 +7,7 @@
     allow(dead_code, reason = "only the API asks for most of it")
 )]
 
+mod demand;
 mod past;
 mod sampler;
 mod topics;
@@ -60,6 +61,7 @@ pub(super) struct Shared {
     wanted: Notify,
     others: Mutex<BTreeMap<NodeId, watch::Sender<Known>>>,
     history: History,
+    demand: Mutex<demand::Demand>,
     /// Readers of the history take turns, so a stalled disk holds one thread.
     reading: Arc<Semaphore>,
     lock: Weak<HomeLock>,
@@ -108,7 +110,16 @@ impl Client {
 
     /// The newest values of the whole mesh. Stale values are no part of the sums for services.
     pub(crate) async fn telemetry(&self) -> Result<Telemetry, AskError> {
-        let views = self.boards().await?;
+        self.telemetry_among(|_| true).await
+    }
+
+    /// As [`Client::telemetry`], of some boards.
+    pub(super) async fn telemetry_among(
+        &self,
+        is_wanted: impl Fn(&NodeId) -> bool,
+    ) -> Result<Telemetry, AskError> {
+        let mut views = self.boards().await?;
+        views.retain(|view| is_wanted(&view.node));
         let known = join_all(views.iter().map(|view| self.known(view))).await;
         let boards: Vec<_> = known.iter().zip(&views).map(|(it, view)| it.view(view)).collect();
         let fresh = known.iter().zip(&boards).filter(|(_, board)| board.stale.is_none());
@@ -205,6 +216,7 @@ impl Shared {
             wanted: Notify::new(),
             others: Mutex::default(),
             history: History::new(home),
+            demand: Mutex::default(),
             reading: Arc::new(Semaphore::new(1)),
             lock: Arc::downgrade(lock),
         })

@@ -19,6 +19,8 @@ use super::founding::{OperatorKey, found};
 use super::{Mesh, MeshError};
 use crate::agent::remote::Access;
 use crate::agent::services::Options;
+#[cfg(feature = "net")]
+use crate::agent::services::Policies;
 use crate::agent::{Node, Settings};
 use crate::board::facts::Hardware;
 use crate::board::home::Home;
@@ -54,6 +56,8 @@ pub struct Builder {
     shim: PathBuf,
     #[cfg(feature = "net")]
     may_overrun: bool,
+    #[cfg(feature = "net")]
+    pub(super) policies: Policies,
     wait_for_folder: Duration,
 }
 
@@ -205,6 +209,20 @@ impl Builder {
         self
     }
 
+    /// A [policy for scaling](crate::scaling) under this name. Give it to every board, since any of them may become master.
+    ///
+    /// `make` is called when this board first needs the policy, and a minute after each panic. The policy has a thread of its own.
+    /// While it panics or hangs, its services keep their counts. With `panic = "abort"`, a panic ends the program as any other does.
+    #[cfg(feature = "net")]
+    pub fn policy<P: crate::scaling::Policy + 'static>(
+        mut self,
+        name: &str,
+        make: impl Fn() -> P + Send + Sync + 'static,
+    ) -> Self {
+        self.policies.add(name, make);
+        self
+    }
+
     /// Waits that long for the folder, because another node in this process may still release it.
     pub(super) fn wait_for_folder(mut self, longest: Duration) -> Self {
         self.wait_for_folder = longest;
@@ -216,7 +234,7 @@ impl Builder {
     ///
     /// # Errors
     /// [`MeshError::NoDataDir`], [`MeshError::Name`], [`MeshError::BelongsAlready`], or an error about the
-    /// folder, the ticket or an address.
+    /// folder, the ticket, an address or the name of a policy.
     pub async fn start(mut self) -> Result<Mesh, MeshError> {
         let data_dir = self.data_dir.take().ok_or(MeshError::NoDataDir)?;
         let what = "a board's name";
@@ -224,6 +242,8 @@ impl Builder {
             Ok(name) if !name.is_empty() => name,
             _ => return Err(MeshError::Name { name: self.name, what, max: NAME_BYTES_MAX }),
         };
+        #[cfg(feature = "net")]
+        self.policies.check().map_err(hedgerow_core::service::spec::SpecError::from)?;
         let home = Home::open(data_dir)?;
         if let Some(mesh_name) = self.found.take() {
             let founded = found(&home, &mesh_name)?;
@@ -259,7 +279,7 @@ impl Builder {
     #[cfg(feature = "net")]
     fn services(&self) -> Options {
         let overrun = if self.may_overrun { Overrun::GoOn } else { Overrun::Abort };
-        Options { hosts: Hosts::new(overrun), installed: None }
+        Options { hosts: Hosts::new(overrun), installed: None, policies: self.policies.clone() }
     }
 
     #[cfg(not(feature = "net"))]

@@ -36,6 +36,8 @@ pub struct Meshes {
 pub struct MeshesBuilder {
     boards: Vec<Board>,
     preset: LeasePreset,
+    #[cfg(feature = "net")]
+    policies: crate::agent::services::Policies,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -70,6 +72,17 @@ impl MeshesBuilder {
     /// longer ones.
     pub fn leases(mut self, preset: LeasePreset) -> Self {
         self.preset = preset;
+        self
+    }
+
+    /// Gives all boards a [policy](super::Builder::policy).
+    #[cfg(feature = "net")]
+    pub fn policy<P: crate::scaling::Policy + 'static>(
+        mut self,
+        name: &str,
+        make: impl Fn() -> P + Send + Sync + 'static,
+    ) -> Self {
+        self.policies.add(name, make);
         self
     }
 
@@ -127,7 +140,12 @@ impl Meshes {
     /// ```
     pub fn builder(n: usize) -> MeshesBuilder {
         let boards = vec![Board::default(); n.clamp(1, BOARDS_MAX)];
-        MeshesBuilder { boards, preset: LeasePreset::Lan }
+        MeshesBuilder {
+            boards,
+            preset: LeasePreset::Lan,
+            #[cfg(feature = "net")]
+            policies: Default::default(),
+        }
     }
 
     /// Cuts the network between these boards and all others, until [`heal`](Self::heal). No board is told. Call it again
@@ -209,7 +227,9 @@ impl Meshes {
         let builder = labels.fold(Mesh::builder(), |board, (key, value)| board.label(key, value));
         // Otherwise a simulated crash could abort the whole test program.
         #[cfg(feature = "net")]
-        let builder = builder.danger_keep_program_past_lease();
+        let mut builder = builder.danger_keep_program_past_lease();
+        #[cfg(feature = "net")]
+        builder.policies.clone_from(&self.settings.policies);
         builder
             .name(&format!("board-{i}"))
             .data_dir(self.home(i))

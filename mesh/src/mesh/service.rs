@@ -1,12 +1,14 @@
 //! Services that run inside this program.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_core::service::order::Action;
+use hedgerow_core::service::scaling::{Scaling, ScalingError};
 use hedgerow_core::service::spec::{
     Commit, Later, Limits, OnIsolation, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
     Word,
@@ -36,6 +38,7 @@ pub struct ServiceBuilder<'a> {
     labels: Vec<(Name, Name)>,
     says_ready: bool,
     shards: Option<u16>,
+    scale: Option<(String, RangeInclusive<u16>)>,
 }
 
 /// A service that this program can host, and the methods to give orders about it.
@@ -63,6 +66,7 @@ impl<'a> ServiceBuilder<'a> {
             labels: Vec::new(),
             says_ready: false,
             shards: None,
+            scale: None,
         }
     }
 
@@ -133,6 +137,14 @@ impl<'a> ServiceBuilder<'a> {
         self
     }
 
+    /// Lets this [policy](super::Builder::policy) add [shards](Self::shards) within these limits. A hosted service has no command
+    /// that could hand data over, so only an operator takes a shard away. It has no CPU or memory of its own, so `reactive` sees
+    /// only the memory and the disk of its boards.
+    pub fn scale(mut self, policy: &str, shards: RangeInclusive<u16>) -> Self {
+        self.scale = Some((policy.to_owned(), shards));
+        self
+    }
+
     /// Hosts the service: from now on the node runs it here when the mesh decides so. If the mesh has no
     /// state of the service yet, the service starts from `first`, of which this call makes a checkpoint.
     ///
@@ -176,6 +188,7 @@ impl<'a> ServiceBuilder<'a> {
             }
             (spec.later.placement.count, spec.later.placement.is_sharded) = (count, true);
         }
+        self.add_scaling(&mut spec).map_err(SpecError::from)?;
         spec.check()?;
         let mut names = BTreeSet::new();
         if let Some(twice) = self.ports.iter().find(|port| !names.insert(&port.name)) {
@@ -203,6 +216,16 @@ impl<'a> ServiceBuilder<'a> {
         // Whatever takes longer waits for other boards.
         let soon = tokio::time::timeout(DECIDED_SOON, service.declared.wait_for_own_part()).await;
         soon.unwrap_or(Ok(())).map(|()| service)
+    }
+
+    fn add_scaling(&self, spec: &mut ServiceSpec) -> Result<(), ScalingError> {
+        let Some((policy, limits)) = &self.scale else { return Ok(()) };
+        let (scaling, placement) =
+            (spec.later.scaling.insert(Scaling::default()), &mut spec.later.placement);
+        scaling.policy = (**policy).try_into().map_err(|_| ScalingError::Name(policy.clone()))?;
+        (scaling.min, scaling.max) = (*limits.start(), *limits.end());
+        (placement.count, placement.is_sharded) = (placement.count.max(scaling.min), true);
+        Ok(())
     }
 
     fn spec(&self, name: Name) -> ServiceSpec {

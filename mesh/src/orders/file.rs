@@ -11,6 +11,7 @@ mod job;
 mod placement;
 pub(super) mod replicate;
 mod routing;
+mod scaling;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
@@ -77,6 +78,7 @@ struct File {
     health: Option<Spanned<HealthTable>>,
     replicas: Option<Spanned<u64>>,
     shards: Option<Spanned<u64>>,
+    scale: Option<Spanned<scaling::ScaleTable>>,
     reserve: Option<ReserveTable>,
     #[serde(default)]
     heavy: bool,
@@ -245,13 +247,15 @@ fn parse(text: &str) -> Result<ServiceFile, Mistake> {
         return Err(at(span, told));
     }
     let (volumes, keep) = (file.volumes.clone(), file.keep);
-    let placement = keys.placement(Default::default()).map_err(|(span, told)| at(span, told))?;
+    let mut placement =
+        keys.placement(Default::default()).map_err(|(span, told)| at(span, told))?;
+    let scaling = scaling::of(&file, &mut placement).map_err(|(span, told)| at(span, told))?;
     let job = job::of(&file).map_err(|(span, told)| at(span, told))?;
     let spans = Spans::new(&file, keys);
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
     let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
-    (spec.later.placement, spec.later.job) = (placement, job);
+    (spec.later.placement, spec.later.job, spec.later.scaling) = (placement, job, scaling);
     if let Some(image) = image {
         image::contain(&mut spec, image.get_ref(), &volumes, keep)
             .map_err(|error| at(image.span(), error.to_string()))?;
@@ -292,6 +296,7 @@ struct Spans {
     port: Range<usize>,
     address: Option<Range<usize>>,
     health: Option<Range<usize>>,
+    scale: Option<Range<usize>>,
     placement: Keys,
     job: job::Spans,
 }
@@ -310,6 +315,7 @@ impl Spans {
             port: published.map(Spanned::span).unwrap_or_default(),
             address: file.address.as_ref().map(Spanned::span),
             health: file.health.as_ref().map(Spanned::span),
+            scale: file.scale.as_ref().map(Spanned::span),
         }
     }
 
@@ -330,7 +336,11 @@ impl Spans {
                 self.address.clone().unwrap_or_default()
             }
             SpecError::Health(_) => self.health.clone().unwrap_or_default(),
-            SpecError::Placement(error) => self.placement.span_of(error),
+            SpecError::Scaling(_) => self.scale.clone().unwrap_or_default(),
+            SpecError::Placement(error) => {
+                let own = Some(self.placement.span_of(error)).filter(|span| !span.is_empty());
+                own.or(self.scale.clone()).unwrap_or_default()
+            }
             SpecError::Job(error) => self.job.of_error(error),
             _ => 0..0,
         }
@@ -391,6 +401,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             job: None,
             routing,
             log,
+            scaling: None,
             drill_ms: file.drill.map(|every| every.0),
         },
     })
@@ -424,6 +435,7 @@ fn wrong_everywhere(file: &File, placement: &Keys) -> Option<(Range<usize>, Stri
         ("`keep`", file.keep != Keep::default()),
         ("`replicate`", file.replicate.is_some()),
         ("`schedule`", file.schedule.is_some()),
+        ("`scale`", file.scale.is_some()),
         ("`drill`", file.drill.is_some()),
         ("`update`", file.update.is_some()),
         ("`address`", file.address.is_some()),

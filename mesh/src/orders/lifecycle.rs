@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::order::Action;
+use hedgerow_core::service::scaling::{AUTO, PolicyName, Scaling, ScalingError};
 use hedgerow_core::trust::record::Name;
+use hedgerow_core::wire::WIRE_SCALES;
 use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
 
@@ -143,6 +145,19 @@ impl Orders {
         self.follow(&Goal::of_scale(name, count, &before)).await?;
         self.await_surplus(name, count).await?;
         self.instances_of(name).await
+    }
+
+    /// Chooses the policy of a service whose file has `scale`. `auto` means that of the file. Nothing restarts.
+    ///
+    /// # Errors
+    /// The text names no policy, the service has no limits for one, or the order cannot be given.
+    pub async fn scale_by(&self, name: &Name, policy: &str) -> Result<()> {
+        let wrong = || Error::Usage(ScalingError::Name(policy.to_owned()).to_string());
+        let checked =
+            || PolicyName::try_from(policy).ok().filter(|it| Scaling::check_name(it).is_ok());
+        let policy = (policy != AUTO).then(|| checked().ok_or_else(wrong)).transpose()?;
+        self.board_speaks(WIRE_SCALES, "choose a policy").await?;
+        self.order(Action::ScaleBy { service: name.clone(), policy }).await.map(drop)
     }
 
     /// Waits until the instances from this ordinal on have ended.

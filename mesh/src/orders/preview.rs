@@ -175,9 +175,10 @@ impl Orders {
         let conflicts = everywhere::refuse_conflicts(&dry, &spec, is_everywhere).await;
         conflicts.or_else(|error| dry.refuse(error))?;
         let present = self.find(&spec.name).await?;
-        let count = spec.later.placement.instances();
-        let has_count =
-            is_everywhere || self.instances_of(&spec.name).await?.len() == usize::from(count);
+        let has = u16::try_from(self.instances_of(&spec.name).await?.len()).unwrap_or(u16::MAX);
+        let kept = if spec.later.scaling.is_some() { has } else { 0 };
+        let count = spec.later.placement.instances().max(kept);
+        let has_count = is_everywhere || has == count;
         let mut preview =
             std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
         preview.stopped = present.as_ref().is_some_and(|view| view.state == "stopped");

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Files, Options};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 
 use super::follow::Goal;
@@ -307,6 +308,8 @@ impl Orders {
         trial::order(self, spec.clone(), accepted).await?;
         self.note_outline(&spec);
         drop(preparing);
+        // A service that scales keeps the instances that it has.
+        let count = if spec.later.scaling.is_some() { COUNT_MAX } else { count };
         let going = before.iter().filter(|it| it.ordinal >= count && it.state == "running");
         if let going @ 1.. = going.count() {
             self.report(Progress::Note(&format!(

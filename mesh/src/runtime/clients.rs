@@ -20,6 +20,20 @@ const NEWS_SPREADS: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 impl Workloads {
+    /// A function that tells whether the instance has clients. It blocks.
+    pub(crate) fn client_check(
+        &self,
+        instance: &Instance,
+    ) -> impl Fn() -> bool + Clone + Send + use<> {
+        let (shared, name) = (self.workers.of(instance).map(|it| it.shared), instance.to_string());
+        let supervisor = self.folder(instance).join(CONTAINERS);
+        move || {
+            let ports = shared.iter().filter_map(|it| it.ports.get()).flatten();
+            let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
+            listeners::has_clients(&ports) || door::has_clients(&supervisor, &name)
+        }
+    }
+
     /// Stops an instance when it has no client, or after [`CLIENTS_TIME_MAX`]. There is no report if it does not run.
     pub(crate) fn stop_after_clients(&self, instance: &Instance) {
         let Some(worker) = self.workers.of(instance) else {
@@ -28,17 +42,12 @@ impl Workloads {
         self.workers.goes_on(instance);
         worker.tell(Order::Finish);
         let (workers, of, began) = (self.workers(), instance.clone(), Instant::now());
-        let supervisor = self.folder(instance).join(CONTAINERS);
+        let has_clients = self.client_check(instance);
         let wait = move || {
             sleep(NEWS_SPREADS);
-            let ports = worker.shared.ports.get().into_iter().flatten();
-            let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
             // The instance may end and start again meanwhile.
             let runs = || workers.of(&of).is_some_and(|it| Arc::ptr_eq(&it.shared, &worker.shared));
-            while runs()
-                && (listeners::has_clients(&ports)
-                    || door::has_clients(&supervisor, &of.to_string()))
-            {
+            while runs() && has_clients() {
                 if began.elapsed() + LOOK_AGAIN >= CLIENTS_TIME_MAX {
                     tracing::info!(
                         "service {of} still has clients after {CLIENTS_TIME_MAX:?}, and is stopped"

@@ -167,6 +167,25 @@ impl Site {
         Ok(Work::Exec(details, host))
     }
 
+    /// The work for a command of the service's own file. It runs in the first container, if there are some. Blocks.
+    pub(crate) fn own_command(
+        &self,
+        words: Vec<String>,
+        env: BTreeMap<String, String>,
+    ) -> Result<Work, Refusal> {
+        let setting = self.setting(None)?.ok_or_else(|| self.not_running())?;
+        let ports = setting.env.iter().filter(|(name, _)| name.starts_with("PORT_"));
+        let expand = |word: String| {
+            ports
+                .clone()
+                .fold(word, |word, (name, port)| word.replace(&format!("${{{name}}}"), port))
+        };
+        let mut containers = self.spec.iter().flat_map(ServiceSpec::containers);
+        let container = containers.find_map(|all| Some(all.containers.first()?.name.clone()));
+        let words = words.into_iter().map(expand).collect();
+        self.exec(ExecDetails { container, words, env, ..ExecDetails::default() })
+    }
+
     /// The work for a program on the board itself, with this environment. Blocks.
     pub(crate) fn exec_on_board(
         &mut self,

@@ -2,27 +2,55 @@
 
 use hedgerow::control::schema::MoveView;
 use hedgerow::orders::Pace;
+use hedgerow_core::policy::scaling::built_in;
+use hedgerow_core::service::scaling::{AUTO, MANUAL};
 use hedgerow_core::trust::record::Name;
 
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::names::ShortName;
-use crate::output::{PlannedMove, Rebalanced, Said, Scaled};
+use crate::output::{Done, PlannedMove, Rebalanced, Said, Scaled};
 use crate::text::{Table, wrap};
 
-/// Gives a service so many instances. `name` may be `NAME=COUNT`.
+/// Gives a service so many instances, another policy, or both. `name` may be `NAME=COUNT`.
 ///
 /// # Errors
 /// The count is wrong, the master refuses, or an instance does not run.
-pub(crate) async fn scale(context: &Context, name: &str, count: Option<&str>) -> Outcome {
-    let (name, count) =
-        name_and_count(name, count).map_err(|why| Failure::new(Exit::Usage, "usage", why))?;
+pub(crate) async fn scale(
+    context: &Context,
+    name: &str,
+    count: Option<&str>,
+    policy: Option<&str>,
+) -> Outcome {
+    let usage = |why| Failure::new(Exit::Usage, "usage", why);
+    if let Some(policy) = policy.filter(|_| count.is_none() && !name.contains('=')) {
+        let name = name.parse().map_err(usage)?;
+        let Said { value, sentence } = scale_by(context, &name, policy).await?;
+        return context.show(&value, |_| wrap(&sentence, 2));
+    }
+    let (name, count) = name_and_count(name, count).map_err(usage)?;
+    if let Some(policy) = policy {
+        context.note(&scale_by(context, &name, policy).await?.sentence);
+    }
     let Said { value, sentence } = scale_to(context, &name, count).await?;
     context
         .show(&value, |it| format!("{}\n{}", wrap(&sentence, 2), super::see::table(&it.instances)))
 }
 
-/// As [`scale`], without output.
+async fn scale_by(context: &Context, name: &ShortName, policy: &str) -> Outcome<Said<Done>> {
+    context.orders().scale_by(&name.to_name(), policy).await?;
+    let sentence = match policy {
+        AUTO => format!("{name} has the policy of its file."),
+        MANUAL => format!("{name} keeps its number of instances until you change it."),
+        _ if built_in(policy).is_some() => format!("{name} has the policy {policy}."),
+        _ => format!(
+            "{name} has the policy {policy}. Hedgerow has none of that name, so the count stays unless the program of the master has it."
+        ),
+    };
+    Ok(Said::done("policy-chosen", &name.to_string(), sentence))
+}
+
+/// As [`scale`] with a count, without output.
 pub(crate) async fn scale_to(
     context: &Context,
     name: &ShortName,
@@ -35,8 +63,12 @@ pub(crate) async fn scale_to(
         true => " The other shards are stopped, and keep their data.",
         false => "",
     };
-    let sentence =
-        format!("{name} runs with {has}, until a `run` sets the number of its file.{kept}");
+    let until = match instances.iter().find_map(|it| it.scaling.as_ref()) {
+        None => ", until a `run` sets the number of its file".to_owned(),
+        Some(scaling) if scaling.policy == MANUAL => String::new(),
+        Some(scaling) => format!(", until the policy {} changes that", scaling.policy),
+    };
+    let sentence = format!("{name} runs with {has}{until}.{kept}");
     let value = Scaled { done: "scaled".to_owned(), object: name.to_string(), count, instances };
     Ok(Said { value, sentence })
 }
@@ -45,7 +77,12 @@ fn name_and_count(name: &str, count: Option<&str>) -> Result<(ShortName, u64), S
     let (name, count) = match (name.split_once('='), count) {
         (Some(both), None) => both,
         (None, Some(count)) => (name, count),
-        _ => return Err("write `scale NAME COUNT` or `scale NAME=COUNT`".to_owned()),
+        _ => {
+            return Err(
+                "write `scale NAME COUNT`, `scale NAME=COUNT` or `scale NAME --policy POLICY`"
+                    .to_owned(),
+            );
+        }
     };
     let wrong = |_| format!("`{count}` is no number of instances: write for instance 3");
     Ok((name.parse()?, count.parse().map_err(wrong)?))

@@ -279,6 +279,7 @@ mod tests {
             job: None,
             boards: Vec::new(),
             fsync: String::new(),
+            scaling: None,
             instance: "a-service-with-a-long-name".to_owned(),
             state: "starting",
             active: "a-long-board-name".to_owned(),

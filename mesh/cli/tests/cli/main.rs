@@ -63,6 +63,7 @@ mod revisions;
 mod rolling;
 mod rollout;
 mod routing;
+mod scaling;
 mod scheduled_backup;
 mod secrets;
 mod services;

@@ -723,6 +723,8 @@ pub enum Command {
     /// Capture the state of an instance whose active is this board, also if it has no standby or is stopped. `Done`: the store
     /// has all that the instance had written when the command came.
     Capture(Instance),
+    /// Take news from a policy for scaling, or from a `retire` command.
+    Provision(super::scaling::Provision),
 }
 
 /// The answer to a [`Command`].

@@ -389,6 +389,8 @@ pub enum Finding {
     Constraint(String, usize, usize),
     /// The service that this one should be near, and whether it exists.
     Near(String, bool),
+    /// The policy of a service, its limits, and its last decision.
+    Scaling(Box<super::scaling::ScalingView>),
 }
 
 /// What the standby of a service could do.

@@ -229,6 +229,9 @@ pub struct InstanceView<W = String> {
     /// them. Empty: it has no write log.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub fsync: String,
+    /// How its service scales, if its file has `scale`. Only the first instance tells it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<super::scaling::ScalingView>,
 }
 
 /// The runs of a job. Times are unix seconds.
@@ -608,6 +611,7 @@ impl<W> InstanceView<W> {
             boards: self.boards,
             job: self.job,
             fsync: self.fsync,
+            scaling: self.scaling,
         }
     }
 }

@@ -57,6 +57,12 @@ impl Node {
             Command::Capture(instance) if self.phase == Phase::Running => {
                 return self.capture_for(now, op, &instance, out);
             }
+            Command::Provision(news) if self.phase == Phase::Running => {
+                let snapshot = self.snapshot(now);
+                let (parts, mut ctx) = self.ctx(now, out);
+                let taken = parts.failover.on_provision(&mut ctx, &snapshot, news);
+                taken.map_or_else(Reply::from, |()| Reply::Done)
+            }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
                 parts.topics.publish(&mut ctx, topic, body);
@@ -73,6 +79,7 @@ impl Node {
             | Command::PlanMoves
             | Command::Restart(_)
             | Command::Capture(_)
+            | Command::Provision(_)
             | Command::Publish { .. }
             | Command::Revoke(_)
             | Command::Order(_) => CommandError::NotRunning.into(),

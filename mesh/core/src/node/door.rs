@@ -63,7 +63,9 @@ impl Node {
         };
         let has_routes = self.directory.newest().is_some_and(|it| !it.table.routes.is_empty());
         let of_routes = has_routes.then_some(crate::wire::WIRE_ROUTES);
-        rows.filter_map(needed).chain(of_routes).max().unwrap_or(WIRE_VERSION_MIN)
+        let has_scales = self.directory.newest().is_some_and(|it| !it.table.scales.is_empty());
+        let of_scales = has_scales.then_some(crate::wire::WIRE_SCALES);
+        rows.filter_map(needed).chain(of_routes).chain(of_scales).max().unwrap_or(WIRE_VERSION_MIN)
     }
 
     fn accept(

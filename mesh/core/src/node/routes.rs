@@ -30,9 +30,11 @@ impl Node {
         }
     }
 
-    /// The report of an instance that runs. The last report of a board that was declared down helps nobody.
+    /// The report of an instance that runs. The last report of a board that was declared down helps nobody. What a client
+    /// wrote to a shard that retires would be lost.
     pub(super) fn running(&self, instance: &Instance) -> Option<&Serving> {
-        self.directory.serving(instance).filter(|it| it.runs && self.members.is_up(&it.node))
+        let serving = self.directory.serving(instance).filter(|_| !self.retires(instance));
+        serving.filter(|it| it.runs && self.members.is_up(&it.node))
     }
 
     fn place_of(&self, instance: &Instance) -> Option<ResolvedView> {
@@ -105,9 +107,11 @@ impl Node {
         Scope { http, weighing: self.weighing(instance), ..Scope::default() }
     }
 
-    /// An operator's choice comes before the policy of the file.
+    /// An operator's choice comes before that of a policy for scaling, and that before the policy of the file.
     pub(super) fn weighing(&self, instance: &Instance) -> Weighing {
-        let set = self.directory.newest().and_then(|newest| newest.table.weighing(instance));
+        let table = self.directory.newest().map(|newest| &newest.table);
+        let set =
+            table.and_then(|it| it.weighing(instance).or_else(|| it.proposed_weight(instance)));
         let of_file = || Some(Weighing::By(self.directory.offer(instance)?.routing.policy));
         set.or_else(of_file).unwrap_or_default()
     }

@@ -85,6 +85,7 @@ impl Node {
             job: None,
             boards: Vec::new(),
             fsync: String::new(),
+            scaling: None,
         }
     }
 
@@ -157,6 +158,7 @@ impl Node {
                 .filter(|it| row.standby == Some(it.node)),
             job,
             fsync: self.fsync_view(row, here, serving).to_owned(),
+            scaling: (row.ordinal == 0).then(|| self.scaling_view(row)).flatten(),
         }
     }
 
@@ -490,6 +492,7 @@ impl Node {
             findings.push(Finding::About(view.about));
         }
         findings.extend(view.job.map(Box::new).map(Finding::Job));
+        findings.extend(self.scaling_view(row).map(Box::new).map(Finding::Scaling));
         findings.extend(standby);
         findings.extend(self.instance_use(row).filter(|_| !row.retiring).map(Finding::InstanceUse));
         findings.extend(self.wishes(row));

@@ -21,6 +21,7 @@
 //! - `claim_decisions`, `standby_choice`: what the master decides about rows.
 //! - `rolling`: a new version reaches the instances of a service one by one.
 //! - `repair`: moves to a chosen board, and the repair of broken rules of placement.
+//! - `provision`: the master checks and carries out what a policy for scaling proposes.
 //! - `peak`: the measured memory of an instance.
 //! - `ability`: whether this board could start the instances that it stands by for.
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
@@ -53,6 +54,7 @@ pub mod orders;
 mod passed;
 mod peak;
 mod preparation;
+mod provision;
 mod recoveries;
 pub mod renewal;
 mod repair;
@@ -74,6 +76,7 @@ use self::active::{Assignment, Found};
 use self::carried_out::CarriedOut;
 use self::grantor::Granted;
 use self::orders::OrderQueue;
+pub(crate) use self::rolling::serves_by;
 use self::standby::StandbyWatch;
 use super::call_context::CallContext;
 #[doc(hidden)]
@@ -132,6 +135,7 @@ pub struct Failover {
     watched: without_data::Watched,
     proving: rolling::Proving,
     repairs: repair::Repairs,
+    courses: provision::Courses,
     jobs: jobs::Jobs,
     keys: keys::Keys,
     order_queue: OrderQueue,
@@ -279,6 +283,7 @@ impl Failover {
             watched: without_data::Watched::default(),
             proving: BTreeMap::new(),
             repairs: repair::Repairs::default(),
+            courses: BTreeMap::new(),
             jobs: jobs::Jobs::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),

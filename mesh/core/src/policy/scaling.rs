@@ -18,10 +18,16 @@ pub use self::reactive::Reactive;
 pub use self::view::{BoardLoad, Fill, History, InstanceLoad, Readiness, ServiceLoad, View};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
+use crate::service::placement::COUNT_MAX;
 use crate::service::scaling::REACTIVE;
+use crate::state::scales::{SCALES_MAX, Why};
+use crate::state::table::TABLE_NODES_MAX;
+use crate::trust::record::Name;
 
 /// The time between two calls of a policy.
 pub const INTERVAL: Duration = Duration::from_secs(2);
+/// The most proposals of one call that are looked at.
+pub const PROPOSALS_MAX: usize = 2 * SCALES_MAX;
 
 /// Decides how many instances services should have, and which of them get clients.
 ///
@@ -90,6 +96,24 @@ impl Proposal {
     /// See [`Proposal::Weights`].
     pub fn weights(service: &ServiceLoad, weights: Vec<u8>, why: impl Into<String>) -> Self {
         Self::Weights { service: service.name.clone(), weights, why: why.into() }
+    }
+
+    /// The same, cut to the sizes that the master can use.
+    #[must_use]
+    pub fn bounded(mut self) -> Self {
+        let (service, why) = match &mut self {
+            Self::Count { service, avoid, why, .. } => {
+                avoid.truncate(TABLE_NODES_MAX);
+                (service, why)
+            }
+            Self::Weights { service, weights, why } => {
+                weights.truncate(COUNT_MAX.into());
+                (service, why)
+            }
+        };
+        *service = Name::try_from(&**service).unwrap_or_default().to_string();
+        *why = Why::capped(why).to_string();
+        self
     }
 
     /// The same count, with no new role for these boards.

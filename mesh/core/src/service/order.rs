@@ -11,6 +11,7 @@ pub use super::fsync::FsyncStatus;
 use super::networks::Offer;
 use super::placement::{COUNT_MAX, Need};
 use super::routing::Steering;
+use super::scaling::{PolicyName, Retired};
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError, Gap};
@@ -139,6 +140,13 @@ pub enum Action {
         service: Name,
         /// The policy or the weights.
         steering: Steering,
+    },
+    /// Choose the policy of a service whose file has `scale`.
+    ScaleBy {
+        /// The service.
+        service: Name,
+        /// The policy. None: that of the file counts again.
+        policy: Option<PolicyName>,
     },
 }
 
@@ -411,16 +419,20 @@ pub struct ServingLater {
     /// How its fsyncs do. None: it has no write log.
     #[serde(default)]
     pub fsync: Option<FsyncStatus>,
+    /// How its `retire` command has ended, if one has run since its start.
+    #[serde(default)]
+    pub retired: Option<Retired>,
 }
 
 impl Serialize for ServingLater {
     fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let has_fsync = self.fsync.is_some();
+        let has_retired = self.retired.is_some();
+        let has_fsync = has_retired || self.fsync.is_some();
         let has_offer = has_fsync || !self.offer.is_empty();
         crate::base::codec::serialize_fields!(
             self, to, "ServingLater";
             reach, drill, update, without_data, containers, need;
-            offer if has_offer, fsync if has_fsync
+            offer if has_offer, fsync if has_fsync, retired if has_retired
         )
     }
 }

@@ -4,8 +4,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::spec::{COMMAND_WORDS_MAX, Word};
+use super::spec::{COMMAND_WORDS_MAX, ServiceSpec, SpecError, Word, is_service_name};
 use crate::base::bounded::{List, Text};
+use crate::state::scales::Why;
 
 /// The longest name of a policy, bytes.
 pub const POLICY_NAME_BYTES_MAX: usize = 32;
@@ -13,6 +14,8 @@ pub const POLICY_NAME_BYTES_MAX: usize = 32;
 pub const REACTIVE: &str = "reactive";
 /// The policy that proposes nothing. Only operators change the count.
 pub const MANUAL: &str = "manual";
+/// No policy has this name. An operator says it to let the policy of the file count again.
+pub const AUTO: &str = "auto";
 
 /// The name of a [policy](crate::policy::scaling::Policy).
 pub type PolicyName = Text<POLICY_NAME_BYTES_MAX>;
@@ -60,7 +63,50 @@ impl Default for Scaling {
     }
 }
 
+/// How the `retire` command of a shard has ended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Retired {
+    pub(crate) attempt: u64,
+    pub(crate) result: Result<(), Why>,
+}
+
+/// Why a service cannot scale as its file says.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ScalingError {
+    /// The text cannot name a policy.
+    #[error(
+        "`{0}` cannot be a policy's name: write for instance `reactive` or `manual`. A name has up to {POLICY_NAME_BYTES_MAX} lower-case letters, digits, `-`, `_` and `.`"
+    )]
+    Name(String),
+    /// A program has a policy with the name of one of Hedgerow.
+    #[error("Hedgerow has a policy `{0}` itself: give yours another name")]
+    Taken(String),
+    /// The limits leave no count.
+    #[error("`scale` needs 1 <= min <= max, but `min` is {0} and `max` is {1}")]
+    Limits(u16, u16),
+    /// The thresholds leave no use at which the service stays as it is.
+    #[error("`scale` needs below < above < 100 %, but `below` is {0} % and `above` is {1} %")]
+    Thresholds(u8, u8),
+    /// Replicas have no data to hand over.
+    #[error("`scale.retire` hands the data of a shard over: set `shards`, or remove the command")]
+    RetireOfNothing,
+    /// The command has no program, or no time.
+    #[error("`scale.retire` needs a program, and `retire_within` a time above 0")]
+    NoRetire,
+}
+
 impl Scaling {
+    /// Checks that a policy can have this name.
+    ///
+    /// # Errors
+    /// It cannot.
+    pub fn check_name(name: &PolicyName) -> Result<(), ScalingError> {
+        let fits = is_service_name(name) && **name != *AUTO;
+        fits.then_some(()).ok_or_else(|| ScalingError::Name(name.to_string()))
+    }
+
     /// How long the use must be high.
     pub fn grow_after(&self) -> Duration {
         Duration::from_millis(self.grow_after_ms.into())
@@ -69,5 +115,24 @@ impl Scaling {
     /// How long the use must be low.
     pub fn shrink_after(&self) -> Duration {
         Duration::from_millis(self.shrink_after_ms.into())
+    }
+}
+
+impl ServiceSpec {
+    pub(super) fn check_scaling(&self) -> Result<(), SpecError> {
+        let Some(it) = &self.later.scaling else { return Ok(()) };
+        Scaling::check_name(&it.policy)?;
+        let error = match it.retire.first() {
+            _ if it.min == 0 || it.min > it.max => ScalingError::Limits(it.min, it.max),
+            _ if it.below_percent >= it.above_percent || it.above_percent >= 100 => {
+                ScalingError::Thresholds(it.below_percent, it.above_percent)
+            }
+            Some(_) if !self.later.placement.is_sharded => ScalingError::RetireOfNothing,
+            Some(program) if program.is_empty() || it.retire_within_ms == 0 => {
+                ScalingError::NoRetire
+            }
+            Some(_) | None => return Ok(self.check_count(it.max)?),
+        };
+        Err(error.into())
     }
 }

@@ -16,6 +16,7 @@ use super::job::{Job, JobError};
 use super::networks::Access;
 use super::placement::{Placement, PlacementError};
 use super::routing::Routing;
+use super::scaling::{Scaling, ScalingError};
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
 use crate::base::id::Digest16;
@@ -127,18 +128,22 @@ pub struct Later {
     /// What an fsync waits for. None: the service has no write log.
     #[serde(default)]
     pub log: Option<Fsync>,
+    /// How it grows and shrinks. None: only operators change its count.
+    #[serde(default)]
+    pub scaling: Option<Scaling>,
 }
 
 /// The last fields are written only up to the last one that is given, so that other orders keep their bytes.
 impl Serialize for Later {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let has_log = self.log.is_some();
+        let has_scaling = self.scaling.is_some();
+        let has_log = has_scaling || self.log.is_some();
         let has_routing = has_log || !self.routing.is_empty();
         codec::serialize_fields!(
             self, to, "Later";
             about, user, group, keep_states, engine, publish, addresses, containers, health, secrets, drill_ms,
             update_by_move, placement, access, job;
-            routing if has_routing, log if has_log
+            routing if has_routing, log if has_log, scaling if has_scaling
         )
     }
 }
@@ -320,6 +325,9 @@ pub enum SpecError {
         "a service with commit = \"standby\" cannot let its fsyncs wait for the standby, too: write fsync = \"local\", or leave `commit` out"
     )]
     CommitAndFsync,
+    /// The service cannot scale as the file says.
+    #[error(transparent)]
+    Scaling(#[from] ScalingError),
 }
 
 /// Whether a service can have this name. Folders and URLs use it as it is.
@@ -358,6 +366,7 @@ impl ServiceSpec {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
+            later if later.scaling.is_some() => crate::wire::WIRE_SCALES,
             later if later.log.is_some() => crate::wire::WIRE_LOG,
             later if later.job.is_some() => crate::wire::WIRE_JOBS,
             later if !later.routing.is_empty() => crate::wire::WIRE_ROUTES,
@@ -472,6 +481,7 @@ impl ServiceSpec {
         self.check_job()?;
         self.check_published()?;
         self.check_placement()?;
+        self.check_scaling()?;
         // A container is asked in its own network, where no board answers.
         let published = if self.later.containers.is_empty() { &*self.later.publish } else { &[] };
         self.later.health.check(&self.ports, published)?;

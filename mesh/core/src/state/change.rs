@@ -1,6 +1,7 @@
 //! A change of the table, which other parts ask the authority for, and its result. Data without behaviour.
 
 use super::jobs::JobStep;
+use super::scales::ScaleRecord;
 use super::table::Row;
 use crate::base::id::{Epoch, NodeId};
 use crate::service::order::Instance;
@@ -63,6 +64,13 @@ pub enum ChangeOf {
         /// The change.
         steering: Steering,
     },
+    /// The record of a service that scales changes, and some of its rows: all or none.
+    Scale {
+        /// The next revision of the record.
+        record: Box<ScaleRecord>,
+        /// The rows.
+        rows: Vec<RowChange>,
+    },
 }
 
 /// The change of one row, with the fields of [`ChangeOf::Row`].
@@ -100,7 +108,7 @@ impl ChangeOf {
     pub(crate) fn rows(&self) -> Vec<(&Instance, Option<u64>, Option<&Row>)> {
         match self {
             Self::Row { instance, made_for, row } => vec![(instance, *made_for, row.as_ref())],
-            Self::Rows(all) => {
+            Self::Rows(all) | Self::Scale { rows: all, .. } => {
                 all.iter().map(|it| (&it.instance, it.made_for, it.row.as_ref())).collect()
             }
             Self::Drain { .. } | Self::Leave { .. } | Self::Job { .. } | Self::Route { .. } => {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::jobs::{JOBS_MAX, JobRecord};
 use super::routes::{ROUTES_MAX, RouteRecord};
+use super::scales::{SCALES_MAX, ScaleRecord};
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId, Term};
 use crate::service::order::Instance;
@@ -122,6 +123,8 @@ pub struct Table {
     pub jobs: Vec<JobRecord>,
     /// The policies and weights that operators have set, sorted by service.
     pub routes: Vec<RouteRecord>,
+    /// The records of the services that scale, sorted by service.
+    pub scales: Vec<ScaleRecord>,
 }
 
 /// One instance of a service. A journal holds it in full; a table writes it in compact form.
@@ -296,14 +299,20 @@ struct Compact {
     leaving: List<u16, DRAINED_MAX>,
 }
 
-/// The next voters, the jobs and the routes. A table cannot grow at its end, because its signatures follow it. Without jobs and
-/// routes, this has the bytes of the `Option` that boards below wire version 4 expect.
+/// The next voters, and the records of services. A table cannot grow at its end, because its signatures follow it. Without
+/// records, this has the bytes of the `Option` that boards below wire version 4 expect.
 #[derive(Serialize, Deserialize)]
 enum Optional {
     None,
     Incoming(List<u16, VOTERS_MAX>),
     Jobs(Option<List<u16, VOTERS_MAX>>, List<JobRecord, JOBS_MAX>),
     Routes(Option<List<u16, VOTERS_MAX>>, List<JobRecord, JOBS_MAX>, List<RouteRecord, ROUTES_MAX>),
+    Scales(
+        Option<List<u16, VOTERS_MAX>>,
+        List<JobRecord, JOBS_MAX>,
+        List<RouteRecord, ROUTES_MAX>,
+        List<ScaleRecord, SCALES_MAX>,
+    ),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -324,6 +333,32 @@ struct CompactRow {
 }
 
 impl CompactRow {
+    fn expand(
+        &self,
+        generation: Generation,
+        node: impl Fn(u16) -> Result<NodeId, InvalidTable> + Copy,
+    ) -> Result<Row, InvalidTable> {
+        Ok(Row {
+            generation,
+            service: self.service.clone(),
+            ordinal: self.ordinal,
+            epoch: self.epoch,
+            previous: self.previous,
+            revision: self.revision,
+            active: node(self.active)?,
+            standby: self.standby.map(node).transpose()?,
+            fill: self.fill.map(node).transpose()?,
+            ready: self.flags & 1 != 0,
+            released: self.flags & 2 != 0,
+            lost: self.flags & 4 != 0,
+            retiring: self.flags & 8 != 0,
+            removing: self.flags & 16 != 0,
+            able: self.able()?,
+            base: self.base,
+            spec: self.spec,
+        })
+    }
+
     fn able(&self) -> Result<Option<bool>, InvalidTable> {
         match self.flags >> 5 {
             0 => Ok(None),
@@ -367,6 +402,10 @@ impl From<Table> for Compact {
             version: table.version,
             voters: side(&table.voters),
             optional: match table.incoming.as_ref().map(side) {
+                incoming if !table.scales.is_empty() => {
+                    let (jobs, routes) = (List::capped(table.jobs), List::capped(table.routes));
+                    Optional::Scales(incoming, jobs, routes, List::capped(table.scales))
+                }
                 incoming if !table.routes.is_empty() => {
                     Optional::Routes(incoming, List::capped(table.jobs), List::capped(table.routes))
                 }
@@ -398,6 +437,7 @@ impl TryFrom<Compact> for Table {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
             Ok(List::capped(nodes))
         };
+        let mut scales = Vec::new();
         let (incoming, jobs, routes) = match compact.optional {
             Optional::None => (None, Vec::new(), Vec::new()),
             Optional::Incoming(incoming) => (Some(incoming), Vec::new(), Vec::new()),
@@ -405,32 +445,19 @@ impl TryFrom<Compact> for Table {
             Optional::Routes(incoming, jobs, routes) => {
                 (incoming, jobs.into_vec(), routes.into_vec())
             }
+            Optional::Scales(incoming, jobs, routes, records) => {
+                scales = records.into_vec();
+                (incoming, jobs.into_vec(), routes.into_vec())
+            }
         };
         let mut rows = Vec::with_capacity(compact.rows.len());
         for row in &compact.rows {
-            rows.push(Row {
-                generation: compact.version.generation,
-                service: row.service.clone(),
-                ordinal: row.ordinal,
-                epoch: row.epoch,
-                previous: row.previous,
-                revision: row.revision,
-                active: node(row.active)?,
-                standby: row.standby.map(node).transpose()?,
-                fill: row.fill.map(node).transpose()?,
-                ready: row.flags & 1 != 0,
-                released: row.flags & 2 != 0,
-                lost: row.flags & 4 != 0,
-                retiring: row.flags & 8 != 0,
-                removing: row.flags & 16 != 0,
-                able: row.able()?,
-                base: row.base,
-                spec: row.spec,
-            });
+            rows.push(row.expand(compact.version.generation, node)?);
         }
         let sorted = rows.windows(2).all(|w| key(&w[0]) < key(&w[1]))
             && jobs.is_sorted_by(|one, next| one.service < next.service)
-            && routes.is_sorted_by(|one, next| one.service < next.service);
+            && routes.is_sorted_by(|one, next| one.service < next.service)
+            && scales.is_sorted_by(|one, next| one.service < next.service);
         let voters: Voters = side(&compact.voters)?;
         if !sorted || voters.is_empty() {
             return Err(InvalidTable);
@@ -455,6 +482,7 @@ impl TryFrom<Compact> for Table {
             leaving,
             jobs,
             routes,
+            scales,
         })
     }
 }
@@ -517,6 +545,7 @@ mod tests {
             leaving: vec![node(8)],
             jobs: Vec::new(),
             routes: Vec::new(),
+            scales: Vec::new(),
         }
     }
 

@@ -17,6 +17,7 @@ impl Explain for Finding {
                 _ => write!(f, "{state} on {active}: {}", why.in_terms(terms)),
             },
             Self::About(about) => write!(f, "its service file says: {about}"),
+            Self::Scaling(scaling) => write!(f, "{scaling}"),
             Self::Job(job) => write!(f, "{job}"),
             Self::Operator(key, ticket) => {
                 write!(f, "ordered by the operator {key}, who has the ticket {ticket}")

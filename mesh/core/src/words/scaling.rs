@@ -1,9 +1,53 @@
-//! The figures behind a decision of the policy `reactive`.
+//! Decisions about scaling, and the figures behind those of the policy `reactive`.
 
+use core::fmt;
 use core::time::Duration;
 
+use super::plain::{clean, date};
+use crate::interface::scaling::ScalingView;
 use crate::policy::scaling::Fill;
 use crate::service::scaling::Scaling;
+use crate::state::scales::{Decision, Deed};
+
+pub(crate) const HANDED_OVER: &str = "the last shard has handed its data over";
+
+/// A decision about a service, as a sentence.
+pub fn decision(service: &str, Decision { policy, deed, why, .. }: &Decision) -> String {
+    let what = match deed {
+        Deed::Resizes(from, to) if from < to => {
+            format!("{service} grows from {from} to {to} instances")
+        }
+        Deed::Resizes(from, to) => format!("{service} shrinks from {from} instances to {to}"),
+        Deed::Waits(count, lack) => {
+            format!("{service} should have {count} instances, but no further one fits ({lack})")
+        }
+        Deed::Weighs => format!("{service} has new weights"),
+        Deed::Retires(ordinal) => format!("{service}.{ordinal} hands its data over"),
+        Deed::Keeps(ordinal) => format!("{service}.{ordinal} stays, and gets clients again"),
+        Deed::Fails => format!("{service} keeps its count"),
+        Deed::Chooses => return clean(&format!("{service} has the policy `{policy}` from now on")),
+    };
+    clean(&format!("{what}: {why} (policy `{policy}`)"))
+}
+
+impl fmt::Display for ScalingView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { min, max, .. } = self;
+        let whose = if self.is_chosen { "an operator's" } else { "its" };
+        write!(f, "it scales between {min} and {max} instances")?;
+        write!(f, " by {whose} policy `{}`", clean(&self.policy))?;
+        if let Some(gap) = &self.gap {
+            write!(f, ", but not while {gap} is stopped or removed")?;
+        }
+        if let Some(wanted) = self.wanted {
+            write!(f, ", and waits for room for {wanted}")?;
+        }
+        match self.decision.as_ref().zip(self.decided_at) {
+            Some((decision, at)) => write!(f, ". Last decision, {} UTC: {decision}", date(at)),
+            None => Ok(()),
+        }
+    }
+}
 
 pub(crate) fn limit(key: &str, count: u16) -> String {
     format!("`{key}` is {count}")

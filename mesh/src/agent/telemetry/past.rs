@@ -24,10 +24,19 @@ const SKEW_MAX: u64 = 30;
 /// A question about the past.
 #[derive(Clone, Serialize, Deserialize)]
 pub(in crate::agent) struct Past {
-    subject: Subject,
-    seconds: u64,
+    pub(super) subject: Subject,
+    pub(super) seconds: u64,
     /// The clock of the board that asks, unix seconds.
-    now: u64,
+    pub(super) now: u64,
+    /// The window ends so many seconds before now.
+    #[serde(default)]
+    pub(super) back: u64,
+}
+
+impl Past {
+    fn window(&self, now: u64) -> Window {
+        Window::before(now.saturating_sub(self.back), self.seconds)
+    }
 }
 
 impl Client {
@@ -62,9 +71,12 @@ impl Client {
         subject: Subject,
         seconds: u64,
     ) -> TelemetryHistory {
-        let past = Past { subject, seconds, now: unix_now() };
+        self.collect_past(boards, Past { subject, seconds, now: unix_now(), back: 0 }).await
+    }
+
+    pub(super) async fn collect_past(&self, boards: &[NodeView], past: Past) -> TelemetryHistory {
         let (window, mut points, mut silent) =
-            (Window::before(past.now, seconds), Points::default(), Vec::new());
+            (past.window(past.now), Points::default(), Vec::new());
         let asked = boards.iter().map(|board| self.past_at(board, past.clone()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
@@ -100,7 +112,7 @@ impl Client {
             let turn = shared.reading.clone().acquire_owned().await.ok()?;
             on_thread(move || {
                 let _turn = turn;
-                shared.history.read(&past.subject, Window::before(now, past.seconds))
+                shared.history.read(&past.subject, past.window(now))
             })
             .await
         };

@@ -103,7 +103,9 @@ impl Sampler {
 
         let mut report = Report { age_ms: 0, board, instances, traffic, clients };
         let history = &self.client.shared().history;
-        history.record(now, passed, &subjects(&report));
+        let mut sample = subjects(&report);
+        self.client.add_demand(&mut sample);
+        history.record(now, passed, &sample);
         // Two seconds have too few requests for a percentile.
         for (service, clients) in &mut report.clients {
             clients.values.retain(|metric, _| traffic::bucket_of(metric).is_none());

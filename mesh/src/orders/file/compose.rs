@@ -67,7 +67,8 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
     };
     (containers.disk, containers.memory) = (file.keep == Keep::Disk, file.keep == Keep::Memory);
     let json = containers.to_json().map_err(|error| whole(error.to_string()))?;
-    let placement = keys.placement(spec.later.placement.clone()).map_err(at)?;
+    let mut placement = keys.placement(spec.later.placement.clone()).map_err(at)?;
+    let scaling = super::scaling::of(&file, &mut placement).map_err(at)?;
     let job = super::job::of(&file).map_err(at)?;
     let spans = Spans::new(&file, keys);
     let own = specification(file).map_err(|error| whole(error.to_string()))?;
@@ -78,6 +79,7 @@ fn parse(text: &str, spec: &mut ServiceSpec) -> Result<Given, Mistake> {
         placement,
         job,
         routing,
+        scaling,
         ..own.later
     };
     *spec = ServiceSpec { name, command, state, ports, later, ..own };

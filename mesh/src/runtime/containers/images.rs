@@ -206,7 +206,8 @@ impl Images {
             ordinal: instance.ordinal,
             is_job: job.spec.later.job.is_some(),
             has_siblings: (1..COUNT_MAX).contains(&instance.ordinal)
-                || job.spec.later.placement.instances() > 1,
+                || job.spec.later.placement.instances() > 1
+                || job.spec.later.scaling.is_some(),
         };
         let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();

@@ -14,6 +14,7 @@ use crate::state::change::ChangeOf;
 pub use crate::state::change::{Change, ChangeOf as What, Verdict};
 use crate::state::jobs::JOBS_MAX;
 use crate::state::noted;
+use crate::state::scales::SCALES_MAX;
 use crate::state::specs::Specs;
 use crate::state::table::{DRAINED_MAX, ROWS_MAX, Row, Table};
 
@@ -134,6 +135,13 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
             table.put_job(table.job_after(service, *epoch, step).ok_or(Verdict::Conflict)?);
         }
         ChangeOf::Route { service, steering } => table.steer(service, steering)?,
+        ChangeOf::Scale { record, .. } => {
+            table.check_scale(record)?;
+            change_rows(table, specs, &change.what)?;
+            table.put_scale((**record).clone());
+            // A takeover may have come first in the same version.
+            table.follow_retirement(&record.service);
+        }
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
@@ -157,11 +165,19 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
         job_of(*row).is_some() && table.job(&instance.service).is_none()
     };
     let jobs = table.jobs.len() + rows.iter().filter(is_new_job).count();
-    if table.rows.len() + added > ROWS_MAX || jobs > JOBS_MAX {
+    let scaling_of = |row: Option<&Row>| specs.get(&row?.spec)?.later.scaling.as_ref();
+    let is_new_scale = |(instance, _, row): &(&Instance, _, _)| {
+        instance.ordinal == 0
+            && scaling_of(*row).is_some()
+            && table.scale(&instance.service).is_none()
+    };
+    let scales = table.scales.len() + usize::from(rows.iter().any(is_new_scale));
+    if table.rows.len() + added > ROWS_MAX || jobs > JOBS_MAX || scales > SCALES_MAX {
         return Err(Verdict::Full);
     }
     for (instance, _, row) in rows {
         let before = job_of(table.row(instance));
+        let is_other_order = table.row(instance).map(|it| it.spec) != row.map(|it| it.spec);
         match (table.place_of(instance), row.cloned()) {
             (Ok(at), Some(row)) => {
                 table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
@@ -176,7 +192,11 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
         // A record stays if the master lacks the order of its row.
         if instance.ordinal == 0 && row.is_none_or(|row| specs.get(&row.spec).is_some()) {
             table.follow_job(&instance.service, before, job_of(row));
+            if is_other_order {
+                table.follow_scaling(&instance.service, scaling_of(row));
+            }
         }
+        table.follow_retirement(&instance.service);
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::wire::failover::{Claim, Claimed};
 /// How often a master looks for rows without a standby. It also looks whenever the table changes.
 const APPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of a change that no order asked for: no operator waits for the result.
-const NOBODY: u64 = 0;
+pub(super) const NOBODY: u64 = 0;
 
 impl Failover {
     /// As master: decides about the claim of a board that a row needs a change.
@@ -265,6 +265,7 @@ impl Failover {
         self.find_first_standbys(ctx, snapshot);
         self.roll(ctx, snapshot);
         self.repair(ctx, snapshot);
+        self.provision(ctx, snapshot);
     }
 
     /// A standby, or a board that is being filled, says whether it could start the instance.

@@ -57,6 +57,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Stop(_)
         | Action::RunJob(_)
         | Action::Route { .. }
+        | Action::ScaleBy { .. }
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
         | Action::Forget { .. }
@@ -76,6 +77,7 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::Start(service)
         | Action::RunJob(service)
         | Action::Route { service, .. }
+        | Action::ScaleBy { service, .. }
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),

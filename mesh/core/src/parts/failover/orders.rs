@@ -15,6 +15,7 @@ use super::order_decisions::{
     decide_drain, decide_job_run, decide_route, decide_rows, is_passed, who_carries_out,
 };
 use super::preparation::who_prepares;
+use super::provision::decide_policy;
 use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
 use super::trial::needs_move;
 use super::{AuthoritySnapshot, Failover, Notice};
@@ -35,7 +36,7 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
-use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_ROUTES, WIRE_STARTS};
+use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_ROUTES, WIRE_SCALES, WIRE_STARTS};
 
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
@@ -91,6 +92,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
         Action::Start(service) => (service, WIRE_STARTS),
         Action::RunJob(service) => (service, WIRE_JOBS),
         Action::Route { service, .. } => (service, WIRE_ROUTES),
+        Action::ScaleBy { service, .. } => (service, WIRE_SCALES),
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
@@ -501,6 +503,7 @@ impl Failover {
             .map(Some),
             Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
             Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
+            Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy).map(Some),
             Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
             Action::Forget { node, .. } => {
                 Ok(Some(ChangeOf::Drain { node: *node, drained: false }))

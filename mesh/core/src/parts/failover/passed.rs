@@ -109,6 +109,7 @@ impl Failover {
             | Action::Stop(_)
             | Action::RunJob(_)
             | Action::Route { .. }
+            | Action::ScaleBy { .. }
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }
             | Action::Forget { .. }

@@ -11,6 +11,8 @@ use crate::base::id::{Epoch, Incarnation};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::service::order::{Instance, Serving};
+use crate::state::directory::Directory;
+use crate::state::specs::Specs;
 use crate::state::table::Row;
 
 /// An instance must serve for so long before the next one is stopped. Many faults show only after the start.
@@ -54,8 +56,17 @@ impl Failover {
 
 /// The report of the active, if clients can reach the instance in the version of its row.
 pub(super) fn serves<'a>(ctx: &'a CallContext<'_>, row: &Row) -> Option<&'a Serving> {
-    let has_ports = ctx.specs.get(&row.spec).is_some_and(|spec| !spec.ports.is_empty());
-    ctx.directory.serving(&row.instance()).filter(|it| {
+    serves_by(ctx.specs, ctx.directory, row)
+}
+
+/// As [`serves`], without a call.
+pub(crate) fn serves_by<'a>(
+    specs: &Specs,
+    directory: &'a Directory,
+    row: &Row,
+) -> Option<&'a Serving> {
+    let has_ports = specs.get(&row.spec).is_some_and(|spec| !spec.ports.is_empty());
+    directory.serving(&row.instance()).filter(|it| {
         let is_reachable = !has_ports || !it.endpoints.is_empty();
         it.runs && it.spec == row.spec && is_reachable && it.later.containers.is_fine()
     })

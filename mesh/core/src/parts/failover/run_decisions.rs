@@ -69,7 +69,13 @@ pub(super) fn decide_run(
     };
     let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
     let given = ctx.specs.order(&hash).map(SignedOrder::given_states).unwrap_or_default();
-    let count = spec.later.placement.instances();
+    let mut count = spec.later.placement.instances();
+    if spec.later.scaling.is_some() {
+        // The load has set the count, and each shard has data. After `stop`, the rows still show it.
+        let is_stopped = rows.iter().all(|row| row.retiring);
+        let last = rows.iter().rfind(|row| !row.removing && (is_stopped || !row.retiring));
+        count = count.max(last.map_or(0, |row| row.ordinal + 1));
+    }
     resize(ctx, basis, Wanted { spec, order, count, given: &given })
 }
 
@@ -79,6 +85,17 @@ pub(super) fn decide_scale(
     service: &Name,
     count: u16,
 ) -> Searched {
+    let (spec, order) = check_scale(ctx, &basis.pending, service, count)?;
+    resize(ctx, basis, Wanted { spec: &spec, order, count, given: &[] })
+}
+
+/// The present version of a service and its order, if the service can have so many instances now.
+pub(super) fn check_scale(
+    ctx: &CallContext<'_>,
+    pending: &[Row],
+    service: &Name,
+    count: u16,
+) -> Result<(ServiceSpec, SpecHash), CommandError> {
     let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
     let (rows, name) = (table.rows_of(service), service.to_string());
     let Some(first) = rows.first() else {
@@ -104,17 +121,21 @@ pub(super) fn decide_scale(
     if serving.is_none() && rows.iter().any(|row| !row.retiring && row.spec != order) {
         return Err(refused(&"its new version does not serve yet. Wait, or run a file that works"));
     }
-    // Only the active knows whether an image asks for a volume. A file with `replicas` says that each may have its own.
+    // Only the active knows whether an image asks for a volume. A file with `replicas` or `scale` says that each may have its own.
     let has_volume = spec.state.is_some() && serving.is_some_and(|it| !it.later.without_data);
     if has_volume
         && count > 1
         && rows.len() == 1
         && spec.later.placement.count <= 1
         && !spec.later.placement.is_sharded
+        && spec.later.scaling.is_none()
     {
         return Err(refused(&PlacementError::ReplicasWithData));
     }
-    resize(ctx, basis, Wanted { spec: &spec, order, count, given: &[] })
+    match clashing_name(table, pending, Wanted { spec: &spec, order, count, given: &[] }) {
+        Some(name) => Err(CommandError::NameClash(name)),
+        None => Ok((spec, order)),
+    }
 }
 
 /// Starts the stopped instances that `name` means. An instance that runs stays as it is.
@@ -383,7 +404,12 @@ fn address_of_another(
 
 /// The first row of an instance. Its epoch is higher than that of any older instance with this name, since
 /// versions of the table only rise.
-fn first_row(instance: Instance, active: NodeId, spec: SpecHash, version: Version) -> Row {
+pub(super) fn first_row(
+    instance: Instance,
+    active: NodeId,
+    spec: SpecHash,
+    version: Version,
+) -> Row {
     Row {
         generation: version.generation,
         service: instance.service,

@@ -157,6 +157,7 @@ impl Failover {
                 containers: assignment.containers.clone(),
                 need: assignment.need(ctx),
                 fsync: assignment.fsync_status(),
+                retired: None,
                 offer: match ctx.specs.get(&assignment.row.spec) {
                     Some(spec) => Offer::of(spec),
                     None => ctx.directory.offer(instance).cloned().unwrap_or_default(),

@@ -8,7 +8,9 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::reason::{Reason, ServiceReason};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Update;
+use hedgerow_core::state::scales::{Decision, Deed, ScaleRecord};
 use hedgerow_core::state::table::Row;
+use hedgerow_core::words;
 
 use crate::agent::EventLine;
 use crate::agent::problems::Examined;
@@ -33,6 +35,8 @@ pub(super) struct Placed {
     is_own: bool,
     rows: BTreeMap<String, (Row, String)>,
     drained: BTreeSet<String>,
+    /// The last decision about each service that scales.
+    decisions: BTreeMap<String, Decision>,
 }
 
 /// What was last told about the health of an instance.
@@ -51,10 +55,12 @@ impl Placed {
         let table = &newest.table;
         let named =
             |row: &Row| (row.instance().to_string(), (row.clone(), node.name_of(&row.active)));
+        let decision = |it: &ScaleRecord| Some((it.service.to_string(), it.last.clone()?));
         Some(Self {
             is_own: newest.master == node.id(),
             rows: table.rows.iter().map(named).collect(),
             drained: table.drained.iter().map(|board| node.name_of(board)).collect(),
+            decisions: table.scales.iter().filter_map(decision).collect(),
         })
     }
 }
@@ -79,6 +85,9 @@ impl Changes {
                 let tell = |it| EventLine::now(kind, format!("{it} is {kind}"), &[("name", it)]);
                 told.extend(boards.difference(others).map(String::as_str).map(tell));
             }
+            let is_new =
+                |(name, it): &(&String, &Decision)| before.decisions.get(*name) != Some(it);
+            told.extend(now.decisions.iter().filter(is_new).map(|(name, it)| decided(name, it)));
             for (name, new) in &now.rows {
                 let old = before.rows.get(name);
                 told.extend(row_changes(name, old, new));
@@ -203,4 +212,19 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
         told.push(here("restored", format!("{name} went back to its state {state}")));
     }
     told
+}
+
+fn decided(service: &str, decision: &Decision) -> EventLine {
+    let kind = match decision.deed {
+        Deed::Resizes(..) => "scaled",
+        Deed::Waits(..) | Deed::Keeps(_) | Deed::Fails => "not-scaled",
+        _ => "scaling",
+    };
+    let policy = words::plain::clean(&decision.policy);
+    let fields = [("instance", service), ("policy", &*policy)];
+    let mut line = EventLine::now(kind, words::decision(service, decision), &fields);
+    if let Deed::Resizes(from, to) = decision.deed {
+        line.fields.extend([("before".to_owned(), from.into()), ("count".to_owned(), to.into())]);
+    }
+    line
 }

@@ -295,8 +295,8 @@ impl OrderQueue {
         id: u64,
         action: &Action,
     ) {
-        // Weights fit every version.
-        if matches!(action, Action::Route { .. }) {
+        // Weights and policies fit every version.
+        if matches!(action, Action::Route { .. } | Action::ScaleBy { .. }) {
             return;
         }
         let is_replaced = |(earlier, open): (&u64, &Open)| {

@@ -1,0 +1,187 @@
+//! Real boards follow the load: a replica comes and goes, and a shard hands its data over.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::loopback::{FIRST, mesh_of};
+
+/// Each request takes 10 ms of CPU, so ten in a second fill an instance.
+const WEB: &str = r#"
+name = "web"
+command = ["python3", "-c", """
+import http.server, os, time
+class Work(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        end = time.thread_time() + 0.01
+        while time.thread_time() < end: pass
+        self.send_response(204)
+        self.end_headers()
+    def log_message(self, *_): pass
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT_HTTP"])), Work).serve_forever()
+"""]
+port = [{ name = "http", publish = 28471, protocol = "http" }]
+health = { tcp = "${PORT_HTTP}" }
+scale = { max = 2, cores = 0.1, shrink_after = "4s" }
+"#;
+
+/// Keeps each line as a file, and answers with all its keys. The thresholds let it shrink on a computer that is nearly full.
+const KEYS: &str = r#"
+name = "keys"
+command = ["python3", "-c", """
+import os, socket
+server = socket.create_server(("", int(os.environ["PORT_MAIN"])))
+while True:
+    with server.accept()[0] as client, socket.socket(socket.AF_UNIX) as control:
+        if key := client.recv(99).decode().strip():
+            open("state/" + key, "w").close()
+            control.connect(os.environ["HEDGEROW_CONTROL"])
+            control.send(b"commit\\n")
+            if control.recv(99).startswith(b"ok"):
+                client.sendall(" ".join(os.listdir("state")).encode())
+"""]
+state = "state"
+shards = 2
+replicate = { commit = "standby" }
+port = [{ name = "main", publish = 28472 }]
+health = { tcp = "${PORT_MAIN}" }
+route = { policy = "equal" }
+
+[scale]
+policy = "manual"
+min = 1
+max = 2
+cores = 1
+above = 99
+below = 98
+shrink_after = "1s"
+retire = ["python3", "-c", """
+import itertools, os, socket, time
+assert os.environ["HEDGEROW_SHARDS"] == "1"
+for key in os.listdir("state"):
+    for board in itertools.cycle([31, 32, 33]):
+        time.sleep(0.3)
+        try:
+            with socket.create_connection((f"127.0.0.{board}", 28472), 3) as other:
+                other.send(key.encode())
+                if other.recv(1): break
+        except OSError: pass
+    os.remove("state/" + key)
+"""]
+"#;
+
+fn run(board: &Board, text: &str) {
+    let file = board.home.join("service.toml");
+    fs::write(&file, text).unwrap();
+    board.json(&["run", file.to_str().unwrap()]);
+}
+
+/// The answer of the published port on a board. Empty: there was none.
+fn ask(board: usize, port: u16, request: &str) -> String {
+    let mut answer = String::new();
+    let _ = TcpStream::connect((format!("127.0.0.{}", usize::from(FIRST) + board), port)).and_then(
+        |mut stream| {
+            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.write_all(request.as_bytes())?;
+            stream.read_to_string(&mut answer)
+        },
+    );
+    answer
+}
+
+fn instances(board: &Board) -> Vec<Value> {
+    serde_json::from_value(board.ps()).unwrap()
+}
+
+/// Ends the clients also if the test fails.
+struct Ends<'a>(&'a AtomicBool);
+
+impl Drop for Ends<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
+    let boards = mesh_of(3);
+    run(&boards[0], WEB);
+    let (pause_ms, is_over) = (AtomicU64::new(1000), AtomicBool::new(false));
+    let (asked, failed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let request = || {
+        let board = asked.fetch_add(1, Ordering::Relaxed) as usize % 3;
+        let answer = ask(board, 28471, "GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n");
+        failed.fetch_add(u64::from(!answer.starts_with("HTTP/1.1 204")), Ordering::Relaxed);
+    };
+    until("each board answers", || {
+        (0..3).all(|board| ask(board, 28471, "GET / HTTP/1.0\r\n\r\n").contains(" 204 "))
+    });
+    scope(|threads| {
+        let _ends = Ends(&is_over);
+        threads.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                threads.spawn(request);
+                sleep(Duration::from_millis(pause_ms.load(Ordering::Relaxed)));
+            }
+        });
+        sleep(Duration::from_secs(4));
+        pause_ms.store(75, Ordering::Relaxed);
+        let step = Instant::now();
+        until("a replica is added", || instances(&boards[1]).len() == 2);
+        eprintln!("the replica was added {:?} after the step", step.elapsed());
+        assert!(step.elapsed() > Duration::from_secs(9), "a short peak adds nothing");
+        until("it serves", || instances(&boards[1])[1]["endpoints"][0].is_string());
+        assert!(instances(&boards[1])[1]["standby"].is_string());
+        let why = boards[2].text(&["why", "web"]).prose();
+        assert!(why.contains("grows from 1 to 2 instances: CPU at"), "{why}");
+        run(&boards[0], WEB);
+        assert_eq!(instances(&boards[0])[1]["state"], "running", "`run` keeps the count");
+        pause_ms.store(500, Ordering::Relaxed);
+        until("it goes again", || instances(&boards[1]).len() == 1);
+    });
+    eprintln!("{asked:?} requests");
+    assert_eq!(failed.into_inner(), 0);
+    for told in ["above 85 % for 10 s", "web shrinks from 2 instances to 1: CPU at"] {
+        until("each board tells the decision", || {
+            boards.iter().all(|it| it.events().contains(told))
+        });
+    }
+}
+
+#[test]
+fn a_shard_hands_all_keys_over_although_the_master_dies() {
+    let boards = mesh_of(3);
+    run(&boards[0], KEYS);
+    until("both shards are protected", || {
+        instances(&boards[0]).iter().all(|it| it["ready"] == true)
+    });
+    let keys: Vec<String> = (0..20).map(|number| format!("key{number}")).collect();
+    for key in &keys {
+        until("the key is kept", || !ask(0, 28472, key).is_empty());
+    }
+    let refused = |words: &[&str], exit, code| boards[0].ask(words).failure(exit, code);
+    refused(&["scale", "keys", "--policy", "No Name"], 2, "usage");
+    refused(&["scale", "keys.1", "--policy", "reactive"], 1, "refused");
+    boards[0].json(&["scale", "keys", "--policy", "reactive"]);
+
+    until("the shard retires", || instances(&boards[0])[0]["scaling"]["retiring"] == "keys.1");
+    let held = |board| ask(board, 28472, "key0").split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let before = held(0).len();
+    assert!(before < keys.len(), "both shards have keys");
+    until("some keys have moved", || held(0).len() > before);
+    let master = boards[0].status().unwrap()["master"]["node"].clone();
+    let dead = boards.iter().position(|it| it.id() == master).unwrap();
+    boards[dead].signal(Signal::KILL);
+
+    let other = (dead + 1) % 3;
+    until("the shard is gone", || instances(&boards[other]).len() == 1);
+    let held = held(other);
+    assert!(keys.iter().all(|key| held.contains(key)), "{held:?}");
+}

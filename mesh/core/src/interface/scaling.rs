@@ -1,0 +1,64 @@
+//! What passes between a node and the code that runs policies and `retire` commands.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::Epoch;
+use crate::policy::scaling::Proposal;
+use crate::service::order::Instance;
+use crate::service::scaling::PolicyName;
+use crate::state::scales::Why;
+use crate::trust::record::Name;
+
+/// News for the provisioner. `Done` means that the node has taken it; only the table shows what has come of it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Provision {
+    /// On the master: this policy proposes something.
+    Propose(PolicyName, Proposal),
+    /// On the master: the policy of this service cannot be asked, for this reason.
+    PolicyFails(Name, Why),
+    /// On the active of a shard: its command has ended.
+    Retired(Retiring, Result<(), Why>),
+}
+
+/// A shard on this board that must hand its data over: first its clients finish, and then its command runs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Retiring {
+    /// The shard. Its ordinal is the number of the shards that stay.
+    pub instance: Instance,
+    /// The epoch that it runs under.
+    pub epoch: Epoch,
+    /// Differs for each run of the command.
+    pub attempt: u64,
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// The time for the command.
+    pub within: Duration,
+}
+
+/// How a service scales.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ScalingView {
+    /// The policy that counts.
+    pub policy: String,
+    /// Whether an operator has chosen it in place of that of the file.
+    pub is_chosen: bool,
+    /// The fewest instances.
+    pub min: u16,
+    /// The most instances.
+    pub max: u16,
+    /// The count that the policy wants, while no board has room for that.
+    pub wanted: Option<u16>,
+    /// The shard that hands its data over.
+    pub retiring: Option<String>,
+    /// A stopped or removed instance below the last one. While there is one, the count stays.
+    pub gap: Option<String>,
+    /// The last decision with its figures, for people.
+    pub decision: Option<String>,
+    /// The time of that decision, unix seconds.
+    pub decided_at: Option<u64>,
+}

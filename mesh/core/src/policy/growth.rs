@@ -1,0 +1,85 @@
+//! The boards for an instance that a policy adds. Unlike an operator, a policy gets no instance without its standby, and none
+//! beyond the capacity of a board (rule `growth-keeps-standbys`).
+//!
+//! A shard follows Algorithm 3 of Das and Sidhanta. Both of its roles go to the first of these that fits: a free board, a board
+//! that only stands by, any board.
+
+use std::collections::BTreeSet;
+
+use super::paths::is_metered;
+use super::placement::{NoRoom, Placer, Spare};
+use crate::base::id::NodeId;
+use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
+
+type Boards = BTreeSet<NodeId>;
+
+/// `row` with its boards. The boards in `without` get no role.
+///
+/// # Errors
+/// No pair of boards fits, and why.
+pub(crate) fn place(
+    placer: &Placer<'_>,
+    (row, spec): (&Row, &ServiceSpec),
+    without: &Boards,
+) -> Result<Row, NoRoom> {
+    let instance = row.instance();
+    let any = placer.active((&instance, spec), &Boards::new(), Spare::Kept)?;
+    let (tiers, mut tried) = (tiers(placer, spec, without), crowded(placer, spec));
+    let mut reasons = match tried.contains(&any) {
+        true => "each board that fits has its CPU taken by another instance",
+        false => "each board that fits is full or silent",
+    };
+    for tier in &tiers {
+        while let Ok(active) = placer.active((&instance, spec), &(tier | &tried), Spare::Kept) {
+            tried.insert(active);
+            let row = Row { active, ..row.clone() };
+            if placer.check_capacity(&row, spec).is_err() {
+                continue;
+            }
+            // A mesh of one board has no standby for any service.
+            if !spec.later.placement.wants_standby() || placer.members.listed().count() == 1 {
+                return Ok(row);
+            }
+            let stands_by = |tier| {
+                let standby = placer.standby((&row, spec), tier).ok();
+                standby.filter(|node| placer.can_stand_by((&row, spec), node))
+            };
+            if let Some(standby) = tiers.iter().find_map(stands_by) {
+                return Ok(Row { standby: Some(standby), ready: spec.state.is_none(), ..row });
+            }
+            reasons = "no board could stand by for it";
+        }
+    }
+    Err(NoRoom { reasons: reasons.to_owned() })
+}
+
+/// The boards that each try leaves out.
+fn tiers(placer: &Placer<'_>, spec: &ServiceSpec, without: &Boards) -> Vec<Boards> {
+    if !spec.later.placement.is_sharded {
+        return vec![without.clone()];
+    }
+    let (loads, members) = (placer.loads(), placer.members);
+    let runs = |node: &NodeId| loads.own(node).instances > 0 || is_metered(members, node);
+    let has_role =
+        |node: &NodeId| runs(node) || loads.inherited(node).any(|(_, it)| it.instances > 0);
+    let and = |is_out: &dyn Fn(&NodeId) -> bool| {
+        members.up().map(|(node, _)| *node).filter(is_out).chain(without.iter().copied()).collect()
+    };
+    vec![and(&has_role), and(&runs), without.clone()]
+}
+
+/// The boards on which one more instance of the service would get no CPU of its own.
+fn crowded(placer: &Placer<'_>, spec: &ServiceSpec) -> Boards {
+    let millicores = spec.later.scaling.as_ref().map_or(0, |it| u64::from(it.millicores));
+    let is_crowded = |node: &NodeId| {
+        let there = placer.rows_of(&spec.name).filter(|row| row.active == *node).count() as u64;
+        let cores = placer.members.get(node).map_or(0, |it| u64::from(it.record.board.cores));
+        match millicores {
+            // A shard may be added for its memory.
+            0 => !spec.later.placement.is_sharded,
+            _ => (there + 1) * millicores > cores * 1000,
+        }
+    };
+    placer.rows_of(&spec.name).map(|row| row.active).filter(is_crowded).collect()
+}

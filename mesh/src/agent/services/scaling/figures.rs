@@ -1,0 +1,89 @@
+//! Puts telemetry and the past demand into the views of policies.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::policy::scaling::{BoardLoad, Fill, History, ServiceLoad, View};
+use tokio::sync::watch;
+
+use crate::agent::Client;
+use crate::telemetry::{BoardTelemetry, Readings, Telemetry};
+
+/// Older values of a board count as missing.
+const AGE_MS_MAX: u64 = 6000;
+/// The boards read a week of files for a history.
+const HISTORY_KEPT: Duration = Duration::from_secs(3600);
+
+/// The past demand of each service whose policy wants it, and when the boards were asked.
+#[derive(Default)]
+pub(super) struct Histories(BTreeMap<String, (Instant, watch::Sender<History>)>);
+
+impl Histories {
+    /// Gives the services the last history that has come. It waits for no board.
+    pub(super) fn fill<'a>(
+        &mut self,
+        client: &Client,
+        services: impl Iterator<Item = &'a mut ServiceLoad>,
+    ) {
+        let mut before = std::mem::take(&mut self.0);
+        for service in services {
+            let (asked, known) = before.remove(&service.name).unzip();
+            let known = known.unwrap_or_default();
+            let asked = asked.filter(|at| at.elapsed() < HISTORY_KEPT).unwrap_or_else(|| {
+                let (client, name, known) = (client.clone(), service.name.clone(), known.clone());
+                tokio::spawn(async move {
+                    client.past_demand(&name).await.map(|history| known.send_replace(history))
+                });
+                Instant::now()
+            });
+            service.history = known.borrow().clone();
+            self.0.insert(service.name.clone(), (asked, known));
+        }
+    }
+}
+
+pub(super) fn measure(view: &mut View, telemetry: &Telemetry) {
+    let fresh = |board: &BoardLoad| {
+        let known = telemetry.boards.iter().find(|it| Some(it.node) == board.node);
+        known.filter(|it| it.stale.is_none() && it.age_ms.is_some_and(|age| age <= AGE_MS_MAX))
+    };
+    for board in &mut view.boards {
+        let Some(told) = fresh(board) else { continue };
+        measure_board(board, &told.readings);
+        view.services.iter_mut().for_each(|service| measure_instances(service, board, told));
+    }
+    for service in &mut view.services {
+        let Some(all) = telemetry.services.get(&service.name) else { continue };
+        let figure = |metric, factor| scaled(all, metric, factor)?.try_into().ok();
+        service.requests = figure("requests", 1.0);
+        service.latency_p95_us = figure("latency_p95", 1e6);
+    }
+}
+
+fn measure_board(board: &mut BoardLoad, readings: &Readings) {
+    let fill = |used, total| {
+        Some(Fill { used: scaled(readings, used, 1.0)?, total: scaled(readings, total, 1.0)? })
+    };
+    (board.memory, board.disk) = (fill("memory", "memory_total"), fill("disk", "disk_total"));
+    board.cpu = scaled(readings, "cores", 1e3)
+        .and_then(|total| Some(Fill { used: scaled(readings, "cpu", total as f64)?, total }));
+}
+
+fn measure_instances(service: &mut ServiceLoad, board: &BoardLoad, told: &BoardTelemetry) {
+    for ordinal in 0..service.instances.len() {
+        if service.instances[ordinal].board != board.node {
+            continue;
+        }
+        let name = match ordinal {
+            0 => service.name.clone(),
+            _ => format!("{}.{ordinal}", service.name),
+        };
+        let figure = |metric, factor| scaled(&told.instances.get(&name)?.readings, metric, factor);
+        service.measure(ordinal, board, (figure("cpu", 1e3), figure("memory", 1.0)));
+    }
+}
+
+/// A negative value becomes 0.
+fn scaled(readings: &Readings, metric: &str, factor: f64) -> Option<u64> {
+    readings.values.get(metric).map(|value| (value * factor).round() as u64)
+}

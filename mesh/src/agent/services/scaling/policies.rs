@@ -1,0 +1,146 @@
+//! Each policy has a thread of its own. So one that panics or hangs stops neither the node nor another policy.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use std::{fmt, thread};
+
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::policy::scaling::{PROPOSALS_MAX, Policy, Proposal, View, built_in};
+use hedgerow_core::service::scaling::{MANUAL, Scaling, ScalingError};
+use hedgerow_sys::clock::now_ns;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+/// One round waits so long for a policy. A later answer counts in a later round.
+const ANSWER_WAIT: Duration = Duration::from_millis(500);
+/// After this time the policy counts as hanging, and its answer as too old.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// A policy that has panicked is made anew after this time.
+const RESTART_AFTER: Duration = Duration::from_secs(60);
+const UNKNOWN: &str =
+    "the program of the master has no such policy: check the name, or give it to all boards";
+const PANICS: &str = "the policy has panicked, and is tried again each minute";
+const HANGS: &str = "the policy has not answered for 10 s";
+const NO_THREAD: &str = "the master cannot start a thread for the policy";
+
+type Make = Arc<dyn Fn() -> Box<dyn Policy> + Send + Sync>;
+type Question = (View, oneshot::Sender<Vec<Proposal>>);
+
+/// The policies of the program around a node, by name.
+#[derive(Clone, Default)]
+pub(crate) struct Policies(BTreeMap<String, Make>);
+
+/// Asks one policy. Its thread ends when this is dropped, unless it hangs.
+pub(super) struct Runner {
+    make: Option<Make>,
+    thread: Option<mpsc::SyncSender<Question>>,
+    /// The question without an answer, and when it was asked. There is one at most.
+    open: Option<(Instant, oneshot::Receiver<Vec<Proposal>>)>,
+    panicked_at: Option<Instant>,
+    wants_history: Arc<AtomicBool>,
+}
+
+impl Policies {
+    pub(crate) fn add<P: Policy + 'static>(
+        &mut self,
+        name: &str,
+        make: impl Fn() -> P + Send + Sync + 'static,
+    ) {
+        self.0.insert(name.to_owned(), Arc::new(move || Box::new(make())));
+    }
+
+    /// Checks that a file could name each policy, and that none hides one of Hedgerow.
+    pub(crate) fn check(&self) -> Result<(), ScalingError> {
+        self.0.keys().try_for_each(|name| {
+            if name == MANUAL || built_in(name).is_some() {
+                return Err(ScalingError::Taken(name.clone()));
+            }
+            Scaling::check_name(&(**name).try_into().map_err(|_| ScalingError::Name(name.clone()))?)
+        })
+    }
+}
+
+impl fmt::Debug for Policies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+impl Runner {
+    pub(super) fn new(name: &str, policies: &Policies) -> Self {
+        let own = built_in(name).map(|_| {
+            let name = name.to_owned();
+            Arc::new(move || built_in(&name).expect("it was found before")) as Make
+        });
+        let make = own.or_else(|| policies.0.get(name).cloned());
+        Self { make, thread: None, open: None, panicked_at: None, wants_history: Arc::default() }
+    }
+
+    /// Whether its thread works on a question. A second thread for the same policy might hang, too.
+    pub(super) fn is_busy(&self) -> bool {
+        self.open.as_ref().is_some_and(|(_, answer)| answer.is_empty())
+    }
+
+    pub(super) fn wants_history(&self) -> bool {
+        self.wants_history.load(Ordering::Relaxed)
+    }
+
+    /// The proposals for this view, or for an earlier one that the policy has needed longer for.
+    ///
+    /// # Errors
+    /// Why the policy cannot be asked, for people.
+    pub(super) async fn ask(&mut self, view: View) -> Result<Vec<Proposal>, &'static str> {
+        if self.panicked_at.is_some_and(|at| at.elapsed() < RESTART_AFTER) {
+            return Err(PANICS);
+        }
+        let (asked, mut answer) = match self.open.take() {
+            Some(open) => open,
+            None => (Instant::now(), self.send(view)?),
+        };
+        let answered = timeout(ANSWER_WAIT, &mut answer).await;
+        let is_late = asked.elapsed() > ANSWER_MAX;
+        let proposals = match answered {
+            Ok(Ok(proposals)) => proposals,
+            Ok(Err(_)) => {
+                (self.thread, self.panicked_at) = (None, Some(Instant::now()));
+                return Err(PANICS);
+            }
+            Err(_) => {
+                self.open = Some((asked, answer));
+                Vec::new()
+            }
+        };
+        if is_late { Err(HANGS) } else { Ok(proposals) }
+    }
+
+    fn send(&mut self, view: View) -> Result<oneshot::Receiver<Vec<Proposal>>, &'static str> {
+        let thread = match self.thread.take() {
+            Some(thread) => thread,
+            None => spawn(self.make.clone().ok_or(UNKNOWN)?, self.wants_history.clone())?,
+        };
+        let (tell, answer) = oneshot::channel();
+        // If the thread has ended, the missing answer says so.
+        let _ = thread.try_send((view, tell));
+        self.thread = Some(thread);
+        Ok(answer)
+    }
+}
+
+fn spawn(
+    make: Make,
+    wants_history: Arc<AtomicBool>,
+) -> Result<mpsc::SyncSender<Question>, &'static str> {
+    let (sender, questions) = mpsc::sync_channel::<Question>(1);
+    let work = move || {
+        let mut policy = make();
+        wants_history.store(policy.wants_history(), Ordering::Relaxed);
+        for (view, answer) in questions {
+            let proposals = policy.decide(Time(now_ns()), &view).into_iter();
+            let _ = answer.send(proposals.take(PROPOSALS_MAX).map(Proposal::bounded).collect());
+        }
+    };
+    let spawned = thread::Builder::new().name("hedgerow-policy".to_owned()).spawn(work);
+    spawned.map(|_| sender).map_err(|_| NO_THREAD)
+}

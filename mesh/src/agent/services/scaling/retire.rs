@@ -1,0 +1,115 @@
+//! Runs the `retire` command of a shard on this board, once its clients have gone. The command is a part of the shard, as with
+//! `exec`, so it dies with the lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hedgerow_core::interface::io::Command;
+use hedgerow_core::interface::scaling::{Provision, Retiring};
+use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
+use hedgerow_core::state::scales::Why;
+use hedgerow_core::trust::record::Name;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::agent::Client;
+use crate::runtime::inside::{Site, Told};
+
+/// Until all boards have the table, they may send the shard new clients.
+const NEWS_SPREADS: Duration = Duration::from_secs(3);
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// So much of the end of the command's errors is told, bytes.
+const ERRORS_BYTES_MAX: usize = 120;
+/// Programs in the background may hold the output open.
+const LINGER: Duration = Duration::from_millis(200);
+
+/// Follows the table until the node stops. A command that is not wanted any more is killed.
+pub(super) async fn serve(client: Client) -> Option<()> {
+    let (mut moves, mut tasks) = (client.moves(), JoinSet::new());
+    let mut running = BTreeMap::<Retiring, AbortHandle>::new();
+    loop {
+        moves.mark_unchanged();
+        let wanted = client.look(|_, node| node.retiring()).await.ok()?;
+        for (_, task) in running.iter().filter(|(it, _)| !wanted.contains(it)) {
+            task.abort();
+        }
+        running.retain(|it, task| wanted.contains(it) && !task.is_finished());
+        for retiring in wanted {
+            let work = retire(client.clone(), retiring.clone());
+            running.entry(retiring).or_insert_with(|| tasks.spawn(work));
+        }
+        tokio::select! {
+            changed = moves.changed() => changed.ok()?,
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+async fn retire(client: Client, retiring: Retiring) {
+    let result = hand_over(&client, &retiring).await.map_err(|why| Why::capped(&why));
+    // An error means that the node has stopped. The next agent runs the command again.
+    let _ = client.ask(Command::Provision(Provision::Retired(retiring, result))).await;
+}
+
+async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), String> {
+    let began = Instant::now();
+    sleep(NEWS_SPREADS).await;
+    let instance = retiring.instance.clone();
+    let check = client.look(move |services, _| services.workloads.client_check(&instance));
+    let has_clients = check.await.map_err(text)?;
+    while spawn_blocking(has_clients.clone()).await.map_err(text)? {
+        // What such a client writes after the command would be lost.
+        if began.elapsed() >= CLIENTS_TIME_MAX {
+            return Err(format!("it still has clients after {CLIENTS_TIME_MAX:?}"));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    let site = client.site(Name::capped(&retiring.instance.to_string())).await.map_err(text)?;
+    let late = |_| format!("`retire` has not ended within {:?}", retiring.within);
+    timeout(retiring.within, run(site, retiring.clone())).await.map_err(late)?
+}
+
+/// The helper kills the command if this future is dropped.
+async fn run(site: Site, retiring: Retiring) -> Result<(), String> {
+    let started = spawn_blocking(move || {
+        let shards = ("HEDGEROW_SHARDS".to_owned(), retiring.instance.ordinal.to_string());
+        let work = site.own_command(retiring.command, BTreeMap::from([shards]))?;
+        site.spawn().map(|helper| (work, helper))
+    });
+    let (work, (helper, mut child)) = started.await.map_err(text)?.map_err(text)?;
+    let output =
+        [tokio::spawn(end_of(child.stderr.take())), tokio::spawn(end_of(child.stdout.take()))];
+    let ended = async {
+        helper.send(&work, None).await?;
+        match helper.receive().await?.0 {
+            Told::Started => helper.receive().await.map(|(told, _)| told),
+            told => Ok(told),
+        }
+    };
+    let how = match ended.await {
+        Ok(Told::Ended(0)) => return Ok(()),
+        Ok(Told::Ended(code)) => format!("`retire` ended with code {code}"),
+        Ok(Told::Failed(refusal)) => return Err(format!("`retire` failed: {refusal}")),
+        Ok(Told::Started) | Err(_) => "`retire` was cut short".to_owned(),
+    };
+    let [errors, _] = output;
+    let errors = timeout(LINGER, errors).await.ok().and_then(Result::ok).unwrap_or_default();
+    let errors = String::from_utf8_lossy(&errors);
+    Err(errors.lines().rfind(|it| !it.is_empty()).map_or(how.clone(), |it| format!("{how}: {it}")))
+}
+
+/// Reads all, so that the command never waits for its pipe.
+async fn end_of(source: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
+    let (mut end, mut buffer) = (Vec::new(), [0; 4096]);
+    let Some(mut source) = source else { return end };
+    while let Ok(count @ 1..) = source.read(&mut buffer).await {
+        end.extend_from_slice(&buffer[..count]);
+        end.drain(..end.len().saturating_sub(ERRORS_BYTES_MAX));
+    }
+    end
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
