@@ -35,3 +35,11 @@ fn failover_goes_on_with_what_was_held() {
     assert!(from.parse::<u64>().unwrap() >= 5, "{lines:#?}");
     assert!(more.ends_with(" is held by a second board"), "{lines:#?}");
 }
+
+#[test]
+fn policy_gives_each_board_a_shard() {
+    assert_eq!(
+        output(env!("CARGO_BIN_EXE_policy")),
+        ["queue grows from 1 to 3 instances: 3 boards are up (policy `one-per-board`)"]
+    );
+}

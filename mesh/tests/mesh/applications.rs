@@ -1,5 +1,6 @@
 //! The library in an application, with boards in memory that have the keys of real ones.
 
+mod policies;
 mod releases;
 mod shards;
 
