@@ -71,6 +71,8 @@ pub struct ServiceRecord {
     pub down_since: Option<Nanos>,
     /// The runs that have begun, if it is a job.
     pub job_runs: u64,
+    /// How often the service has grown after it had shrunk, or the other way round.
+    pub reversals: u64,
     /// Commits that were acknowledged to its client.
     pub commits: u64,
     /// When the last one was acknowledged.

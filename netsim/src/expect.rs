@@ -119,6 +119,14 @@ pub enum Expect {
         /// Exactly so many.
         count: u64,
     },
+    /// The count of a service that scales has changed its direction at most so often.
+    Reversals {
+        /// Its name.
+        service: String,
+        /// How often.
+        #[serde(rename = "at-most")]
+        at_most: u64,
+    },
     /// This board keeps a state of a service.
     Keeps {
         /// Its name.
@@ -247,6 +255,7 @@ impl Expect {
                 runs if runs == *count => Ok(()),
                 runs => Err(format!("{runs} runs have begun")),
             },
+            Self::Reversals { service, at_most } => reversals(evidence, service, *at_most),
             Self::Keeps { service, node } => {
                 let kept = &evidence.service(service)?.kept_by;
                 if kept.contains(node) { Ok(()) } else { Err(format!("only {kept:?} keep it")) }
@@ -304,6 +313,7 @@ impl Expect {
             | Self::Rights { .. }
             | Self::NeverDownFor { .. }
             | Self::JobRuns { .. }
+            | Self::Reversals { .. }
             | Self::CommitsEvery { .. }
             | Self::Commits { .. }
             | Self::SetBack { .. }
@@ -334,6 +344,7 @@ impl Expect {
             | Self::Rights { service, .. }
             | Self::NeverDownFor { service, .. }
             | Self::JobRuns { service, .. }
+            | Self::Reversals { service, .. }
             | Self::CommitsEvery { service, .. }
             | Self::Commits { service, .. }
             | Self::SetBack { service, .. }
@@ -415,6 +426,11 @@ fn survives(evidence: &Evidence, is: bool) -> Result<(), String> {
         None if !is => Err("it survives every death on paper".to_owned()),
         _ => Ok(()),
     }
+}
+
+fn reversals(evidence: &Evidence, service: &str, at_most: u64) -> Result<(), String> {
+    let count = evidence.service(service)?.record.reversals;
+    if count <= at_most { Ok(()) } else { Err(format!("its count has turned {count} times")) }
 }
 
 fn never_down_for(evidence: &Evidence, service: &str, ms: u64) -> Result<(), String> {

@@ -35,6 +35,7 @@ mod promises_kept;
 mod reigns_apart;
 mod restart_silence;
 mod revoked_out;
+mod scaled_safely;
 mod states_kept;
 mod strangers;
 mod told_once;
@@ -98,6 +99,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(durable_states::DurableStates::default()),
         Box::new(due_once::DueOnce::new(plan)),
         Box::new(n_plus_k::NPlusK::new(plan)),
+        Box::new(scaled_safely::ScaledSafely::new(plan)),
     ]
 }
 

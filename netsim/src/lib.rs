@@ -32,6 +32,7 @@ pub mod host;
 pub mod hosted;
 pub mod invariant;
 pub mod ledger;
+pub mod load;
 pub mod net;
 pub mod observe;
 pub mod plan;

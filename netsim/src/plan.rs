@@ -161,6 +161,7 @@ impl Plan {
             Fault::Scale { service: name, count } if *name == service.name => Some(*count),
             _ => None,
         });
+        let counts = counts.chain(service.placing.scale.iter().map(|it| it.max));
         let most = counts.fold(service.placing.count.max(1), u16::max);
         (0..most).map(|ordinal| service.instance_at(ordinal))
     }

@@ -18,6 +18,7 @@ use hedgerow_core::service::spec::{
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::state::table::CheckpointId;
 
+use crate::load::ScalePlan;
 use crate::queue::BoardIndex;
 use crate::time::{MILLI, Nanos};
 
@@ -93,6 +94,8 @@ pub struct Placing {
     pub near: String,
     /// Conditions on its boards.
     pub constraints: Vec<Constraint>,
+    /// Its load, if it scales.
+    pub scale: Option<ScalePlan>,
 }
 
 /// A version of a service. The simulated program reads it from its command line.
@@ -126,6 +129,7 @@ impl Service {
         let every_ms = u32::try_from(self.every / MILLI).unwrap_or(u32::MAX);
         let mut later =
             Later { keep_states: self.keep_states, log: self.fsync, ..Later::default() };
+        later.scaling = self.placing.scale.as_ref().map(ScalePlan::scaling);
         later.job = self.job.map(JobPlan::job);
         let (placement, placing) = (&mut later.placement, &self.placing);
         (placement.count, placement.is_sharded) = (placing.count, placing.is_sharded);

@@ -26,6 +26,7 @@
 //! every seed and boards that an operator drains. It is made for campaigns about failover.
 //!
 //! [`Schedule::Fsync`] gives the services of a swarm run the write log (`fsyncs`).
+//! [`Schedule::Scale`] lets them scale (`scaling`).
 
 mod copies;
 mod cued;
@@ -34,6 +35,7 @@ mod jobs;
 mod placing;
 mod relays;
 mod rough;
+mod scaling;
 mod services;
 mod shutdowns;
 
@@ -69,6 +71,8 @@ pub enum Schedule {
     Chaos,
     /// As `Swarm`, and each service with a state has the write log.
     Fsync,
+    /// As `Swarm`, and the services scale under a load that jumps.
+    Scale,
 }
 
 impl Schedule {
@@ -77,6 +81,7 @@ impl Schedule {
         match name {
             "swarm" => Some(Self::Swarm),
             "chaos" => Some(Self::Chaos),
+            "scale" => Some(Self::Scale),
             "fsync" => Some(Self::Fsync),
             _ => None,
         }
@@ -88,6 +93,7 @@ impl Schedule {
             Self::Swarm => "swarm",
             Self::Chaos => "chaos",
             Self::Fsync => "fsync",
+            Self::Scale => "scale",
         }
     }
 }
@@ -133,9 +139,15 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
         fsyncs::add(&mut plan, heal_at);
         return plan;
     }
+    if family == Schedule::Scale {
+        let mut plan = plan_with(seed, boards, Schedule::Swarm, places);
+        let heal_at = plan.heal_at.unwrap_or(plan.horizon);
+        scaling::add(&mut plan, heal_at);
+        return plan;
+    }
     let mut options = Stream::new(seed, Purpose::Options, 0, 0);
     let faulty = match family {
-        Schedule::Swarm | Schedule::Fsync => options.between(30, 150) * SECOND,
+        Schedule::Swarm | Schedule::Fsync | Schedule::Scale => options.between(30, 150) * SECOND,
         Schedule::Chaos => 600 * SECOND,
     };
     let heal_at = START + faulty;

@@ -14,6 +14,7 @@
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
 //! - `write_log`: fsyncs of services, and the log that they wait for;
 //! - `capacity`: the memory of services, and deaths on paper;
+//! - `scaling`: load, policies and `retire` commands;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
@@ -32,6 +33,7 @@ mod program;
 mod reign;
 mod rogue;
 mod rules;
+mod scaling;
 mod serving;
 mod shim;
 mod task;
@@ -97,6 +99,7 @@ pub struct World {
     /// Number of services that no board can start.
     orphans: u64,
     deciders: reign::Deciders,
+    scalers: scaling::Scalers,
     /// Time after the faults until all services ran, and until all had standbys.
     serving_after: Option<Nanos>,
     protected_after: Option<Nanos>,
@@ -173,6 +176,7 @@ impl World {
             records: BTreeMap::new(),
             orphans: 0,
             deciders: Default::default(),
+            scalers: Default::default(),
             serving_after: None,
             protected_after: None,
             watch,
@@ -220,6 +224,9 @@ impl World {
         }
         for service in self.plan.services.clone() {
             self.want(service.at, &service.name, operator::What::Run, service.board, None);
+        }
+        if self.plan.services.iter().any(|it| it.placing.scale.is_some()) {
+            self.later(0, Task::Scale);
         }
         for (number, timed) in (0..).zip(&self.plan.schedule) {
             if timed.cue.is_some() {

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 9] = [
     "design/membership",
     "design/authority",
     "design/failover",
     "design/placement",
+    "design/scaling",
     "design/copies",
     "design/fsync",
     "design/jobs",

@@ -10,6 +10,7 @@ use toml::Spanned;
 
 use super::{Wrong, check_boards, duration, limited, sense};
 use crate::hardware::Hardware;
+use crate::load::ScalePlan;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::{JobPlan, Placing, Service};
@@ -52,6 +53,7 @@ pub(super) struct ServiceEntry {
     #[serde(default)]
     constraints: Vec<String>,
     job: Option<JobEntry>,
+    scale: Option<ScalePlan>,
 }
 
 /// The due times of a job, and the length of its runs.
@@ -222,6 +224,7 @@ fn placing(entry: &ServiceEntry) -> Result<Placing, String> {
         is_heavy: entry.heavy,
         spare: entry.spare,
         near: entry.near.clone(),
+        scale: entry.scale.clone(),
         constraints: constraints.collect::<Result<_, _>>().map_err(|error| format!("{error}"))?,
     })
 }

@@ -152,7 +152,8 @@ fn placing(placing: &Placing) -> Table {
         (!constraints.is_empty(), "constraints", value(&constraints)),
     ];
     let given = keys.into_iter().filter(|(is_given, ..)| *is_given);
-    given.map(|(_, key, value)| (key.to_owned(), value)).collect()
+    let scale = placing.scale.iter().map(|scale| ("scale".to_owned(), value(scale)));
+    given.map(|(_, key, value)| (key.to_owned(), value)).chain(scale).collect()
 }
 
 fn board((index, hardware): (&BoardIndex, &Hardware)) -> Table {

@@ -209,6 +209,7 @@ impl World {
             Effect::Reply { op, reply } => self.order_answered(op, &reply),
             Effect::Event(event) => self.event(board, &event),
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
+                self.note_new_shard(&instance, begin);
                 let start = Start { epoch, until, kill_bound, spec, begin };
                 self.start_service(board, instance, start);
             }

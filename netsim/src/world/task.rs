@@ -43,6 +43,8 @@ pub(super) enum Task {
     Captured(BoardIndex, u32, Instance, CheckpointId, Point),
     /// A fetch takes its next step.
     Fetch(Box<Fetch>),
+    /// All agents ask their policies for scaling.
+    Scale,
     /// An operator tries an order.
     Order(usize),
     /// The process with this number ends for this reason, and is started again after this time.
@@ -78,6 +80,7 @@ impl Task {
             Self::Fetch(_)
             | Self::Piece(_)
             | Self::Order(_)
+            | Self::Scale
             | Self::Fail(..)
             | Self::Grind(..)
             | Self::Flap(..)
@@ -135,6 +138,7 @@ impl World {
             Some(Task::Log(board, of, serial)) => self.tend_log(board, &of, serial),
             Some(Task::Piece(piece)) => self.piece_step(*piece),
             Some(Task::Fetch(fetch)) => self.fetch_step(*fetch),
+            Some(Task::Scale) => self.scale(),
             Some(Task::Order(order)) => self.try_order(order),
             Some(Task::Fail(board, process, why, after)) => self.fail(board, process, why, after),
             Some(Task::Grind(board, process)) => self.grind(board, process),
