@@ -405,6 +405,7 @@ mod tests {
             endpoints: List::new(),
             later: crate::service::order::ServingLater {
                 fsync: None,
+                retired: None,
                 offer: Offer::default(),
                 need: Default::default(),
                 without_data: false,
