@@ -196,8 +196,8 @@ fn about_voters() -> [Message; 5] {
     ]
 }
 
-/// The messages about secrets, drills, trials and jobs.
-fn about_services() -> [Message; 4] {
+/// The messages about secrets, drills, trials, jobs and power.
+fn about_services() -> [Message; 5] {
     let (instance, node) = (|| Instance { service: service(0), ordinal: 0 }, SCENE.peer(0));
     let drill = Drill { node, at: 1, took_ms: 300, fault: Text::capped("it has ended") };
     let claim = Claimed::Revert(SCENE.orders[0].hash());
@@ -206,6 +206,7 @@ fn about_services() -> [Message; 4] {
         Drilled { instance: instance(), drill }.into(),
         Claim { instance: instance(), epoch: Epoch(3), revision: 5, claim }.into(),
         JobClaim::new(instance(), Epoch(3), JobStep::Plan(crate::scene::UNIX)).into(),
+        wire::power::HookFailed::new(node, 2, "the hook has failed").into(),
     ]
 }
 

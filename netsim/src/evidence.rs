@@ -14,6 +14,10 @@ use crate::time::Nanos;
 /// The evidence at one moment.
 #[derive(Debug, Default)]
 pub struct Evidence {
+    /// The boards that sleep because the mesh has decided so.
+    pub asleep: Vec<BoardIndex>,
+    /// How often each board was cycled.
+    pub cycles: BTreeMap<BoardIndex, u32>,
     /// The answers of running boards to `Status`. `None`: the board did not answer.
     pub views: BTreeMap<BoardIndex, Option<StatusView<Reason>>>,
     /// Boards with an invalid ticket.

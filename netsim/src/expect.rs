@@ -204,6 +204,21 @@ pub enum Expect {
         /// Which.
         nodes: Vec<BoardIndex>,
     },
+    /// Exactly so many boards sleep, and every running member shows them as asleep.
+    Asleep {
+        /// How many.
+        count: usize,
+        /// These are among them.
+        #[serde(default)]
+        nodes: Vec<BoardIndex>,
+    },
+    /// The board was cycled exactly so often.
+    Cycled {
+        /// Which.
+        node: BoardIndex,
+        /// How often.
+        count: u32,
+    },
     /// This board says that it hears too few of the boards that it observes.
     Isolated {
         /// Which.
@@ -275,6 +290,11 @@ impl Expect {
                 let was = if heard.contains(code) { Ok(()) } else { Err(()) };
                 was.map_err(|()| format!("the answers were {heard:?}"))
             }
+            Self::Asleep { count, nodes } => asleep(evidence, *count, nodes),
+            Self::Cycled { node, count } => match evidence.cycles.get(node).copied().unwrap_or(0) {
+                cycles if cycles == *count => Ok(()),
+                cycles => Err(format!("n{node} was cycled {cycles} times")),
+            },
             Self::Drained { nodes } => drained(evidence, nodes),
             Self::Isolated { node } => isolated(evidence, *node),
             Self::Running { service, version, count, boards } => {
@@ -297,12 +317,14 @@ impl Expect {
             | Self::NeverDown { nodes }
             | Self::MasterAmong { nodes }
             | Self::Drained { nodes }
+            | Self::Asleep { nodes, .. }
             | Self::Voters { nodes } => nodes.clone(),
             Self::Left { node }
             | Self::Unknown { node }
             | Self::RunsOn { node, .. }
             | Self::FoundOn { node, .. }
             | Self::Keeps { node, .. }
+            | Self::Cycled { node, .. }
             | Self::Isolated { node } => {
                 vec![*node]
             }
@@ -355,6 +377,14 @@ impl Expect {
             _ => None,
         }
     }
+}
+
+fn asleep(evidence: &Evidence, count: usize, among: &[BoardIndex]) -> Result<(), String> {
+    let asleep = &evidence.asleep;
+    if asleep.len() != count || !among.iter().all(|it| asleep.contains(it)) {
+        return Err(format!("these boards sleep: {asleep:?}"));
+    }
+    evidence.each("asleep", asleep)
 }
 
 fn drained(evidence: &Evidence, nodes: &[BoardIndex]) -> Result<(), String> {

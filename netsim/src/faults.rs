@@ -462,6 +462,21 @@ pub enum Fault {
         /// Which board.
         node: BoardIndex,
     },
+    /// The operator lets the board sleep, wakes it, or has it cycled.
+    Power {
+        /// Which board.
+        node: BoardIndex,
+        /// What to do.
+        verb: hedgerow_core::state::power::PowerVerb,
+    },
+    /// The board's hooks for power fail.
+    HooksFail {
+        /// Which board.
+        node: BoardIndex,
+        /// They hang until they are killed.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        hangs: bool,
+    },
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

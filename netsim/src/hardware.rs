@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hedgerow_core::trust::record::Class;
+use serde::{Deserialize, Serialize};
 
 use crate::queue::BoardIndex;
 
@@ -17,6 +18,32 @@ pub struct Hardware {
     pub class: Class,
     /// Its labels, by key.
     pub labels: BTreeMap<String, String>,
+    /// Its hooks for power.
+    pub power: Power,
+}
+
+/// The hooks of one board.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Power {
+    /// What its hook `suspend` does. None: it has none.
+    pub sleeps: Option<Sleeps>,
+    /// It may sleep when it has been idle for so many seconds. None: only on an order.
+    pub sleep_after: Option<u32>,
+    /// How many seconds it takes to wake. None: 3.
+    pub wakes_in: Option<u32>,
+    /// Whether it can switch all other boards on, and cycle them.
+    pub switches: bool,
+}
+
+/// How a board sleeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Sleeps {
+    /// Its processes stand still until a magic packet or a switch wakes it.
+    Suspend,
+    /// It has no power until a switch turns it on.
+    Off,
 }
 
 impl Hardware {
@@ -29,7 +56,7 @@ impl Hardware {
     /// A board whose class follows from these figures.
     pub fn measured(memory_mib: u64, cores: u16) -> Self {
         let class = Class::of(memory_mib << 20, cores);
-        Self { memory_mib, cores, class, labels: BTreeMap::new() }
+        Self { memory_mib, cores, class, labels: BTreeMap::new(), power: Power::default() }
     }
 
     /// How many heavy instances it may run.

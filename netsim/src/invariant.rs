@@ -36,6 +36,7 @@ mod reigns_apart;
 mod restart_silence;
 mod revoked_out;
 mod scaled_safely;
+mod sleep_costs_nothing;
 mod states_kept;
 mod strangers;
 mod told_once;
@@ -100,6 +101,7 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
         Box::new(due_once::DueOnce::new(plan)),
         Box::new(n_plus_k::NPlusK::new(plan)),
         Box::new(scaled_safely::ScaledSafely::new(plan)),
+        Box::new(sleep_costs_nothing::SleepCostsNothing::new(plan)),
     ]
 }
 

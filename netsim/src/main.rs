@@ -73,9 +73,8 @@ enum Command {
         /// runs.
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(BOARDS_MAX)))]
         nodes: Option<BoardIndex>,
-        /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. scale: swarm
-        /// with services that scale. fsync: swarm with the
-        /// write log.
+        /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. fsync: swarm with the
+        /// write log. scale: swarm with services that scale. power: as scale, and boards sleep, wake and are cycled.
         #[arg(long, default_value = "swarm", value_parser = schedule)]
         schedule: Schedule,
         /// Continues after a failure.
@@ -472,7 +471,7 @@ fn seeds(text: &str) -> Result<Range<u64>> {
 
 fn schedule(text: &str) -> Result<Schedule> {
     Schedule::named(text)
-        .with_context(|| format!("{text}: the schedules are swarm, chaos, fsync and scale"))
+        .with_context(|| format!("{text}: the schedules are swarm, chaos, fsync, scale and power"))
 }
 
 /// Checks the time, and returns the text as it was given.

@@ -148,7 +148,9 @@ impl FromStr for Replay {
         }
         let family = match values.remove("schedule") {
             Some(name) => Schedule::named(name).with_context(|| {
-                format!("there is no schedule {name}: known are swarm, chaos and fsync")
+                format!(
+                    "there is no schedule {name}: known are swarm, chaos, fsync, scale and power"
+                )
             })?,
             None => Schedule::default(),
         };

@@ -27,12 +27,15 @@
 //!
 //! [`Schedule::Fsync`] gives the services of a swarm run the write log (`fsyncs`).
 //! [`Schedule::Scale`] lets them scale (`scaling`).
+//!
+//! [`Schedule::Power`] has five minutes with faults, at least five boards, and hooks with which they sleep (`power`).
 
 mod copies;
 mod cued;
 mod fsyncs;
 mod jobs;
 mod placing;
+mod power;
 mod relays;
 mod rough;
 mod scaling;
@@ -73,6 +76,8 @@ pub enum Schedule {
     Fsync,
     /// As `Swarm`, and the services scale under a load that jumps.
     Scale,
+    /// As `Swarm`, for longer, and boards sleep, wake and cycle each other.
+    Power,
 }
 
 impl Schedule {
@@ -83,6 +88,7 @@ impl Schedule {
             "chaos" => Some(Self::Chaos),
             "scale" => Some(Self::Scale),
             "fsync" => Some(Self::Fsync),
+            "power" => Some(Self::Power),
             _ => None,
         }
     }
@@ -94,6 +100,7 @@ impl Schedule {
             Self::Chaos => "chaos",
             Self::Fsync => "fsync",
             Self::Scale => "scale",
+            Self::Power => "power",
         }
     }
 }
@@ -149,8 +156,11 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     let faulty = match family {
         Schedule::Swarm | Schedule::Fsync | Schedule::Scale => options.between(30, 150) * SECOND,
         Schedule::Chaos => 600 * SECOND,
+        Schedule::Power => 300 * SECOND,
     };
     let heal_at = START + faulty;
+    // A mesh keeps three boards awake.
+    let boards = if family == Schedule::Power { boards.max(5) } else { boards };
     let mut plan = Plan::calm(seed, boards, 0);
     plan.name = format!("swarm {seed}");
     plan.link = if options.percent(20) { LinkLaw::Lan } else { LinkLaw::Wan };
@@ -192,6 +202,9 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     }
     if places {
         jobs::add(&mut plan, heal_at);
+    }
+    if family == Schedule::Power {
+        power::add(&mut plan, heal_at);
     }
     plan
 }

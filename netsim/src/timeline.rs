@@ -166,6 +166,7 @@ impl Words {
                     format!("needs {} for the fsyncs of {instance}", names.join(" and "))
                 }
             },
+            Effect::Switch(switch) => format!("switches {}: {:?}", switch.board, switch.how),
             Effect::Thaw { instance } => format!("asks its shim to thaw {instance}"),
             Effect::Capture { instance, id, freeze: true, .. } => {
                 format!("captures the last state of {instance}: {}/{}", id.epoch.0, id.seq)

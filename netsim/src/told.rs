@@ -55,7 +55,8 @@ events![
     Left,
     Stays,
     Halted,
+    Power,
 ];
 
-/// Events that only scenario files cause. No random schedule recovers a mesh by force.
-pub const IN_SCENARIOS: [&str; 2] = ["Orphaned", "RecoveredTwice"];
+/// Events that only scenario files cause. No random schedule recovers a mesh by force, and only the schedule `power` has hooks.
+pub const IN_SCENARIOS: [&str; 3] = ["Orphaned", "Power", "RecoveredTwice"];

@@ -15,6 +15,7 @@
 //! - `write_log`: fsyncs of services, and the log that they wait for;
 //! - `capacity`: the memory of services, and deaths on paper;
 //! - `scaling`: load, policies and `retire` commands;
+//! - `power`: boards that sleep, wake and are cycled;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
@@ -28,6 +29,7 @@ mod gate;
 mod jobs;
 mod judge;
 mod operator;
+mod power;
 mod process;
 mod program;
 mod reign;
@@ -100,6 +102,7 @@ pub struct World {
     orphans: u64,
     deciders: reign::Deciders,
     scalers: scaling::Scalers,
+    switches: power::Switches,
     /// Time after the faults until all services ran, and until all had standbys.
     serving_after: Option<Nanos>,
     protected_after: Option<Nanos>,
@@ -177,6 +180,7 @@ impl World {
             orphans: 0,
             deciders: Default::default(),
             scalers: Default::default(),
+            switches: Default::default(),
             serving_after: None,
             protected_after: None,
             watch,

@@ -18,6 +18,7 @@ const PAGES: [&str; 9] = [
     "design/copies",
     "design/fsync",
     "design/jobs",
+    "design/power",
     "guides/remote",
 ];
 

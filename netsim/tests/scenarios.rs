@@ -80,6 +80,17 @@ fn services_with_the_write_log_survive_random_faults() {
     }
 }
 
+#[test]
+fn boards_that_sleep_survive_random_faults() {
+    let mut told = BTreeSet::new();
+    for seed in 0..3 {
+        let outcome = campaign::run(&swarm::plan(seed, 5, Schedule::Power), None);
+        assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);
+        told.extend(outcome.deeds.events);
+    }
+    assert!(told.contains("Power"));
+}
+
 struct Nobody;
 
 impl Watcher for Nobody {

@@ -63,7 +63,9 @@ function actions({ name, node, isDrained, state }) {
       order: () => ({ title: `Forgetting ${name}`, path: `${path}/forget` }),
     });
   const undrain = () => give({ title: `Undraining ${name}`, path: `${path}/undrain` });
+  const wake = () => give({ title: `Waking ${name}`, path: `${path}/wake` });
   return [
+    state === "asleep" && orderButton("Wake", wake, { icon: "start" }),
     isDrained ? orderButton("Undrain", undrain, { icon: "start" }) : orderButton("Drain", drain, { icon: "leave" }),
     state === "down" && orderButton("Forget", forget, { icon: "remove", kind: "danger" }),
   ];
@@ -171,6 +173,7 @@ function details(board) {
   };
   return facts([
     ["Path", [pathLabel(board.path), trip]],
+    ["Power", board.power ? prose(`It ${board.power.why}`) : muted("No decision")],
     ["Version", board.version],
     ["Class", board.class.toLowerCase()],
     ["Throttled", sensor("throttled")],

@@ -40,8 +40,10 @@ export function boardsView({ boards }) {
     addBoardButton(),
   ];
   const up = boards.filter((it) => it.state === "up").length;
+  const asleep = boards.filter((it) => it.state === "asleep").length;
+  const below = `${up} of ${boards.length} up${asleep ? `, ${asleep} asleep` : ""}`;
   return [
-    heading({ title: "Boards", below: `${up} of ${boards.length} up`, actions }),
+    heading({ title: "Boards", below, actions }),
     shown.length ? boardTable(shown) : empty("No board matches the filter"),
   ];
 }

@@ -16,7 +16,7 @@ const SIGNS = [
   ["bad", "member-down failing drill-failed halted isolated copy-failed unable split-ran recovered-twice"],
   ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged not-scaled"],
   ["good", "member-up recovered admitted undrained"],
-  ["leave", "drained member-left left"],
+  ["leave", "drained member-left left power"],
   ["move", "taken-over moved"],
   ["master", "master-is"],
   ["plus", "ordered"],

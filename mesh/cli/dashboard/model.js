@@ -108,7 +108,7 @@ function boardOf(member, status, stale) {
     label,
     tone: isDrained ? "off" : toneOf(label),
     role: status.master?.node === member.node ? "master" : isVoter ? "voter" : "",
-    path: member.me ? "self" : member.state === "down" ? "" : (status.paths?.[member.node]?.path ?? ""),
+    path: member.me ? "self" : ["down", "asleep"].includes(member.state) ? "" : (status.paths?.[member.node]?.path ?? ""),
     isDrained,
     runs: [],
     standsBy: [],

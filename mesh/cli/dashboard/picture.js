@@ -85,7 +85,7 @@ function row(boards, isDense) {
   const home = boards.findIndex((it) => it.me);
   const wires = boards.map((board, index) => {
     const vars = { from: Math.min(home, index), length: Math.abs(index - home) };
-    const kind = board.state === "down" ? "cut" : kindOf(board.path);
+    const kind = ["down", "asleep"].includes(board.state) ? "cut" : kindOf(board.path);
     const props = { key: board.node, class: `${kind} ${index < home ? "left" : "right"}`, vars };
     return index !== home && h("div.wire", props, h("span", pathText(board)));
   });

@@ -28,6 +28,7 @@
  * @property {number | null} rtt_us
  * @property {string[]} addresses
  * @property {string} why
+ * @property {{phase: string, failed: boolean, why: string} | null} [power]
  */
 
 /**

@@ -268,6 +268,11 @@ pub(crate) enum Command {
         /// The board's name, or the beginning of its id.
         board: String,
     },
+    /// Let a board sleep, wake it, or cycle its power.
+    ///
+    /// That needs hooks under `[power]` in hedgerow.toml. The master refuses the sleep of a board that the mesh needs to
+    /// decide, to relay or to survive a death. It wakes a sleeping board when it needs one.
+    Power(crate::power::PowerArgs),
     /// Remove a board that is gone for good from the mesh.
     Forget {
         /// The board's name, or the beginning of its id. It must be down.

@@ -34,7 +34,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Setting up",
         &["init", "ticket", "join", "mesh", "up", "alert", "doctor", "demo", "completion"],
     ),
-    ("Boards", &["nodes", "ping", "drain", "undrain", "leave", "forget", "recover"]),
+    ("Boards", &["nodes", "ping", "drain", "undrain", "power", "leave", "forget", "recover"]),
     ("Dashboard and API", &["dashboard", "token"]),
     ("Releases", &["update", "delta"]),
     (OTHERS, &["bundle", "version"]),

@@ -16,6 +16,7 @@ mod alerts;
 mod args;
 mod backup;
 mod bundle;
+mod child;
 mod client;
 mod completion;
 mod context;
@@ -38,6 +39,7 @@ mod output;
 #[cfg(test)]
 mod package;
 mod passphrase;
+mod power;
 mod prune;
 #[cfg(test)]
 mod reference;
@@ -157,6 +159,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Delta(command) => delta::run(context, command),
         Command::Drain { board } => say(context, upkeep::drain(context, &board, true)),
         Command::Undrain { board } => say(context, upkeep::drain(context, &board, false)),
+        Command::Power(args) => say(context, power::order(context, &args)),
         Command::Forget { board } => say(context, upkeep::forget(context, &board)),
         Command::Recover { service, from, dead, force } => {
             let (service, from) = (service.as_ref(), from.as_deref());

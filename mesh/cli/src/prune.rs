@@ -146,7 +146,7 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
     };
     let members = boards.iter().enumerate().filter(|(_, board)| board.state != "left");
     let answers = stream::iter(members).map(async |(asked, board)| {
-        let is_asked = board.state != "down" || args.board.is_some();
+        let is_asked = !matches!(board.state, "down" | "asleep") || args.board.is_some();
         (asked, board, if is_asked { Some(orders.leftovers(board).await) } else { None })
     });
     let mut answers = answers.buffered(BOARDS_AT_ONCE);

@@ -23,6 +23,7 @@ use crate::args::UpArgs;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::folder;
 use crate::names::{ClassName, PresetName, ShortName};
+use crate::power::Power;
 
 /// The file's name in the data folder.
 pub(crate) const FILE: &str = "hedgerow.toml";
@@ -112,6 +113,26 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 #temperature = 80
 #copy_age = "15m"
 
+# Sleep, watchdog and shutdown. Nothing happens without these hooks and devices.
+#[power]
+# With this hook, the mesh suspends the board when it has been idle for so long.
+#suspend = "systemctl suspend"
+#sleep_after = "60s"
+#idle_cpu = "25%"
+# The network card that wakes this board.
+#wake_on_lan = "eth0"
+# Fed and run only while the board answers.
+#watchdog = "/dev/watchdog"
+#heartbeat = "gpioset -t 100ms,0 -c 0 17=1"
+# When the first hook succeeds, the services move away. Then the second one runs.
+#shutdown_notice = "gpiomon -n 1 -e falling -c 0 6"
+#shutdown = "systemctl poweroff"
+# This board switches pi-3 on, and cycles it when it has been down for so long.
+#cycle_after = "2m"
+#[power.of.pi-3]
+#on = "/usr/local/bin/poe on 3"
+#cycle = "/usr/local/bin/poe cycle 3"
+
 # Who is told when something is wrong. Give two boards or more the same entry.
 # `hedgerow alert add URL` writes one. A change needs no restart.
 #[[alert]]
@@ -149,6 +170,8 @@ struct File {
     alert: Targets,
     #[serde(default)]
     thresholds: Limits,
+    #[serde(default)]
+    power: Power,
     /// The library reads this table at each download. A mistake in it shall show at the start.
     #[serde(rename = "registries")]
     _registries: Option<Registries>,
@@ -256,6 +279,17 @@ pub(crate) fn web(
 /// As for [`resolve`].
 pub(crate) fn alerts(home: &Home) -> Outcome<(Targets, Limits)> {
     read(&home.path().join(FILE)).map(|file| (file.alert, file.thresholds))
+}
+
+/// The hooks and devices for power. Only the file has them.
+///
+/// # Errors
+/// As for [`resolve`].
+pub(crate) fn power(home: &Home) -> Outcome<Power> {
+    let path = home.path().join(FILE);
+    let power = read(&path)?.power;
+    let wrong = |what| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
+    power.check().map_err(wrong).map(|()| power)
 }
 
 /// Writes the file with all settings as comments, unless it exists.

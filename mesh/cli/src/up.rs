@@ -22,6 +22,7 @@ use crate::args::UpArgs;
 use crate::context::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::Running;
+use crate::power::Attendant;
 use crate::unattended::{TicketFiles, attend};
 use crate::{folder, launcher, settings, systemd, web};
 
@@ -85,6 +86,7 @@ async fn serve(
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
     let hardware = settings::hardware(&home, &flags)?;
+    let power = settings::power(&home)?;
     // Before the node starts, so that no published port takes the address.
     let api = bind_api(context, &home, &flags)?;
     let settings = settings::resolve(&home, flags, ticket)?;
@@ -99,8 +101,12 @@ async fn serve(
     let served = api.as_ref().map(|server| server.served.clone());
     let _api = api.map(|server| server.spawn(context.clone())).transpose()?;
     let alerts = crate::alerts::start(&home, node.client());
-    let end = run(context, &home, &mut node, signals, files, served).await;
-    drop(alerts);
+    let power = Attendant::start(power, &node.client());
+    let end = run(context, &home, (&mut node, &power), signals, files, served).await;
+    if !matches!(end, Ok(End::Halted(_))) {
+        power.disarm();
+    }
+    drop((alerts, power));
     if !matches!(end, Ok(End::Again | End::Left { waits: true })) {
         systemd::stopping();
     }
@@ -157,7 +163,7 @@ enum End {
 async fn run(
     context: &Context,
     home: &Home,
-    node: &mut Node,
+    (node, power): (&mut Node, &Attendant),
     signals: &mut Signals,
     files: &mut TicketFiles,
     api: Option<web::Served>,
@@ -166,6 +172,7 @@ async fn run(
     let (past, mut live) = client.events_so_far();
     let waits = files.can_wait();
     let mut attended = pin!(attend(&client, files));
+    let mut notice = pin!(power.notice());
     let mut past = past.into_iter();
     loop {
         let event = match past.next() {
@@ -179,6 +186,14 @@ async fn run(
                     } else {
                         client.prepare_restart().await;
                     }
+                    return Ok(End::Stop);
+                }
+                () = &mut notice => {
+                    tracing::warn!("the power is about to go: the services move or stop first");
+                    systemd::wait_for("the services move or stop", async {
+                        client.vacate().await;
+                        power.shut_down().await;
+                    }).await;
                     return Ok(End::Stop);
                 }
                 () = &mut attended => {

@@ -98,6 +98,7 @@ mod tests {
             rtt_us: None,
             addresses: Vec::new(),
             why: String::new(),
+            power: None,
         }
     }
 

@@ -13,6 +13,7 @@ mod log;
 mod moves;
 mod neighbours;
 mod paths;
+mod power;
 mod recover;
 mod remote;
 mod routes;
@@ -109,6 +110,7 @@ pub struct Node {
     withdrawal: Option<withdrawal::Withdrawal>,
     questions: states::Questions,
     planning: moves::Planning,
+    power: power::Power,
     other_memory: capacity::OtherMemory,
     /// The time of the last call.
     called_at: Time,
@@ -233,7 +235,10 @@ impl Node {
     fn note_call(&mut self, now: Time, out: &mut Effects) {
         let preset = self.me.config().preset;
         let before = core::mem::replace(&mut self.called_at, now);
-        if self.phase != Phase::Running || now.since(before) <= preset.stall_max() {
+        if self.phase != Phase::Running
+            || self.note_leap(now, before, out)
+            || now.since(before) <= preset.stall_max()
+        {
             return;
         }
         let due = self.poll_timeout().map_or(now, |timeout| timeout.at.max(before).min(now));
@@ -275,6 +280,9 @@ impl Node {
         if due(self.planning_timeout()) {
             self.run_planning(now, out);
         }
+        if due(self.power_timeout()) {
+            self.run_power(now, out);
+        }
         self.act_on_notices(now, out);
     }
 
@@ -314,6 +322,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.withdrawal_timeout());
                 let parts = Timeout::earlier(parts, self.questions_timeout());
                 let parts = Timeout::earlier(parts, self.planning_timeout());
+                let parts = Timeout::earlier(parts, self.power_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
@@ -433,6 +442,7 @@ impl Node {
             Message::Shift(shift) => failover.on_shift(&mut ctx, &snapshot, from, &shift),
             Message::AskMoves(asked) => self.on_ask_moves(now, from, asked, out),
             Message::Moves(told) => self.on_moves(now, from, told, out),
+            Message::HookFailed(it) => failover.on_hook_failed(&ctx, &snapshot, from, &it),
             Message::Offer(offer) => copies.on_offer(&mut ctx, from, offer),
             Message::Stored(stored) => copies.on_stored(&mut ctx, from, &stored),
             Message::Unstorable(report) => copies.on_unstorable(&mut ctx, from, &report),
@@ -540,6 +550,7 @@ impl Node {
                     authority.on_announced(&mut ctx);
                     failover.on_table(&mut ctx);
                     copies.on_table(&mut ctx);
+                    self.follow_power(now, out);
                 }
                 Notice::Remember(joined) => {
                     self.ops.persist(Record::Member(joined), Purpose::Memory, out);
@@ -549,6 +560,8 @@ impl Node {
                     let (Parts { failover, .. }, ctx) = self.ctx(now, out);
                     failover.note_forgotten(&ctx);
                 }
+                // The others count a board that sleeps as down.
+                Notice::Refute(_) if self.is_asleep() => {}
                 Notice::Refute(incarnation) => self.rise(now, incarnation, out),
                 Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
                 Notice::CameTooLate(node, signed) => {

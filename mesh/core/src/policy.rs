@@ -5,6 +5,7 @@ pub(crate) mod capacity;
 pub(crate) mod growth;
 pub mod paths;
 pub mod placement;
+pub(crate) mod power;
 pub(crate) mod rebalance;
 pub mod scaling;
 pub mod weights;

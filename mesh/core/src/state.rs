@@ -8,6 +8,7 @@ pub mod jobs;
 pub mod links;
 pub mod members;
 pub(crate) mod noted;
+pub mod power;
 pub mod routes;
 pub mod scales;
 pub mod specs;

@@ -15,6 +15,7 @@ pub mod copies;
 pub mod failover;
 pub mod gossip;
 pub mod hello;
+pub mod power;
 
 use self::authority::{
     App, AppOk, Depart, Departure, Handover, PreVote, PreVoteOk, Signs, Vote, VoteOk, Withdraw,
@@ -27,6 +28,7 @@ use self::failover::{
 };
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
+use self::power::HookFailed;
 pub use crate::base::codec;
 use crate::base::codec::CodecError;
 
@@ -54,6 +56,8 @@ pub const WIRE_ROUTES: u16 = 4;
 pub const WIRE_LOG: u16 = 4;
 /// The first wire version in which services scale by a policy.
 pub const WIRE_SCALES: u16 = 4;
+/// The first wire version in which boards sleep.
+pub const WIRE_POWER: u16 = 4;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -226,6 +230,8 @@ messages! {
     102 Withdraw,
     /// The master's answer: whether it keeps its lease without that board.
     103 Withdrawal,
+    /// The sender could not switch a board as the table asks.
+    112 HookFailed,
 }
 
 /// Why a frame holds no message.

@@ -10,6 +10,7 @@ mod finding;
 mod job;
 mod mesh;
 pub mod plain;
+mod power;
 pub(crate) mod scaling;
 mod service;
 pub mod shell;

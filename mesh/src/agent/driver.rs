@@ -262,7 +262,10 @@ impl Driver {
         }
         self.state.members_changed |= matches!(
             event,
-            Event::MemberUp { .. } | Event::MemberDown { .. } | Event::MemberLeft { .. }
+            Event::MemberUp { .. }
+                | Event::MemberDown { .. }
+                | Event::MemberLeft { .. }
+                | Event::Power { .. }
         );
         let text = self.told(&event);
         let is_planned = match event {

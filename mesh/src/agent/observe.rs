@@ -366,6 +366,7 @@ fn level(event: &Event, is_routine: bool) -> Level {
         | Event::SplitRan { .. }
         | Event::Orphaned { .. }
         | Event::RecoveredTwice { .. } => Level::ERROR,
+        Event::Power { power, .. } if power.failed => Level::WARN,
         Event::Refused { .. }
         | Event::RefusedBy { .. }
         | Event::MemberDown { .. }
@@ -388,6 +389,7 @@ fn level(event: &Event, is_routine: bool) -> Level {
         | Event::VotersChanged { .. }
         | Event::MasterIs { .. }
         | Event::Left
+        | Event::Power { .. }
         | Event::Runs { .. }
         | Event::Adopted { .. }
         | Event::Appointed { .. }

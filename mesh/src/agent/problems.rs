@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{InstanceView, NodeView, StatusView, ViewState};
 use hedgerow_core::interface::reason::{BoardReason, MasterReason, Reason, ViewReason};
+use hedgerow_core::state::power::PowerPhase;
 use hedgerow_core::wire::hello::Refusal;
 use hedgerow_core::words::shell::quote;
 use hedgerow_core::words::{Explain as _, Terms};
@@ -193,7 +194,7 @@ impl Facts<'_> {
         let name = self.name_of(board);
         let code = match reason {
             BoardReason::Down(seconds) => return self.down(board, *seconds, harm, verdict),
-            BoardReason::Left(_) | BoardReason::Revoked => return,
+            BoardReason::Left(_) | BoardReason::Revoked | BoardReason::Resting(_) => return,
             // This board has a longer sentence about itself.
             BoardReason::Volatile if board.me => return,
             BoardReason::Volatile => "volatile",
@@ -232,6 +233,9 @@ impl Facts<'_> {
             && matches!(master.why, Reason::Master(MasterReason::OneLossFromStop { .. }))
         {
             text.push_str("; if one more voter fails, nothing can be changed");
+        }
+        if let Some(power) = board.power.as_ref().filter(|it| it.phase != PowerPhase::Awake) {
+            text = format!("{text}; it {}", power.why);
         }
         let forget = self.command(&format!("forget {}", quote(&name)));
         let next = format!("check its power and network. If it is gone for good: {forget}");

@@ -11,6 +11,7 @@ mod given;
 mod here;
 #[cfg(feature = "orders")]
 mod orders;
+mod power;
 mod revisions;
 mod scaling;
 mod settings;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 
 use hedgerow_core::base::id::{Epoch, Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
+use hedgerow_core::interface::power::Switch;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
@@ -31,7 +33,7 @@ use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 
 pub use self::alerts::{ALERTS_TOPIC, AlertCall};
 pub(super) use self::client::Handle;
@@ -88,6 +90,7 @@ pub(super) struct Services {
     policies: Policies,
     looks: (mpsc::Sender<Look>, mpsc::Receiver<Look>),
     metering: Metering,
+    switches: broadcast::Sender<Switch>,
     telemetry: Arc<telemetry::Shared>,
     /// The memory of other programs at the start, if this board tells it.
     other_memory: Option<u64>,
@@ -152,6 +155,7 @@ impl Services {
             policies,
             looks,
             metering,
+            switches: broadcast::Sender::new(power::SWITCHES_MAX),
             telemetry: telemetry::Shared::new(home, lock),
             other_memory,
             _names: names,
@@ -175,6 +179,7 @@ impl Services {
             looks: self.looks.0.clone(),
             telemetry: self.telemetry.clone(),
             wishes: Wishes::default(),
+            switches: self.switches.clone(),
             waiting: given::Waiting::default(),
             alerts: alerts::Alerts::default(),
             chronicle: chronicle::Chronicle::default(),
@@ -193,6 +198,7 @@ impl Services {
         telemetry::start(client.clone(), self.metering.gauge.clone());
         tokio::spawn(client.clone().supply_free_cpu());
         scaling::start(&client, self.policies.clone());
+        tokio::spawn(client.clone().send_magic_packets(client.switches()));
         self.duties.start(client);
     }
 
@@ -299,6 +305,7 @@ impl Services {
                 let result = Err(begun.err()?.to_string());
                 return Some(Input::Captured { instance, id, result });
             }
+            Effect::Switch(switch) => drop(self.switches.send(switch)),
             Effect::Thaw { instance } => self.workloads.thaw(&instance),
             Effect::Fsyncs { instance, epoch, need } => {
                 self.copies.feeds.need(&instance, epoch, need)

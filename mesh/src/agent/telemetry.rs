@@ -254,6 +254,7 @@ impl Known {
         let age_max = if self.is_asking && !board.me { OVERDUE } else { AGE_MAX };
         let stale = match board.state {
             "down" => Some("the board is down".to_owned()),
+            "asleep" => Some("the board sleeps".to_owned()),
             "suspect" => Some(SILENT.to_owned()),
             _ if self.failure.is_some() => self.failure.clone(),
             _ if age.is_some_and(|age| age < age_max) => None,

@@ -206,6 +206,7 @@ fn is_news(observed: &Observed) -> bool {
                 | Event::Refuted { .. }
                 | Event::MemberDown { .. }
                 | Event::MemberLeft { .. }
+                | Event::Power { .. }
                 | Event::Left
         ),
     }

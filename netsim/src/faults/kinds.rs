@@ -33,6 +33,7 @@ impl Fault {
             | Self::FullStore { .. }
             | Self::StoreRot { .. }
             | Self::StoreSyncError { .. }
+            | Self::HooksFail { .. }
             | Self::Stutter { .. } => Sort::Ailment,
             Self::Delay { .. }
             | Self::Jitter { .. }
@@ -65,6 +66,7 @@ impl Fault {
             | Self::RecoverMesh { .. }
             | Self::Revoke { .. }
             | Self::RevokeOperator
+            | Self::Power { .. }
             | Self::Drain { .. } => Sort::Order,
             _ => Sort::Deed,
         }
@@ -143,6 +145,8 @@ impl Fault {
             Self::RevokeOperator => "revoke-operator",
             Self::Publish { .. } => "publish",
             Self::Drain { .. } => "drain",
+            Self::Power { .. } => "power",
+            Self::HooksFail { .. } => "hooks-fail",
         }
     }
 
@@ -201,6 +205,8 @@ impl Fault {
             | Self::Recover { node, .. }
             | Self::MoveTo { node, .. }
             | Self::Drain { node }
+            | Self::Power { node, .. }
+            | Self::HooksFail { node, .. }
             | Self::Revoke { node }
             | Self::Publish { node }
             | Self::Join { node } => vec![*node],
@@ -265,6 +271,7 @@ impl Fault {
                 | Self::JoinStorm { .. }
                 | Self::ServiceCrash { .. }
                 | Self::RecoverMesh { .. }
+                | Self::Power { .. }
                 | Self::Rebalance
                 | Self::Publish { .. }
                 | Self::Reset { .. }

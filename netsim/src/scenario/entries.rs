@@ -118,6 +118,7 @@ pub(super) struct BoardEntry {
     class: Option<ClassName>,
     #[serde(default)]
     labels: BTreeMap<String, String>,
+    power: Option<crate::hardware::Power>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -131,15 +132,18 @@ enum ClassName {
 /// Puts the figures of an entry into the plan. A later entry overrides an earlier one.
 pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), Wrong> {
     let span = entry.span();
-    let BoardEntry { nodes, memory, class, labels } = entry.into_inner();
+    let BoardEntry { nodes, memory, class, labels, power } = entry.into_inner();
     let nodes = nodes.unwrap_or_else(|| (0..plan.boards).collect());
     check_boards(&span, &nodes, plan.boards)?;
     let memory = memory.map(|mib| limited(&mib, 1, u32::MAX, "`memory`, in MiB,")).transpose()?;
     for node in nodes {
         let mut board = plan.hardware_of(node);
         if let Some(mib) = memory {
-            board =
-                Hardware { labels: board.labels, ..Hardware::measured(mib.into(), board.cores) };
+            board = Hardware {
+                labels: board.labels,
+                power: board.power,
+                ..Hardware::measured(mib.into(), board.cores)
+            };
         }
         board.class = match class {
             None => board.class,
@@ -147,6 +151,7 @@ pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<
             Some(ClassName::Med) => Class::Med,
             Some(ClassName::Hi) => Class::Hi,
         };
+        board.power = power.unwrap_or(board.power);
         board.labels.extend(labels.clone());
         if board.labels.len() > LABELS_MAX {
             return Err(Wrong {

@@ -163,7 +163,8 @@ fn board((index, hardware): (&BoardIndex, &Hardware)) -> Table {
         ("class", format!("{:?}", hardware.class).to_lowercase().into()),
         ("labels", value(&hardware.labels)),
     ];
-    keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    let power = (hardware.power != Default::default()).then(|| ("power", value(&hardware.power)));
+    keys.into_iter().chain(power).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 fn fault(timed: &Timed) -> Table {

@@ -225,6 +225,7 @@ impl World {
                 self.need_fsyncs(board, &instance, epoch, need)
             }
             Effect::Calendar { instance, question } => self.ask_calendar(board, instance, question),
+            Effect::Switch(switch) => self.begin_switch(board, switch),
             Effect::Thaw { instance } => self.thaw(board, &instance),
             Effect::Commit { instance, ticket, outcome } => {
                 self.commit_answered(board, instance, ticket, outcome);
@@ -290,6 +291,7 @@ impl World {
             self.queue.push(self.now + WALL_INTERVAL, Due::Wall(board, process));
             self.wake(board, Wake::Wall);
             self.measure_memory(board);
+            self.measure_use(board);
         }
     }
 

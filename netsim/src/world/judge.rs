@@ -240,8 +240,10 @@ impl World {
 
     fn evidence(&mut self) -> Evidence {
         self.ask_all();
-        let running = self.boards.iter().filter(|board| board.node.is_some());
+        let running = self.boards.iter().filter(|it| it.node.is_some() && !self.sleeps(it.index));
         Evidence {
+            asleep: (0..self.plan.boards).filter(|it| self.sleeps(*it)).collect(),
+            cycles: self.switches.cycles.clone(),
             views: running.map(|board| (board.index, board.status.clone())).collect(),
             strangers: self.plan.strangers.clone(),
             told: self.told.clone(),

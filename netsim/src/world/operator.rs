@@ -8,6 +8,7 @@ use hedgerow_core::interface::io::{Command, MoveView, Reply};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::service::order::{Action, Instance, Order, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::power::PowerVerb;
 use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
@@ -62,6 +63,7 @@ pub(super) enum What {
     RecoverMesh(Vec<BoardIndex>),
     /// Drain a board (true), or lift the drain (false).
     Drain(NodeId, bool),
+    Power(NodeId, PowerVerb),
     /// Revoke this identity, or this operator's key.
     Revoke(NodeId),
 }
@@ -89,12 +91,15 @@ impl World {
             Fault::Recover { node, .. } => What::Recover(*node),
             Fault::RecoverMesh { dead, .. } => What::RecoverMesh(dead.clone()),
             Fault::Drain { node } => What::Drain(self.boards[usize::from(*node)].id, true),
+            Fault::Power { node, verb } => What::Power(self.boards[usize::from(*node)].id, *verb),
             Fault::Revoke { node } => What::Revoke(self.boards[usize::from(*node)].id),
             Fault::RevokeOperator => What::Revoke(self.operator.key.public()),
             _ => return false,
         };
         let (subject, board) = match fault {
-            Fault::Drain { node } | Fault::Revoke { node } => (board_called(*node), 0),
+            Fault::Drain { node } | Fault::Power { node, .. } | Fault::Revoke { node } => {
+                (board_called(*node), 0)
+            }
             Fault::RecoverMesh { node, .. } => ("the mesh".to_owned(), *node),
             Fault::Rebalance => (PLACEMENT.to_owned(), 0),
             Fault::RevokeOperator => ("the operator".to_owned(), 0),
@@ -263,6 +268,7 @@ impl World {
             What::Stop => Action::Stop(name),
             What::Remove => Action::Remove { service: name, force: false },
             What::Move => Action::Move(name),
+            What::Power(node, verb) => Action::Power { node, verb },
             What::Drain(node, drained) => Action::Drain { node, drained },
             // These are no orders: the root key signs a revocation, and a question changes nothing.
             What::Revoke(_) | What::Rebalance => return None,
@@ -389,6 +395,7 @@ impl World {
                         if *service == wanted.subject && *code == *error.code)
                 };
                 if ["unknown", "not-carried-out", "conflict"].contains(&&*error.code)
+                    || matches!(wanted.what, What::Power(..))
                     || self.plan.expects.iter().any(is_expected)
                 {
                     self.felt.extend(wanted.fault);
@@ -437,6 +444,7 @@ impl What {
             Self::Move
             | Self::MoveTo(_)
             | Self::Scale(_)
+            | Self::Power(..)
             | Self::Rebalance
             | Self::Stop
             | Self::Restore(_)

@@ -102,6 +102,7 @@ impl World {
         self.date_stores(board, &held);
         self.find_shims(board);
         self.wake(board, Wake::Addresses);
+        self.tell_abilities(board);
         self.wall(board, process);
         self.plan_crash(board, process);
     }

@@ -1,7 +1,7 @@
 //! The rules that the world itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 28] = [
+pub const RULES: [(&str, &str); 29] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -14,6 +14,7 @@ pub const RULES: [(&str, &str); 28] = [
         "later-kinds-are-skipped",
         "A message of a kind that only a later version knows is skipped, and does not count as misbehaviour.",
     ),
+    ("sleepers-are-not-cycled", "No board cycles the power of one that the mesh has suspended."),
     ("frames-fit", "Every message fits into a frame."),
     ("nobody-halts", "No node stops for ever because of a fault that it must survive."),
     ("journal-is-readable", "Every record that a node writes into its journal can be read back."),

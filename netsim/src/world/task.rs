@@ -1,5 +1,6 @@
 //! Later work of hosts and operators. The event queue holds only the number of a task.
 
+use hedgerow_core::interface::power::Switch;
 use hedgerow_core::service::job::Question;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
@@ -59,6 +60,10 @@ pub(super) enum Task {
     Starve(u32),
     /// A flood that has sent this many messages.
     Flood(u32, u64),
+    /// A hook of the agent's process with this number ends: true if it works.
+    Switch(BoardIndex, u32, Box<Switch>, bool),
+    /// A board that was woken runs again.
+    Rise(BoardIndex),
 }
 
 impl Task {
@@ -75,6 +80,7 @@ impl Task {
             | Self::Commit(board, ..)
             | Self::Fsync(board, ..)
             | Self::Log(board, ..)
+            | Self::Switch(board, ..)
             | Self::Snapshot(board, ..)
             | Self::Captured(board, ..) => Some(*board),
             Self::Fetch(_)
@@ -86,6 +92,7 @@ impl Task {
             | Self::Flap(..)
             | Self::KeepAlive(_)
             | Self::Starve(_)
+            | Self::Rise(_)
             | Self::Flood(..) => None,
         }
     }
@@ -146,6 +153,10 @@ impl World {
             Some(Task::KeepAlive(fault)) => self.keep_alive(fault),
             Some(Task::Starve(fault)) => self.starve(fault),
             Some(Task::Flood(fault, said)) => self.flood(fault, said),
+            Some(Task::Switch(by, process, it, works)) => {
+                self.end_switch((by, process), &it, works)
+            }
+            Some(Task::Rise(board)) => self.rise(board),
             None => {}
         }
     }

@@ -263,6 +263,7 @@ impl World {
         for number in active {
             self.mend(number);
         }
+        self.end_all_sleep();
         self.set_clocks_right();
         self.start_all();
         self.net.loss_percent = 0;

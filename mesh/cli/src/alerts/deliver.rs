@@ -11,20 +11,17 @@ use std::time::Duration;
 
 use reqwest::Url;
 use reqwest::redirect::Policy;
-use rustix::process::{Pid, Signal, kill_process_group};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::message::{Message, Request};
 use super::settings::Receiver;
+use crate::child::Running;
 
 /// The longest time for one delivery.
 pub(super) const DELIVERY_MAX: Duration = Duration::from_secs(15);
-/// The agent's other variables are settings of the agent and of its systemd unit.
-const INHERITED: [&str; 5] = ["PATH", "HOME", "USER", "LANG", "TZ"];
 
 /// Why a message has not arrived.
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +39,6 @@ pub(super) enum Undelivered {
     #[error("the command has not ended within {} s, and was killed", DELIVERY_MAX.as_secs())]
     Hangs,
 }
-
-/// Kills the process group of a command that is dropped before its end.
-struct Running(Child);
 
 pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), Undelivered> {
     match receiver {
@@ -101,9 +95,8 @@ fn unreachable(error: &(dyn Error + 'static), url: &Url) -> Undelivered {
 }
 
 async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(), Undelivered> {
-    let mut command = Command::new(program);
-    command.args(arguments).current_dir("/").process_group(0).env_clear();
-    command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+    let mut command = Running::command(program);
+    command.args(arguments);
     command.envs([
         ("HEDGEROW_ALERT_STATE", message.state),
         ("HEDGEROW_ALERT_MESH", &message.mesh),
@@ -111,10 +104,8 @@ async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(
         ("HEDGEROW_ALERT_TITLE", &message.title),
         ("HEDGEROW_ALERT_TEXT", &message.text),
     ]);
-    command.stdin(Stdio::piped()).stdout(Stdio::null());
-    // A start reads the disk, which may stall.
-    let started = spawn_blocking(move || command.spawn().map(Running)).await;
-    let mut running = started.map_err(io::Error::other)??;
+    command.stdin(Stdio::piped());
+    let mut running = Running::start(command).await?;
     let input = running.0.stdin.take();
     let feed = async {
         if let Some(mut input) = input {
@@ -128,13 +119,4 @@ async fn run(program: &str, arguments: &[String], message: &Message) -> Result<(
         never = feed => never,
     };
     if status.success() { Ok(()) } else { Err(Undelivered::Failed(status)) }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // A child has an id only until it is reaped, so the id cannot belong to another process.
-        if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
 }

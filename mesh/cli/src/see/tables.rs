@@ -143,6 +143,7 @@ pub(super) fn counts(status: &Status) -> String {
         (status.up, "up"),
         (status.suspect, "suspect"),
         (status.down, "down"),
+        (status.nodes.iter().filter(|it| it.state == "asleep").count() as u32, "asleep"),
         (status.left, "left"),
     ];
     let parts: Vec<String> = by_state

@@ -52,6 +52,7 @@ mod output;
 mod owner;
 mod paths;
 mod placement;
+mod power;
 mod proxy;
 mod publish;
 mod quiet;

@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::Record;
 pub use super::log::{FsyncNeed, LogReport};
+use super::power::{PowerNews, PowerView, Switch};
 use super::reason::{CommandError, Reason};
 pub use super::report::{Found, Report};
+pub use super::transfer::{Capture, NotFetched, Transferred};
 pub use super::views::{
     InstanceView, MasterView, MoveView, NodeView, PublishedView, ResolvedView, StateView,
     StatesView, StatusView, Target, UNKNOWN, ViewState, WhyView,
@@ -334,6 +336,8 @@ pub enum Effect {
         /// The boards.
         need: FsyncNeed,
     },
+    /// Suspend this board, or switch another one. A failure is answered by `Command::Power`.
+    Switch(Switch),
 }
 
 /// The state that an instance starts with.
@@ -353,38 +357,6 @@ pub enum Begin {
         /// synced, so it may then be older than the last commit.
         after_power_cut: Option<CheckpointId>,
     },
-}
-
-/// A capture that succeeded.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct Capture {
-    /// Bytes of the whole state.
-    pub bytes: u64,
-    /// How long the service stood still, in milliseconds.
-    pub stood_ms: u32,
-    /// True if nothing was stored, because the state is still the one that the `Capture` effect names.
-    pub unchanged: bool,
-}
-
-/// The cost of a transfer.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub struct Transferred {
-    /// Bytes that crossed the network.
-    pub wire_bytes: u64,
-    /// Bytes of the whole state.
-    pub state_bytes: u64,
-    /// True if this board had no older state to compare with, so everything was sent.
-    pub full: bool,
-}
-
-/// Why a state did not arrive.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-#[error("{why}")]
-pub struct NotFetched {
-    /// The reason, for people.
-    pub why: String,
-    /// True if the disk of this board failed or is full. Another sender would not help then.
-    pub own_disk: bool,
 }
 
 /// The answer to a commit (rule `commit-on-standby`). `Unknown` is no failure: the commit may have been kept.
@@ -668,6 +640,15 @@ pub enum Event {
         /// Why.
         why: String,
     },
+    /// A board goes to sleep, wakes or is cycled.
+    Power {
+        /// The board.
+        node: NodeId,
+        /// Its name.
+        name: String,
+        /// The step.
+        power: PowerView,
+    },
 }
 
 /// A command of an operator or an application.
@@ -725,6 +706,8 @@ pub enum Command {
     Capture(Instance),
     /// Take news from a policy for scaling, or from a `retire` command.
     Provision(super::scaling::Provision),
+    /// Take news about power from the code that runs the hooks. Answered at once.
+    Power(PowerNews),
 }
 
 /// The answer to a [`Command`].

@@ -180,6 +180,8 @@ pub enum BoardReason {
         /// A service that no other board has room for, and how many boards failed at which condition.
         stuck: Option<(String, String)>,
     },
+    /// It sleeps, or is on its way there or back: the decision in words.
+    Resting(String),
 }
 
 /// Why a service is not both running and protected.
@@ -391,6 +393,8 @@ pub enum Finding {
     Near(String, bool),
     /// The policy of a service, its limits, and its last decision.
     Scaling(Box<super::scaling::ScalingView>),
+    /// The last decision about the power of the member, in words.
+    Power(String),
 }
 
 /// What the standby of a service could do.

@@ -129,7 +129,7 @@ pub struct NodeView<W = String> {
     pub name: String,
     /// True for the node that answers.
     pub me: bool,
-    /// `up`, `suspect`, `down` or `left`.
+    /// `up`, `suspect`, `down`, `asleep` or `left`.
     #[serde(deserialize_with = "one_of_names")]
     pub state: StateName,
     /// How much it may host.
@@ -149,6 +149,9 @@ pub struct NodeView<W = String> {
     pub addresses: Vec<String>,
     /// Why it is in a state other than `up`.
     pub why: W,
+    /// The last decision about its power, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub power: Option<super::power::PowerView>,
 }
 
 /// One instance as seen from one node.
@@ -512,9 +515,9 @@ pub struct WhyView<W = String> {
 }
 
 /// The states and paths of members and instances.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "up", "suspect", "down", "left", "self", "linked", "-", "running", "starting", "stopping",
-    "stopped", "removing", "idle",
+    "stopped", "removing", "idle", "asleep",
 ];
 
 fn one_of_names<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
@@ -576,6 +579,7 @@ impl<W> NodeView<W> {
             rtt_us: self.rtt_us,
             addresses: self.addresses,
             why: say(self.why),
+            power: self.power,
         }
     }
 }

@@ -28,6 +28,10 @@ impl Node {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 return failover.on_order(&mut ctx, &snapshot, op, *order);
             }
+            Command::Power(news) => {
+                self.on_power_news(now, news, out);
+                Reply::Done
+            }
             Command::Revocations => Reply::Revocations(self.revocations()),
             Command::Leave { force } if self.phase == Phase::Running => {
                 return self.begin_to_leave(now, op, force, out);

@@ -65,7 +65,14 @@ impl Node {
         let of_routes = has_routes.then_some(crate::wire::WIRE_ROUTES);
         let has_scales = self.directory.newest().is_some_and(|it| !it.table.scales.is_empty());
         let of_scales = has_scales.then_some(crate::wire::WIRE_SCALES);
-        rows.filter_map(needed).chain(of_routes).chain(of_scales).max().unwrap_or(WIRE_VERSION_MIN)
+        let has_power = self.directory.newest().is_some_and(|it| !it.table.power.is_empty());
+        let of_power = has_power.then_some(crate::wire::WIRE_POWER);
+        rows.filter_map(needed)
+            .chain(of_routes)
+            .chain(of_scales)
+            .chain(of_power)
+            .max()
+            .unwrap_or(WIRE_VERSION_MIN)
     }
 
     fn accept(

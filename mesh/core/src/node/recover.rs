@@ -133,6 +133,7 @@ impl Node {
             departure: super::departure::Departure::default(),
             withdrawal: None,
             planning: Default::default(),
+            power: Default::default(),
             other_memory: Default::default(),
             questions: Default::default(),
             called_at: now,

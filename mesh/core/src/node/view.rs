@@ -253,6 +253,7 @@ impl Node {
         let state = match member.standing {
             Standing::Up if suspect => "suspect",
             Standing::Up => "up",
+            Standing::Down if self.sleeps(member) => "asleep",
             Standing::Down => "down",
             Standing::Left => "left",
         };
@@ -276,12 +277,21 @@ impl Node {
             rtt_us: watch.and_then(|w| w.rtt).map(|rtt| rtt.as_micros() as u64),
             addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
             why: self.board_why(now, node, member).map_or(Reason::Nothing, Reason::from),
+            power: self.power_view(node),
         }
     }
 
     /// Why a member is not up, or does not take part in everything.
     fn board_why(&self, now: Time, node: &NodeId, member: &Member) -> Option<BoardReason> {
         let ago = now.since(member.since).as_secs();
+        let table = self.directory.newest().map(|newest| &newest.table);
+        if self.sleeps(member)
+            || member.standing == Standing::Up && table.is_some_and(|it| it.is_resting(node))
+        {
+            let decided =
+                self.power_view(node).filter(|_| table.is_some_and(|it| it.is_resting(node)));
+            return Some(BoardReason::Resting(decided.map_or("sleeps".to_owned(), |it| it.why)));
+        }
         match (member.standing, self.membership.suspicions().get(node)) {
             (Standing::Up, Some(suspicion)) => {
                 let by = suspicion.by.iter().map(|by| self.name_of(by)).collect();
@@ -294,7 +304,6 @@ impl Node {
             }
             (Standing::Left, _) => return Some(BoardReason::Left(ago)),
         }
-        let table = self.directory.newest().map(|newest| &newest.table);
         if table.is_some_and(|table| table.is_leaving(node)) {
             Some(BoardReason::Leaving)
         } else if table.is_some_and(|table| table.is_drained(node)) {
@@ -340,7 +349,9 @@ impl Node {
     fn findings(&self, now: Time, node: &NodeId, member: &Member) -> Vec<Reason> {
         let view = self.node_view(now, node, member);
         let seconds = now.since(member.since).as_secs();
+        let is_told = matches!(view.why, Reason::Board(BoardReason::Resting(_)));
         let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
+        findings.extend(view.power.filter(|_| !is_told).map(|it| Finding::Power(it.why)));
         if view.me {
             findings.push(Finding::Answers(self.view(now).0));
         }

@@ -106,6 +106,7 @@ impl Node {
     /// Begins the withdrawal of a computer that shuts down.
     pub(super) fn begin_to_vacate(&mut self, now: Time, command: OpId, out: &mut Effects) {
         self.failover.close();
+        self.tell_of_shutdown(now, out);
         self.begin_to_withdraw(now, command, Some(READY_MAX), out);
         self.withdrawal.iter_mut().for_each(|way| way.is_shutdown = true);
     }

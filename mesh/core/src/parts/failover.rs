@@ -22,6 +22,7 @@
 //! - `rolling`: a new version reaches the instances of a service one by one.
 //! - `repair`: moves to a chosen board, and the repair of broken rules of placement.
 //! - `provision`: the master checks and carries out what a policy for scaling proposes.
+//! - `power`: which board sleeps, is woken or is cycled.
 //! - `peak`: the measured memory of an instance.
 //! - `ability`: whether this board could start the instances that it stands by for.
 //! - `trial`: a new specification is tried on the standby, and taken back if it fails.
@@ -53,6 +54,7 @@ mod order_decisions;
 pub mod orders;
 mod passed;
 mod peak;
+mod power;
 mod preparation;
 mod provision;
 mod recoveries;
@@ -136,6 +138,7 @@ pub struct Failover {
     proving: rolling::Proving,
     repairs: repair::Repairs,
     courses: provision::Courses,
+    power_clocks: power::PowerClocks,
     jobs: jobs::Jobs,
     keys: keys::Keys,
     order_queue: OrderQueue,
@@ -284,6 +287,7 @@ impl Failover {
             proving: BTreeMap::new(),
             repairs: repair::Repairs::default(),
             courses: BTreeMap::new(),
+            power_clocks: power::PowerClocks::default(),
             jobs: jobs::Jobs::default(),
             keys: keys::Keys::default(),
             order_queue: OrderQueue::default(),
@@ -323,6 +327,7 @@ impl Failover {
             );
         }
         self.follow_jobs(ctx);
+        self.power_clocks.follow(ctx);
         self.follow_abilities(ctx);
         self.note_forgotten(ctx);
         self.keys.follow_table(ctx);

@@ -611,6 +611,10 @@ impl Membership {
             return;
         }
         self.rings_stale = true;
+        let table = ctx.directory.newest().map(|newest| &newest.table);
+        if table.and_then(|it| it.power_of(&node)).is_some_and(|it| it.is_asleep()) {
+            return;
+        }
         let alerters = u16::try_from(alerters).unwrap_or(u16::MAX);
         ctx.event(Event::MemberDown { node, name, incarnation: incarnation.0, alerters });
     }

@@ -47,6 +47,8 @@ pub(crate) struct Placer<'a> {
     /// The instances that are not stopped.
     rows: BTreeMap<Instance, (Row, Need)>,
     loads: Loads,
+    /// Sleeping boards that count as awake, to see what they would be good for.
+    pub(super) assumed_awake: BTreeSet<NodeId>,
 }
 
 /// Whether a new active may use the capacity that a board keeps for takeovers.
@@ -69,6 +71,8 @@ pub(super) struct Rank {
     pub(super) distance: u8,
     /// Only for a heavy instance.
     pub(super) class: Option<Reverse<Class>>,
+    /// A board that could sleep gets work last.
+    pub(super) can_sleep: bool,
     /// The part of the board that is in use, millionths.
     pub(super) share: u64,
 }
@@ -89,8 +93,9 @@ impl<'a> Placer<'a> {
         table: &'a Table,
         master: NodeId,
     ) -> Self {
-        let (rows, loads) = Default::default();
-        let mut placer = Self { members, specs, directory, table, master, rows, loads };
+        let (rows, loads, assumed_awake) = Default::default();
+        let mut placer =
+            Self { members, specs, directory, table, master, rows, loads, assumed_awake };
         table.rows.iter().for_each(|row| placer.put(row.clone()));
         placer
     }
@@ -242,6 +247,12 @@ impl<'a> Placer<'a> {
         Err(refusals.explain(choice.need))
     }
 
+    /// Whether an instance could begin anew on any board.
+    pub(super) fn is_without_data(&self, row: &Row) -> bool {
+        self.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none())
+            || self.directory.serving(&row.instance()).is_some_and(|it| it.later.without_data)
+    }
+
     /// Whether a board meets the requirements of a service.
     pub(crate) fn is_fit(&self, spec: &ServiceSpec, node: &NodeId) -> bool {
         self.members
@@ -366,6 +377,7 @@ impl<'a> Choice<'a> {
             siblings: self.siblings.get(node).copied().unwrap_or_default(),
             distance: self.near.iter().map(distance).min().unwrap_or_default(),
             class: self.need.is_heavy.then_some(Reverse(member.record.board.class)),
+            can_sleep: member.record.can_sleep(),
             share: Capacity::of(&member.record).share(load),
         }
     }
@@ -405,13 +417,18 @@ impl<'a> Choice<'a> {
         full: impl Fn(&NodeId, &Member) -> Option<Refusal>,
         rank: impl Fn(&NodeId, &Member) -> R,
     ) -> Result<NodeId, NoRoom> {
-        let Placer { members, table, .. } = self.placer;
+        let Placer { members, table, assumed_awake, .. } = self.placer;
         let mut refusals = Refusals::default();
-        let candidates = members.up().filter(|(node, _)| !self.skipped.contains(node));
+        let assumed = assumed_awake.iter().filter(|node| !members.is_up(node));
+        let candidates =
+            members.up().chain(assumed.filter_map(|node| Some((node, members.get(node)?))));
+        let candidates = candidates.filter(|(node, _)| !self.skipped.contains(node));
         let fit = candidates.filter(|(node, member)| {
             let has_port = self.has_fixed_port() && self.siblings.contains_key(node);
             let unavailable = (table.is_drained(node).then_some("drained"))
                 .or(table.is_leaving(node).then_some("leaving"))
+                .or((table.is_resting(node) && !assumed_awake.contains(node))
+                    .then_some("going to sleep"))
                 .or(silent.contains(node).then_some("silent"))
                 .or(has_port
                     .then_some("with another instance on its fixed port (use `publish` instead)"));

@@ -17,6 +17,7 @@ use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError, Gap};
 use crate::base::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
 use crate::base::signed::{Signable, Signed};
+use crate::state::power::PowerVerb;
 use crate::state::specs::SpecHash;
 use crate::state::table::CheckpointId;
 use crate::trust::record::Name;
@@ -147,6 +148,13 @@ pub enum Action {
         service: Name,
         /// The policy. None: that of the file counts again.
         policy: Option<PolicyName>,
+    },
+    /// Let a board sleep, wake it, or cycle its power.
+    Power {
+        /// The board.
+        node: NodeId,
+        /// What to do.
+        verb: PowerVerb,
     },
 }
 

@@ -1,6 +1,7 @@
 //! A change of the table, which other parts ask the authority for, and its result. Data without behaviour.
 
 use super::jobs::JobStep;
+use super::power::PowerRecord;
 use super::scales::ScaleRecord;
 use super::table::Row;
 use crate::base::id::{Epoch, NodeId};
@@ -71,6 +72,15 @@ pub enum ChangeOf {
         /// The rows.
         rows: Vec<RowChange>,
     },
+    /// A board sleeps, wakes or is cycled.
+    Power {
+        /// The board.
+        node: NodeId,
+        /// The revision that the change was made for. `None`: there must be no record.
+        made_for: Option<u32>,
+        /// The new record. `None`: remove it.
+        record: Option<PowerRecord>,
+    },
 }
 
 /// The change of one row, with the fields of [`ChangeOf::Row`].
@@ -111,9 +121,11 @@ impl ChangeOf {
             Self::Rows(all) | Self::Scale { rows: all, .. } => {
                 all.iter().map(|it| (&it.instance, it.made_for, it.row.as_ref())).collect()
             }
-            Self::Drain { .. } | Self::Leave { .. } | Self::Job { .. } | Self::Route { .. } => {
-                Vec::new()
-            }
+            Self::Drain { .. }
+            | Self::Leave { .. }
+            | Self::Job { .. }
+            | Self::Route { .. }
+            | Self::Power { .. } => Vec::new(),
         }
     }
 }

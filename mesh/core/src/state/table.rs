@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::jobs::{JOBS_MAX, JobRecord};
+use super::power::{POWER_RECORDS_MAX, PowerRecord};
 use super::routes::{ROUTES_MAX, RouteRecord};
 use super::scales::{SCALES_MAX, ScaleRecord};
 use crate::base::bounded::List;
@@ -125,6 +126,8 @@ pub struct Table {
     pub routes: Vec<RouteRecord>,
     /// The records of the services that scale, sorted by service.
     pub scales: Vec<ScaleRecord>,
+    /// The boards that sleep or are being switched, sorted by id.
+    pub power: Vec<PowerRecord>,
 }
 
 /// One instance of a service. A journal holds it in full; a table writes it in compact form.
@@ -241,9 +244,9 @@ impl Table {
         self.leaving.binary_search(node).is_ok()
     }
 
-    /// Whether this board is drained or leaving: it should run nothing and be no voter.
+    /// Whether this board is drained, leaving or resting: it should run nothing and be no voter.
     pub fn is_draining_or_leaving(&self, node: &NodeId) -> bool {
-        self.is_drained(node) || self.is_leaving(node)
+        self.is_drained(node) || self.is_leaving(node) || self.is_resting(node)
     }
 
     /// The name of [`Table::is_draining_or_leaving`] in release 0.1.0.
@@ -299,7 +302,7 @@ struct Compact {
     leaving: List<u16, DRAINED_MAX>,
 }
 
-/// The next voters, and the records of services. A table cannot grow at its end, because its signatures follow it. Without
+/// The next voters, and the records of services and of power. A table cannot grow at its end, because its signatures follow it. Without
 /// records, this has the bytes of the `Option` that boards below wire version 4 expect.
 #[derive(Serialize, Deserialize)]
 enum Optional {
@@ -312,6 +315,13 @@ enum Optional {
         List<JobRecord, JOBS_MAX>,
         List<RouteRecord, ROUTES_MAX>,
         List<ScaleRecord, SCALES_MAX>,
+    ),
+    Power(
+        Option<List<u16, VOTERS_MAX>>,
+        List<JobRecord, JOBS_MAX>,
+        List<RouteRecord, ROUTES_MAX>,
+        List<ScaleRecord, SCALES_MAX>,
+        List<PowerRecord, POWER_RECORDS_MAX>,
     ),
 }
 
@@ -402,6 +412,16 @@ impl From<Table> for Compact {
             version: table.version,
             voters: side(&table.voters),
             optional: match table.incoming.as_ref().map(side) {
+                incoming if !table.power.is_empty() => {
+                    let (jobs, routes) = (List::capped(table.jobs), List::capped(table.routes));
+                    Optional::Power(
+                        incoming,
+                        jobs,
+                        routes,
+                        List::capped(table.scales),
+                        List::capped(table.power),
+                    )
+                }
                 incoming if !table.scales.is_empty() => {
                     let (jobs, routes) = (List::capped(table.jobs), List::capped(table.routes));
                     Optional::Scales(incoming, jobs, routes, List::capped(table.scales))
@@ -437,7 +457,7 @@ impl TryFrom<Compact> for Table {
             let nodes = side.iter().map(|index| node(*index)).collect::<Result<Vec<_>, _>>()?;
             Ok(List::capped(nodes))
         };
-        let mut scales = Vec::new();
+        let (mut scales, mut power) = (Vec::new(), Vec::new());
         let (incoming, jobs, routes) = match compact.optional {
             Optional::None => (None, Vec::new(), Vec::new()),
             Optional::Incoming(incoming) => (Some(incoming), Vec::new(), Vec::new()),
@@ -449,6 +469,10 @@ impl TryFrom<Compact> for Table {
                 scales = records.into_vec();
                 (incoming, jobs.into_vec(), routes.into_vec())
             }
+            Optional::Power(incoming, jobs, routes, scaled, records) => {
+                (scales, power) = (scaled.into_vec(), records.into_vec());
+                (incoming, jobs.into_vec(), routes.into_vec())
+            }
         };
         let mut rows = Vec::with_capacity(compact.rows.len());
         for row in &compact.rows {
@@ -456,6 +480,7 @@ impl TryFrom<Compact> for Table {
         }
         let sorted = rows.windows(2).all(|w| key(&w[0]) < key(&w[1]))
             && jobs.is_sorted_by(|one, next| one.service < next.service)
+            && power.is_sorted_by(|one, next| one.node < next.node)
             && routes.is_sorted_by(|one, next| one.service < next.service)
             && scales.is_sorted_by(|one, next| one.service < next.service);
         let voters: Voters = side(&compact.voters)?;
@@ -483,6 +508,7 @@ impl TryFrom<Compact> for Table {
             jobs,
             routes,
             scales,
+            power,
         })
     }
 }
@@ -546,6 +572,7 @@ mod tests {
             jobs: Vec::new(),
             routes: Vec::new(),
             scales: Vec::new(),
+            power: Vec::new(),
         }
     }
 

@@ -3,9 +3,11 @@
 //! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
 //! blocks, so a refutation does not wait for a slow disk.
 
+use super::power::{self, PowerClaims};
 use super::record::{Admission, Board, Leave, Name, NodeRecord, Reachability};
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::List;
+use crate::base::codec;
 use crate::base::id::{Incarnation, Keypair, NodeId};
 use crate::base::signed::Signed;
 use crate::interface::config::{Belonging, Config};
@@ -140,6 +142,17 @@ impl Myself {
         self.signed = seal(&self.config, &self.record);
     }
 
+    /// Sets what this node says about power. Returns whether that has changed, as [`Myself::set_addresses`] does.
+    pub(crate) fn set_power(&mut self, claims: &PowerClaims) -> bool {
+        if self.record.power() == *claims {
+            return false;
+        }
+        let bytes = codec::encode(claims).ok().filter(|_| *claims != PowerClaims::default());
+        self.record.set_extension(power::EXTENSION, bytes);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
     /// The first message on a connection. `answer`: the peer has connected again and said hello again.
     pub fn hello(&self, answer: bool) -> Hello {
         Hello {
@@ -194,6 +207,6 @@ impl Myself {
 
 fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
     // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. The extensions of this
-    // version add a few bytes.
+    // version add less than 300 bytes.
     Signed::seal(record, &config.keypair).expect("a record is below the limit")
 }

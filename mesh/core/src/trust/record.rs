@@ -55,13 +55,23 @@ const OTHER_MEMORY: u16 = 1;
 impl NodeRecord {
     /// The memory that other programs use on the board, MiB. 0 if the board does not say.
     pub fn other_memory_mib(&self) -> u32 {
-        let given = self.extensions.iter().find(|(kind, _)| *kind == OTHER_MEMORY);
-        given.and_then(|(_, bytes)| bytes.first_chunk().copied()).map_or(0, u32::from_le_bytes)
+        self.extension(OTHER_MEMORY)
+            .and_then(|bytes| bytes.first_chunk().copied())
+            .map_or(0, u32::from_le_bytes)
     }
 
     pub(super) fn set_other_memory(&mut self, mib: u32) {
-        let given = Blob::try_from(mib.to_le_bytes().to_vec()).ok();
-        self.extensions = List::capped(given.map(|bytes| (OTHER_MEMORY, bytes)));
+        self.set_extension(OTHER_MEMORY, Some(mib.to_le_bytes().to_vec()));
+    }
+
+    pub(super) fn extension(&self, kind: u16) -> Option<&[u8]> {
+        self.extensions.iter().find(|(known, _)| *known == kind).map(|(_, bytes)| &bytes[..])
+    }
+
+    pub(super) fn set_extension(&mut self, kind: u16, bytes: Option<Vec<u8>>) {
+        let others = self.extensions.iter().filter(|(known, _)| *known != kind).cloned();
+        let given = bytes.and_then(|bytes| Blob::try_from(bytes).ok());
+        self.extensions = List::capped(others.chain(given.map(|bytes| (kind, bytes))));
     }
 }
 

@@ -100,6 +100,7 @@ impl Names<'_> {
                 "the mesh was recovered by force in two places (generation {generation}): this board \
                  follows the other place, and changes that were made here since then may be lost"
             ),
+            Event::Power { name, power, .. } => format!("{name} {}", power.why),
             Event::Left => "this board left the mesh".to_owned(),
             Event::Stays => STAYS.to_owned(),
             Event::Halted { why } => format!("this board stopped for good: {why}"),

@@ -169,6 +169,7 @@ impl Explain for BoardReason {
             }
             Self::Down(ago) => write!(f, "no answer; declared down {ago} s ago"),
             Self::Left(ago) => write!(f, "left {ago} s ago"),
+            Self::Resting(why) => write!(f, "it {why}"),
             Self::Revoked => f.write_str("revoked by the operator"),
             Self::Drained => {
                 write!(f, "drained: it hosts and decides nothing until {undrain}")

@@ -12,6 +12,7 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hedgerow_core::interface::io::Event;
+use hedgerow_core::state::power::PowerPhase;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::sync::broadcast;
@@ -200,6 +201,7 @@ fn routine(stamped: &Stamped) -> Arc<str> {
 fn is_notable(event: &Event) -> bool {
     match event {
         Event::JobEnded { run, .. } => run.went_wrong() || run.turn.missed > 0,
+        Event::Power { power, .. } => power.phase != PowerPhase::Suspending,
         Event::Started { .. }
         | Event::Admitted { .. }
         | Event::Refused { .. }

@@ -34,6 +34,7 @@ impl Scene {
             rtt_us: None,
             addresses: Vec::new(),
             why: Reason::Nothing,
+            power: None,
         };
         let status: StatusView = serde_json::from_value(serde_json::json!({
             "node": id(0), "name": "b0", "mesh": MeshId::of_root(&id(0)), "mesh_name": "home",

@@ -167,8 +167,9 @@ impl Visit {
         let reachable = self.node.reachable();
         let mut nodes = status.nodes;
         nodes.retain(|it| it.state != "left");
-        nodes
-            .sort_by_key(|it| (!it.me, it.state == "down", !reachable.contains(&it.node), it.node));
+        nodes.sort_by_key(|it| {
+            (!it.me, matches!(it.state, "down" | "asleep"), !reachable.contains(&it.node), it.node)
+        });
         let contact = |it: &NodeView| Contact {
             node: it.node,
             name: Name::capped(&it.name),

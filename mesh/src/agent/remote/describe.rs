@@ -59,7 +59,7 @@ impl Client {
         let Reply::Nodes(mut nodes) = self.answer(Command::Nodes).await? else {
             return Err(AskError::bug());
         };
-        nodes.retain(|it| !matches!(it.state, "down" | "left"));
+        nodes.retain(|it| !matches!(it.state, "down" | "asleep" | "left"));
         Ok(nodes)
     }
 

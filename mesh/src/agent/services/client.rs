@@ -26,6 +26,7 @@ pub(in crate::agent) struct Handle {
     pub(super) updates: crate::updates::Handle,
     pub(super) looks: tokio::sync::mpsc::Sender<super::data::Look>,
     pub(in crate::agent) telemetry: Arc<crate::agent::telemetry::Shared>,
+    pub(super) switches: tokio::sync::broadcast::Sender<hedgerow_core::interface::power::Switch>,
     pub(super) wishes: super::Wishes,
     pub(super) waiting: super::given::Waiting,
     pub(super) alerts: super::alerts::Alerts,

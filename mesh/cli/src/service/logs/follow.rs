@@ -69,7 +69,10 @@ impl<'a> Table<'a> {
     pub(super) async fn read_all(&self, place: &mut Place) -> (Vec<String>, Outcome) {
         let node = place.board.as_ref().map(|board| board.node);
         let is_down = |status: &Status| {
-            status.nodes.iter().any(|it| Some(it.node) == node && it.state == "down")
+            status
+                .nodes
+                .iter()
+                .any(|it| Some(it.node) == node && matches!(it.state, "down" | "asleep"))
         };
         let (mut all, mut bytes) = (Vec::new(), 0);
         let read = async {

@@ -11,6 +11,7 @@ use super::work::{Optional, Order, Ordered, plain};
 use crate::context::Context;
 use crate::names::{Lifetime, ShortName};
 use crate::output::{PlannedMove, Said};
+use crate::power::{self, PowerArgs, Verb};
 use crate::prune::{self, Item, PruneArgs, Skipped};
 use crate::service::placement;
 use crate::web::problem::{Body, Path};
@@ -95,6 +96,24 @@ pub(super) fn routes() -> ApiRouter<Context> {
             "/v1/boards/{board}/forget",
             post_with(forget, about("forget", "Remove a board that is gone for good")),
         ),
+        (
+            "/v1/boards/{board}/sleep",
+            post_with(
+                |it, path| switch(it, path, Verb::Sleep),
+                about("sleep", "Let a board sleep"),
+            ),
+        ),
+        (
+            "/v1/boards/{board}/wake",
+            post_with(|it, path| switch(it, path, Verb::Wake), about("wake", "Wake a board")),
+        ),
+        (
+            "/v1/boards/{board}/cycle",
+            post_with(
+                |it, path| switch(it, path, Verb::Cycle),
+                about("cycle", "Switch a board that is down off and on"),
+            ),
+        ),
         ("/v1/rebalance", post_with(rebalance, about("rebalance", "Spread the services better"))),
         (
             "/v1/prune",
@@ -121,6 +140,11 @@ async fn drain<const DRAINED: bool>(order: Order, Path(path): Path<Board>) -> Or
 
 async fn forget(order: Order, Path(path): Path<Board>) -> Ordered {
     order.give_plain(async move |it| upkeep::forget(it, &path.board).await).await
+}
+
+async fn switch(order: Order, Path(Board { board }): Path<Board>, action: Verb) -> Ordered {
+    let args = PowerArgs { board, action, no_wait: true };
+    order.give_plain(async move |it| power::order(it, &args).await).await
 }
 
 async fn rebalance(order: Order, Optional(how): Optional<RebalanceOrder>) -> Ordered<Moves> {

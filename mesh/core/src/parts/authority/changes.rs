@@ -142,6 +142,9 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
             // A takeover may have come first in the same version.
             table.follow_retirement(&record.service);
         }
+        ChangeOf::Power { node, made_for, record } => {
+            table.put_power((*node, *made_for), record.clone())?
+        }
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }

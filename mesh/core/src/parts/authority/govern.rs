@@ -120,14 +120,15 @@ impl Authority {
                 if reign.learns_slowly(node, self.table.version, long_ago))
         };
         // A voter that cannot sign opens the mesh to false tables (rule `signed-tables`).
-        let mut eligible: Vec<(bool, bool, Rank, NodeId)> = ctx
+        let mut eligible: Vec<(bool, bool, bool, Rank, NodeId)> = ctx
             .members
             .up()
             .filter(|(node, member)| {
                 member.record.board.durable && !self.table.is_draining_or_leaving(node)
             })
             .map(|(node, member)| {
-                (!can_sign(ctx.members, node), is_slow(node), Rank::of(member), *node)
+                let can_sleep = member.record.can_sleep();
+                (!can_sign(ctx.members, node), is_slow(node), can_sleep, Rank::of(member), *node)
             })
             .collect();
         eligible.sort_unstable();

@@ -266,6 +266,7 @@ impl Failover {
         self.roll(ctx, snapshot);
         self.repair(ctx, snapshot);
         self.provision(ctx, snapshot);
+        self.govern_power(ctx, snapshot);
     }
 
     /// A standby, or a board that is being filled, says whether it could start the instance.
@@ -301,6 +302,10 @@ impl Failover {
         }
         self.fills.insert(row.instance(), FillingBoard { node: from, optional, able: Some(able) });
         // If there is no other board, one that only keeps the state is better than none.
+        // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
+        let table = ctx.directory.newest().map(|newest| &newest.table);
+        let optional =
+            optional || table.zip(row.standby).is_some_and(|(it, node)| it.is_resting(&node));
         let drops =
             !able && (optional || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
         drops.then(|| Row { fill: None, ..row.clone() })

@@ -61,6 +61,7 @@ pub(super) fn is_passed(action: &Action) -> bool {
         | Action::Remove { .. }
         | Action::RecoverMesh { .. }
         | Action::Forget { .. }
+        | Action::Power { .. }
         | Action::Drain { .. } => false,
     }
 }
@@ -81,7 +82,10 @@ pub(super) fn service_of(action: &Action) -> Option<&Name> {
         | Action::Stop(service) => Some(service),
         Action::Remove { service, .. } => Some(service),
         Action::Run(spec) => Some(&spec.name),
-        Action::Drain { .. } | Action::Forget { .. } | Action::RecoverMesh { .. } => None,
+        Action::Drain { .. }
+        | Action::Power { .. }
+        | Action::Forget { .. }
+        | Action::RecoverMesh { .. } => None,
     }
 }
 

@@ -36,7 +36,9 @@ use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::wire::failover::{Pass, Prepare, Spec, Submit, Submitted, Working};
-use crate::wire::{WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_ROUTES, WIRE_SCALES, WIRE_STARTS};
+use crate::wire::{
+    WIRE_GRACEFUL, WIRE_JOBS, WIRE_PLACES, WIRE_POWER, WIRE_ROUTES, WIRE_SCALES, WIRE_STARTS,
+};
 
 /// The time between two attempts to reach the master.
 const ORDER_RETRY: Duration = Duration::from_millis(200);
@@ -83,6 +85,7 @@ fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
 
 /// An order that some board of the mesh could not read is refused.
 fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> Answer {
+    let power = Text::capped("power");
     let (service, wire) = match &order.action {
         // An older master would let the service begin empty.
         Action::Run(spec) if !signed.given_states().is_empty() => (&spec.name, WIRE_PLACES),
@@ -93,6 +96,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
         Action::RunJob(service) => (service, WIRE_JOBS),
         Action::Route { service, .. } => (service, WIRE_ROUTES),
         Action::ScaleBy { service, .. } => (service, WIRE_SCALES),
+        Action::Power { .. } => (&power, WIRE_POWER),
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
@@ -472,6 +476,25 @@ impl Failover {
         }
     }
 
+    /// Refuses an order, unless it lacks only room that a sleeping board has.
+    fn refuse_or_wait(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        (id, order, hash): (u64, &Order, SpecHash),
+        error: CommandError,
+    ) {
+        let lacks_room = matches!(error, CommandError::NoRoom(_)) && snapshot.reign.is_some();
+        if !lacks_room || !self.wakes_for_order(ctx, snapshot, &order.action) {
+            return self.order_queue.close(ctx, id, Err(error));
+        }
+        if let Some(open) = self.order_queue.open.get_mut(&id) {
+            open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
+            open.search = Default::default();
+        }
+        self.order_queue.on_progress(ctx, id, Progress::Working);
+    }
+
     /// Turns an order into a change of the newest chosen table.
     fn decide(
         &mut self,
@@ -486,6 +509,13 @@ impl Failover {
             // Failures with the old specification say nothing about the new one.
             self.passed_over.retain(|instance, _| instance.service != spec.name);
             self.fills.retain(|instance, _| instance.service != spec.name);
+        }
+        if let Action::Power { node, verb } = order.action {
+            let order = Some(noted(order));
+            return match self.decide_power(ctx, snapshot, (node, verb)) {
+                Ok(what) => self.notices.push(Notice::Change(Box::new(Change { id, what, order }))),
+                Err(error) => self.order_queue.close(ctx, id, Err(error)),
+            };
         }
         let pending = self.pending(snapshot);
         let Some(open) = self.order_queue.open.get_mut(&id) else { return };
@@ -514,12 +544,13 @@ impl Failover {
             | Action::Checkpoint(_)
             | Action::Restore { .. }
             | Action::Recover { .. }
+            | Action::Power { .. }
             | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
         };
         let what = match decided {
             Ok(Some(what)) => what,
             Ok(None) => return open.stage = Stage::DecideAgain(Box::new(order.clone()), hash),
-            Err(error) => return self.order_queue.close(ctx, id, Err(error)),
+            Err(error) => return self.refuse_or_wait(ctx, snapshot, (id, order, hash), error),
         };
         if let Some(board) =
             who_prepares(ctx, order, &what).into_iter().find(|it| !open.prepared_on.contains(it))

@@ -113,6 +113,7 @@ impl Failover {
             | Action::Remove { .. }
             | Action::RecoverMesh { .. }
             | Action::Forget { .. }
+            | Action::Power { .. }
             | Action::Drain { .. } => {}
         }
         Progress::Silent

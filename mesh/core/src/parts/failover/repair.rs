@@ -148,8 +148,10 @@ impl Failover {
     fn find_repair(&self, ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot) -> Option<Repair> {
         let placer = placer(ctx, &self.pending(snapshot))?;
         let excluded = |row: &Row| {
-            let fresh =
-                ctx.members.up().map(|(node, _)| *node).filter(|node| !is_steady(ctx, node));
+            let is_fresh = |node: &NodeId| {
+                !is_steady(ctx, node) && !self.power_clocks.has_just_woken(ctx, node)
+            };
+            let fresh = ctx.members.up().map(|(node, _)| *node).filter(is_fresh);
             let mut excluded = self.no_targets(ctx, snapshot, row)?;
             excluded.extend(fresh);
             (ctx.speaks(&row.active, WIRE_PLACES) && can_be_spared(ctx, row)).then_some(excluded)

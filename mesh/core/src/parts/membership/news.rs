@@ -244,9 +244,15 @@ impl Membership {
         let known = before.is_some();
         let was_forgotten = ctx.members.is_forgotten(&node);
         let was_up = before.is_some_and(|member| member.standing == Standing::Up);
+        let (power, known_power) = (record.power(), before.map(|it| it.record.power()));
         let moved = before.is_none_or(|Member { record: old, .. }| {
             old.addresses != record.addresses || old.reachability != record.reachability
         });
+        // After a restart, this board must still know who sleeps, and how to wake it.
+        let moved = moved
+            || known_power.is_some_and(|it| {
+                (it.is_asleep, it.abilities) != (power.is_asleep, power.abilities)
+            });
         // After a restart, a board behind a forwarded port learns its outside address only if a member dials it there.
         if let Some(Member { record: old, .. }) = before
             && (old.reachability, record.reachability)
@@ -269,7 +275,9 @@ impl Membership {
         if let Some(watched) = self.watches.get_mut(&node) {
             watched.watch.renew(ctx.now);
         }
-        if !was_up {
+        if power.is_asleep {
+            self.rings_stale = true;
+        } else if !was_up {
             self.rings_stale = true;
             self.leaves.remove(&node);
             ctx.event(Event::MemberUp { node, name, incarnation });
@@ -286,14 +294,22 @@ impl Membership {
         record: NodeRecord,
         joined: Joined,
     ) -> bool {
-        let node = record.node;
+        let (node, power) = (record.node, record.power());
+        // A board that only says whether it is idle has been up all the time.
+        let is_same_life = |it: &&Member| {
+            it.standing == Standing::Up
+                && it.record.board == record.board
+                && it.record.power().idle != power.idle
+                && !power.is_asleep
+        };
+        let since = ctx.members.get(&node).filter(is_same_life).map_or(ctx.now, |it| it.since);
         let member = Member {
             record,
             signed: joined.record,
             credential: joined.credential,
             admission: joined.admission,
-            standing: Standing::Up,
-            since: ctx.now,
+            standing: if power.is_asleep { Standing::Down } else { Standing::Up },
+            since,
         };
         let fits = ctx.members.put(member).is_ok();
         if !fits {

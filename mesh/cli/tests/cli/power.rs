@@ -1,0 +1,170 @@
+//! Boards that sleep, wake and are cycled. The hook `suspend` stops the agent, and a stand-in for the network card lets it go on.
+
+use std::fs;
+use std::net::UdpSocket;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::harness::board::{Board, until};
+use crate::harness::network::Lan;
+
+const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
+const SLEEPER: &str = r#"
+suspend = "kill -STOP $PPID"
+wake_on_lan = "02:00:00:00:00:03"
+"#;
+/// The fixed port gives each instance a board of its own.
+const WEB: &str = r#"
+name = "web"
+command = ["sleep", "600"]
+port = [{ name = "http", port = 8080 }]
+spare = 0
+replicas = 4
+"#;
+
+fn set_power(board: &Board, settings: &str) {
+    let settings = settings.replace("HOME", board.home.to_str().unwrap());
+    fs::write(board.home.join("hedgerow.toml"), format!("[power]\n{settings}")).unwrap();
+}
+
+/// One board for each of the settings. The first three vote.
+fn mesh(lan: &Lan, settings: &[&str]) -> Vec<Board> {
+    let mut boards: Vec<Board> = Vec::new();
+    for (place, settings) in settings.iter().enumerate() {
+        let mut board = Board::new();
+        match boards.first() {
+            None => board.json(&["init", "home"]),
+            Some(founder) => board.joins(&founder.ticket()).json(),
+        };
+        set_power(&board, settings);
+        lan.up(&mut board, place, &format!("pi-{place}"), "wan");
+        boards.push(board);
+        until("the boards have met", || {
+            let status = boards[0].status().unwrap();
+            status["up"] == place + 1 && (place < 2 || status["master"]["voters_up"] == 3)
+        });
+    }
+    boards
+}
+
+/// Lets the agent go on at the first magic packet for it.
+fn listen(lan: &Lan, place: usize, board: &Board) -> thread::JoinHandle<()> {
+    let bind = || {
+        lan.go_to(place);
+        UdpSocket::bind("0.0.0.0:9").unwrap()
+    };
+    let card = thread::scope(|scope| scope.spawn(bind).join().unwrap());
+    card.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let agent = Pid::from_child(board.daemon.as_ref().unwrap());
+    thread::spawn(move || {
+        let mut packet = [0; 200];
+        let length = card.recv(&mut packet).unwrap();
+        assert_eq!(packet[..length], [&[0xff; 6][..], &MAC.repeat(16)].concat());
+        // A real board needs some seconds, too.
+        thread::sleep(Duration::from_secs(3));
+        kill_process(agent, Signal::CONT).unwrap();
+    })
+}
+
+fn state(by: &Board, name: &str) -> String {
+    let nodes = by.nodes();
+    let found = nodes.as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+    found["state"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() {
+    let Some(lan) = Lan::new(4) else { return };
+    let cycler = "cycle_after = '5s'\n[power.of.pi-3]\ncycle = 'touch HOME/cycled'";
+    let sleeper = format!("{SLEEPER}sleep_after = '3s'\nidle_cpu = '100%'");
+    let boards = mesh(&lan, &[cycler, SLEEPER, "", &sleeper]);
+    let pi = &boards[0];
+    until("it sleeps", || pi.events().contains("pi-3 sleeps: it ran no instance for 3 s"));
+    assert_eq!(state(pi, "pi-3"), "asleep");
+    assert!(pi.text(&["why", "pi-3"]).prose().contains("% CPU"));
+    let refusal = pi.ask(&["power", "pi-1", "sleep"]).failure(1, "still-needed");
+    assert!(refusal.contains("only 2 other boards could vote"), "{refusal}");
+    assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
+    // Longer than a verdict and `cycle_after` take.
+    thread::sleep(Duration::from_secs(8));
+    let status = pi.status().unwrap();
+    assert!(status["down"] == 0 && !status["problems"].to_string().contains("pi-3"), "{status}");
+    assert!(!pi.events().contains("member-down") && !pi.home.join("cycled").exists());
+
+    let card = listen(&lan, 3, &boards[3]);
+    fs::write(pi.home.join("web.toml"), WEB).unwrap();
+    pi.json(&["run", pi.home.join("web.toml").to_str().unwrap()]);
+    card.join().unwrap();
+    assert!(pi.events().contains("pi-3 is awake: no other board had room for web"));
+    assert!(pi.ps().as_array().unwrap().iter().any(|it| it["active"] == "pi-3"));
+    assert!(!boards[3].events().contains("stalled"));
+
+    pi.json(&["rm", "web"]);
+    until("it sleeps again", || state(pi, "pi-3") == "asleep");
+    let card = listen(&lan, 3, &boards[3]);
+    assert_eq!(pi.json(&["power", "pi-3", "wake"])["done"], "awake");
+    card.join().unwrap();
+}
+
+#[test]
+fn a_hook_that_hangs_or_fails_is_told_and_another_board_cycles_a_stopped_one_once() {
+    let Some(lan) = Lan::new(4) else { return };
+    let place = tempfile::tempdir().unwrap();
+    let folder = place.path().display();
+    // Whichever board is asked first hangs.
+    let cycler = format!(
+        "cycle_after = '5s'\nhook_timeout = '1s'\n[power.of.pi-3]\n\
+         cycle = 'mkdir {folder}/first && exec sleep 600; echo $HEDGEROW_POWER_BOARD >> {folder}/cycled'"
+    );
+    let broken = "suspend = 'exit 3'\nsleep_after = 'off'\nwake_on_lan = '02:00:00:00:00:03'";
+    let boards = mesh(&lan, &[&cycler, &cycler, "", broken]);
+    let pi = &boards[0];
+    assert!(pi.ask(&["power", "pi-2", "sleep"]).failure(1, "still-needed").contains("`suspend`"));
+    assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it is up"));
+    let told = pi.ask(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
+    assert!(told.contains("the hook `suspend` has ended with exit status: 3"), "{told}");
+    until("it is up again", || state(pi, "pi-3") == "up");
+
+    boards[3].signal(Signal::STOP);
+    let cycled = || fs::read_to_string(place.path().join("cycled")).unwrap_or_default();
+    until("it is cycled", || !cycled().is_empty());
+    boards[3].signal(Signal::CONT);
+    until("it is back", || pi.events().contains("pi-3 is back"));
+    assert_eq!(cycled(), "pi-3\n");
+    assert!(pi.events().contains("the hook `cycle` has not ended within 1s"), "{}", pi.events());
+}
+
+#[test]
+fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about_to_go() {
+    let mut first = Board::new();
+    first.json(&["init", "home"]);
+    fs::write(first.home.join("dog"), "").unwrap();
+    set_power(
+        &first,
+        "watchdog = 'HOME/dog'\nheartbeat = 'echo >> HOME/beats'\nheartbeat_every = '100ms'\n\
+         shutdown_notice = 'test -e HOME/battery'\nshutdown = 'touch HOME/off'",
+    );
+    first.up("first");
+    let file = first.home.join("web.toml");
+    fs::write(&file, "name = 'web'\ncommand = ['sleep', '600']").unwrap();
+    first.json(&["run", file.to_str().unwrap()]);
+    let second = Board::guest(&first, "second");
+    let mut third = Board::new();
+    third.joins(&first.ticket());
+    third.up("third");
+    until("the service is protected", || {
+        second.status().unwrap()["master"]["voters_up"] == 3 && second.ps()[0]["ready"] == true
+    });
+    let home = first.home.clone();
+    let read = |name: &str| fs::read_to_string(home.join(name)).unwrap_or_default();
+    until("there are signs of life", || read("dog").starts_with("...") && read("beats").len() > 2);
+    assert!(!home.join("off").exists());
+
+    fs::write(home.join("battery"), "").unwrap();
+    assert_eq!(first.ends(), Some(0));
+    assert!(home.join("off").exists() && read("dog").ends_with(".V"));
+    until("the service has moved", || second.events().contains(r#""event":"moved""#));
+    assert!(!second.events().contains("taken-over"));
+}

@@ -1,0 +1,83 @@
+//! What passes between a node and the code that runs the hooks for power.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
+use crate::state::power::PowerPhase;
+use crate::trust::power::PowerAbilities;
+
+/// What the driver tells about power.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PowerNews {
+    /// The settings of this board. Given at the start, if there are any.
+    Abilities(PowerAbilities),
+    /// The use of all processors since the last such news, percent. Given every few seconds on a board that can sleep.
+    Used(u8),
+    /// A [`Switch`] has failed.
+    Failed {
+        /// Its task.
+        task: SwitchId,
+        /// Why, for people. Every member sees this text.
+        why: String,
+    },
+}
+
+/// Names a [`Switch`]: the board that it is about, and the revision of the decision.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SwitchId {
+    pub(crate) node: NodeId,
+    pub(crate) revision: u32,
+}
+
+/// A hook to run, or a packet to send. Only a failure is answered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Switch {
+    /// For the answer.
+    pub task: SwitchId,
+    /// The name of the board that is switched.
+    pub board: String,
+    /// What to do.
+    pub how: Hook,
+}
+
+impl Switch {
+    /// The board that is switched.
+    pub fn node(&self) -> NodeId {
+        self.task.node
+    }
+}
+
+/// A way to switch a board.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Hook {
+    /// Suspend this board.
+    Suspend,
+    /// Run the hook `on` of that board.
+    On,
+    /// Run its hook `cycle`.
+    Cycle,
+    /// Send a magic packet into the network of that board. Repeated while the board is awaited.
+    MagicPacket {
+        /// Its network card.
+        mac: [u8; 6],
+        /// Its addresses.
+        addresses: Vec<core::net::Ipv4Addr>,
+    },
+}
+
+/// The last decision about the power of a board.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PowerView {
+    /// The step that the board has reached.
+    pub phase: PowerPhase,
+    /// Rises with every step.
+    pub revision: u32,
+    /// Whether something has failed on the way.
+    pub failed: bool,
+    /// What happens and why, with the figures.
+    pub why: String,
+}

@@ -1,0 +1,279 @@
+//! This board's part in power: it tells what it can do and when it is idle, and runs the hooks that the table asks of it.
+//!
+//! ```text
+//! the table says `suspending` ─▶ the record says `asleep` ─▶ the hook runs ─▶ the clock leaps ─▶ a new record, new links
+//! ```
+//!
+//! A hook may return before the board sleeps, or after it has woken. So only the leap of the lease clock shows that it has slept.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Node, Parts, Phase};
+use crate::base::bounded::Text;
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::{Time, Timeout};
+use crate::interface::effects::Effects;
+use crate::interface::io::{Effect, Event};
+use crate::interface::power::{Hook, PowerNews, PowerView, Switch, SwitchId};
+use crate::policy::power::{can_cycle, can_switch_on, ipv4_of};
+use crate::state::members::Member;
+use crate::state::power::{PowerPhase, PowerRecord};
+use crate::trust::power::PowerClaims;
+use crate::wire::gossip::Standing;
+use crate::wire::power::HookFailed;
+
+/// The time between two looks while something is under way.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// If no call has come for so long, the board has slept.
+const LEAP_MIN: Duration = Duration::from_secs(2);
+/// How long after the start of its hook a board must sleep.
+const SUSPENDS_WITHIN: Duration = Duration::from_secs(60);
+/// The time between two magic packets. The first one may come before the board sleeps.
+const PACKET_AGAIN: Duration = Duration::from_secs(2);
+/// How long links to the voters are wanted after a sleep, and to the master for a report.
+const ERRAND: Duration = Duration::from_secs(30);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Power {
+    /// The revision of each record that this board has seen. None before the first table.
+    seen: Option<BTreeMap<NodeId, u32>>,
+    /// The hooks that the table asks of this board.
+    tasks: BTreeMap<NodeId, Task>,
+    /// The decision on which this board goes to sleep, and when its hook began. None: it has not.
+    sleep: Option<(SwitchId, Option<Time>)>,
+    /// Since when this board is idle, and the highest use of its processors since then.
+    idle: Option<(Time, u8)>,
+    look_at: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Task {
+    id: SwitchId,
+    /// When to send the next magic packet.
+    again_at: Option<Time>,
+    failure: Option<HookFailed>,
+}
+
+impl Node {
+    pub(super) fn on_power_news(&mut self, now: Time, news: PowerNews, out: &mut Effects) {
+        match news {
+            PowerNews::Abilities(abilities) => {
+                self.power.idle = None;
+                self.claim(now, out, |claims| (claims.abilities, claims.idle) = (abilities, None));
+            }
+            PowerNews::Used(percent) => self.note_use(now, percent, out),
+            PowerNews::Failed { task, why } => self.fail_switch(now, task, &why, out),
+        }
+    }
+
+    /// Whether this board has said that it sleeps.
+    pub(super) fn is_asleep(&self) -> bool {
+        self.power.sleep.is_some()
+    }
+
+    /// Ends the sleep of this board if the call before this one was long ago. Returns whether it has slept.
+    pub(super) fn note_leap(&mut self, now: Time, before: Time, out: &mut Effects) -> bool {
+        let has_slept = self.power.sleep.is_some_and(|(_, began)| began.is_some())
+            && now.since(before) >= LEAP_MIN;
+        if has_slept {
+            // The peers have closed these, but the timers of the transport may have slept too.
+            self.links
+                .connected()
+                .into_iter()
+                .for_each(|peer| out.push(Effect::Disconnect { peer }));
+            self.end_sleep(now, out);
+        }
+        has_slept
+    }
+
+    /// The computer shuts down on purpose, so no board should cycle it.
+    pub(super) fn tell_of_shutdown(&mut self, now: Time, out: &mut Effects) {
+        if self.members.iter().any(|(_, it)| can_cycle(&it.record, self.me.record())) {
+            self.claim(now, out, |claims| claims.is_off = true);
+        }
+    }
+
+    /// Follows a newer table: tells each decision, and begins what this board is to do.
+    pub(super) fn follow_power(&mut self, now: Time, out: &mut Effects) {
+        let Some(records) = self.directory.newest().map(|it| it.table.power.clone()) else {
+            return;
+        };
+        let seen =
+            self.power.seen.replace(records.iter().map(|it| (it.node, it.revision)).collect());
+        // The master writes `asleep` before a hook that hangs has failed.
+        let is_open = |task: &Task| {
+            records.iter().any(|it| {
+                it.node == task.id.node
+                    && (it.revision == task.id.revision || it.phase == PowerPhase::Asleep)
+            })
+        };
+        self.power.tasks.retain(|_, task| is_open(task));
+        for record in records {
+            if seen.as_ref().is_some_and(|seen| seen.get(&record.node) == Some(&record.revision)) {
+                continue;
+            }
+            if seen.is_some() {
+                let power = record.view(&|node| self.name_of(node));
+                let (node, name) = (record.node, self.name_of(&record.node));
+                out.push(Effect::Event(Event::Power { node, name, power }));
+            }
+            if record
+                .by
+                .is_some_and(|(by, life)| by == self.me.id() && self.me.is_of_this_life(life))
+            {
+                self.begin_switch(now, &record, out);
+            }
+        }
+    }
+
+    pub(super) fn power_timeout(&self) -> Option<Timeout> {
+        self.power.look_at.map(|at| Timeout { at, reason: "power" })
+    }
+
+    /// Runs the hook `suspend`, repeats magic packets, and tells the master what has failed.
+    pub(super) fn run_power(&mut self, now: Time, out: &mut Effects) {
+        match self.power.sleep {
+            Some((task, None)) => {
+                self.power.sleep = Some((task, Some(now)));
+                self.switch(task, Hook::Suspend, out);
+            }
+            Some((task, Some(began))) if now.since(began) >= SUSPENDS_WITHIN => {
+                self.fail_switch(now, task, "the hook `suspend` has not suspended the board", out);
+            }
+            _ => {}
+        }
+        let mut tasks = core::mem::take(&mut self.power.tasks);
+        for task in tasks.values_mut() {
+            if let Some(failure) = &task.failure {
+                self.report(now, failure, out);
+            } else if task.again_at.is_some_and(|at| now >= at) {
+                task.again_at = Some(now + PACKET_AGAIN);
+                let packet = self.members.get(&task.id.node).and_then(magic_packet);
+                packet.into_iter().for_each(|how| self.switch(task.id, how, out));
+            }
+        }
+        let is_busy = tasks.values().any(|it| it.failure.is_some() || it.again_at.is_some());
+        self.power.tasks = tasks;
+        self.power.look_at = (is_busy || self.is_asleep()).then_some(now + LOOK_AGAIN);
+    }
+
+    /// The last decision about the power of a member.
+    pub(super) fn power_view(&self, node: &NodeId) -> Option<PowerView> {
+        Some(self.directory.newest()?.table.power_of(node)?.view(&|node| self.name_of(node)))
+    }
+
+    /// Whether a member is silent on purpose.
+    pub(super) fn sleeps(&self, member: &Member) -> bool {
+        let record = self.directory.newest().and_then(|it| it.table.power_of(&member.record.node));
+        let is_claimed = || member.record.power().is_asleep;
+        member.standing == Standing::Down
+            && record
+                .filter(|it| it.phase != PowerPhase::Awake)
+                .map_or_else(is_claimed, PowerRecord::is_asleep)
+    }
+
+    /// Checks a command of the table against what this board knows, and begins it.
+    fn begin_switch(&mut self, now: Time, record: &PowerRecord, out: &mut Effects) {
+        let id = SwitchId { node: record.node, revision: record.revision };
+        let (me, board) = (self.me.record(), self.members.get(&id.node));
+        let is_heard = self.members.is_up(&id.node) && self.links.is_usable(&id.node);
+        let how = match (record.phase, board) {
+            (PowerPhase::Suspending, _) if id.node == me.node && me.can_sleep() => {
+                Ok(Hook::Suspend)
+            }
+            (PowerPhase::Waking, Some(board)) if can_switch_on(me, &board.record) => Ok(Hook::On),
+            (PowerPhase::Waking, Some(board)) => {
+                magic_packet(board).ok_or("there is no way to wake it")
+            }
+            // Rule `cycle-only-the-dead`.
+            (PowerPhase::Cycling, _) if is_heard => Err("it still answers"),
+            (PowerPhase::Cycling, Some(board)) if can_cycle(me, &board.record) => Ok(Hook::Cycle),
+            _ => Err("there is no such hook"),
+        };
+        let again_at = matches!(how, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_AGAIN);
+        self.power.tasks.insert(id.node, Task { id, again_at, failure: None });
+        self.power.look_at = Some(now + LOOK_AGAIN);
+        match how {
+            Ok(Hook::Suspend) => {
+                // The hook runs at the next look, when the record has left.
+                self.power.sleep = Some((id, None));
+                self.claim(now, out, |claims| claims.is_asleep = true);
+            }
+            Ok(how) => self.switch(id, how, out),
+            Err(why) => self.fail_switch(now, id, why, out),
+        }
+    }
+
+    fn switch(&self, task: SwitchId, how: Hook, out: &mut Effects) {
+        out.push(Effect::Switch(Switch { task, board: self.name_of(&task.node), how }));
+    }
+
+    fn fail_switch(&mut self, now: Time, id: SwitchId, why: &str, out: &mut Effects) {
+        if id.node == self.me.id() {
+            // A hook that returns after the sleep may seem to have taken too long.
+            if self.power.sleep.is_none_or(|(task, _)| task != id) && self.me.record().can_sleep() {
+                return;
+            }
+            self.end_sleep(now, out);
+        }
+        if let Some(task) = self.power.tasks.get_mut(&id.node).filter(|it| it.id == id) {
+            task.failure = Some(HookFailed { task: id, why: Text::capped(why) });
+            self.power.look_at = Some(now + LOOK_AGAIN);
+        }
+    }
+
+    fn report(&mut self, now: Time, failure: &HookFailed, out: &mut Effects) {
+        let snapshot = self.snapshot(now);
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+        for master in snapshot.masters() {
+            if master == ctx.me.id() {
+                failover.on_hook_failed(&ctx, &snapshot, master, failure);
+            } else {
+                ctx.links.want_until(master, now + ERRAND, now);
+                ctx.send(master, failure.clone());
+            }
+        }
+    }
+
+    fn end_sleep(&mut self, now: Time, out: &mut Effects) {
+        (self.power.sleep, self.power.idle) = (None, None);
+        self.claim(now, out, |claims| (claims.is_asleep, claims.idle) = (false, None));
+        // Its neighbours on the rings may all sleep by now.
+        for voter in self.snapshot(now).masters().into_iter().filter(|it| *it != self.me.id()) {
+            self.links.want_until(voter, now + ERRAND, now);
+        }
+        self.links.retry_now(now);
+    }
+
+    fn note_use(&mut self, now: Time, percent: u8, out: &mut Effects) {
+        let PowerClaims { abilities, idle: told, .. } = self.me.record().power();
+        let Some(after) =
+            abilities.sleep_after_s.filter(|_| abilities.can_sleep && !self.is_asleep())
+        else {
+            return;
+        };
+        let runs = self.failover.assignments().any(|(_, it)| !it.row.retiring);
+        let (since, peak) = self.power.idle.unwrap_or((now, 0));
+        self.power.idle =
+            (!runs && percent <= abilities.idle_percent).then_some((since, peak.max(percent)));
+        let long = self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
+        // Each new record goes to all members, so the figure stays as it was told.
+        self.claim(now, out, |claims| claims.idle = long.map(|(_, peak)| told.unwrap_or(peak)));
+    }
+
+    /// Changes what the record of this board says about power, and announces that.
+    fn claim(&mut self, now: Time, out: &mut Effects, change: impl FnOnce(&mut PowerClaims)) {
+        let mut claims = self.me.record().power();
+        change(&mut claims);
+        if self.me.set_power(&claims) && self.phase == Phase::Running {
+            self.rise(now, Incarnation(0), out);
+        }
+    }
+}
+
+fn magic_packet(board: &Member) -> Option<Hook> {
+    let mac = board.record.power().abilities.wake_mac?;
+    Some(Hook::MagicPacket { mac, addresses: ipv4_of(&board.record) })
+}

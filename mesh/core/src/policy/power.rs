@@ -1,0 +1,305 @@
+//! Which boards the mesh can do without, which sleeper it needs, and who can switch a board. Pure functions.
+//!
+//! One search answers both questions: a board may sleep only if the mesh would not wake it again.
+
+use core::cmp::Reverse;
+use core::net::{IpAddr, Ipv4Addr};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::paths::{ip_in, relays};
+use super::placement::{Placer, Spare};
+use crate::base::id::NodeId;
+use crate::service::spec::ServiceSpec;
+use crate::state::members::{Member, Members};
+use crate::state::power::Cause;
+use crate::state::table::{Row, Table, VOTERS_MAX};
+use crate::trust::record::{Name, NodeRecord};
+
+/// Two addresses with fewer equal leading bits are not taken for one LAN.
+const LAN_PREFIX_MIN: u32 = 16;
+
+/// Why a board must stay awake.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Indispensable {
+    NoHook,
+    NoWaker,
+    /// Only it can wake this sleeper.
+    LastWaker(String),
+    Relay,
+    /// So many other boards could vote.
+    Voters(usize),
+    Instance(String),
+}
+
+/// The mesh as the master sees it. Boards that are being woken count as awake.
+#[derive(Clone)]
+pub(crate) struct Outlook<'a> {
+    placer: Placer<'a>,
+    table: &'a Table,
+    /// Boards that are up, but on which nothing may count.
+    silent: BTreeSet<NodeId>,
+    /// The boards that were of no use for a row lately.
+    useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
+}
+
+impl<'a> Outlook<'a> {
+    pub(crate) fn new(
+        mut placer: Placer<'a>,
+        table: &'a Table,
+        silent: BTreeSet<NodeId>,
+        useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
+    ) -> Self {
+        placer.assumed_awake =
+            table.power.iter().filter(|it| it.is_coming()).map(|it| it.node).collect();
+        Self { placer, table, silent, useless }
+    }
+
+    /// The first of the `sleepers` that the mesh needs, and for what (rule `wake-for-wanted`).
+    pub(crate) fn wanted(mut self, sleepers: &[NodeId]) -> Option<(NodeId, Cause)> {
+        let named = sleepers.iter().find_map(|node| {
+            let row = self.table.rows.iter().find(|row| row.needs(node))?;
+            Some((*node, Cause::Named(name_of(row))))
+        });
+        let (members, voters) = (self.placer.members, self.voters());
+        let voter = sleepers.iter().find(|node| members.get(node).is_some_and(can_vote));
+        let voter = voter.filter(|_| voters < VOTERS_MAX);
+        named
+            .or(voter.map(|node| (*node, Cause::Voters(voters as u8))))
+            .or_else(|| self.wanted_by_rows(sleepers))
+    }
+
+    /// Checks that the mesh could decide, relay and survive a death without that board (rule `sleep-keeps-spares`).
+    pub(crate) fn can_spare(mut self, node: NodeId) -> Result<(), Indispensable> {
+        let members = self.placer.members;
+        let member = members.get(&node).filter(|it| it.record.can_sleep());
+        let member = member.ok_or(Indispensable::NoHook)?;
+        // A board that is only expected may never come.
+        self.placer.assumed_awake.clear();
+        self.silent.insert(node);
+        if self.wakers(member).is_empty() {
+            return Err(Indispensable::NoWaker);
+        }
+        let sleepers = self.table.power.iter().filter(|it| it.is_asleep() && it.node != node);
+        let depends = |it: &&Member| can_wake(member, it).is_some() && self.wakers(it).is_empty();
+        if let Some(other) = sleepers.filter_map(|it| members.get(&it.node)).find(depends) {
+            return Err(Indispensable::LastWaker(other.record.name.to_string()));
+        }
+        if relays(members, &self.table.voters).contains(&node) {
+            return Err(Indispensable::Relay);
+        }
+        if self.voters() < VOTERS_MAX {
+            return Err(Indispensable::Voters(self.voters()));
+        }
+        self.do_without(node).map_err(|instance| Indispensable::Instance(instance.to_string()))
+    }
+
+    /// Whether a board that sleeps could run an instance of a service.
+    pub(crate) fn has_room(&mut self, spec: &ServiceSpec, node: NodeId) -> bool {
+        let instance = crate::service::order::Instance { service: spec.name.clone(), ordinal: 0 };
+        let others = self.placer.members.up().map(|(it, _)| *it).filter(|it| *it != node).collect();
+        let coming = core::mem::replace(&mut self.placer.assumed_awake, [node].into());
+        let fits = self.placer.active((&instance, spec), &others, Spare::Kept).is_ok();
+        self.placer.assumed_awake = coming;
+        fits
+    }
+
+    /// The boards that could wake this one, the best one first.
+    pub(crate) fn wakers(&self, sleeper: &Member) -> Vec<NodeId> {
+        let able = self.awake().filter_map(|it| Some((can_wake(it, sleeper)?, it.record.node)));
+        let mut able: Vec<_> = able.filter(|(_, node)| *node != sleeper.record.node).collect();
+        able.sort_by_key(|(nearness, _)| Reverse(*nearness));
+        able.into_iter().map(|(_, node)| node).collect()
+    }
+
+    /// The boards that could cycle this one.
+    pub(crate) fn cyclers(&self, board: &NodeRecord) -> Vec<&'a Member> {
+        let can = |it: &&Member| it.record.node != board.node && can_cycle(&it.record, board);
+        self.awake().filter(can).collect()
+    }
+
+    /// The boards that are up, and stay so.
+    fn awake(&self) -> impl Iterator<Item = &'a Member> {
+        let stays = |node: &NodeId| !self.silent.contains(node) && !self.table.is_resting(node);
+        self.placer.members.up().filter(move |(node, _)| stays(node)).map(|(_, member)| member)
+    }
+
+    fn is_usable(&self, node: &NodeId) -> bool {
+        self.placer.assumed_awake.contains(node)
+            || self.placer.members.is_up(node)
+                && !self.silent.contains(node)
+                && !self.table.is_draining_or_leaving(node)
+    }
+
+    /// How many boards could vote.
+    fn voters(&self) -> usize {
+        self.placer.members.iter().filter(|(node, it)| self.is_usable(node) && can_vote(it)).count()
+    }
+
+    /// Gives the roles of a board to others, on paper. The error is the instance for which that fails.
+    fn do_without(&mut self, node: NodeId) -> Result<(), Name> {
+        let own = self.rows().into_iter().filter(|row| row.active == node);
+        for row in own {
+            let heir = row.targets().find(|it| self.is_usable(it));
+            let heir = heir.or_else(|| self.standby_for(&row)).ok_or_else(|| name_of(&row))?;
+            let spec = self.placer.specs.get(&row.spec).ok_or_else(|| name_of(&row))?;
+            self.placer.remove(&row.instance());
+            let fits = self.placer.check_active((&row.instance(), spec), (&node, &heir));
+            fits.map_err(|_| name_of(&row))?;
+            let standby = spec.later.placement.wants_standby().then_some(node);
+            self.placer.put(Row { active: heir, standby, fill: None, able: None, ..row });
+        }
+        if let Some((_, Cause::Standby(it) | Cause::Crowded(it, _) | Cause::Room(it))) =
+            self.wanted_by_rows(&[node])
+        {
+            return Err(it);
+        }
+        let stuck = self.placer.rows().find(|(row, _)| row.needs(&node));
+        stuck.map_or(Ok(()), |(row, _)| Err(name_of(row)))
+    }
+
+    /// Serves each instance and each standby from the boards that are awake, on paper, until one needs a sleeper.
+    fn wanted_by_rows(&mut self, sleepers: &[NodeId]) -> Option<(NodeId, Cause)> {
+        let mut seen: BTreeMap<(Name, NodeId), u8> = BTreeMap::new();
+        for row in self.rows() {
+            let here = seen.entry((row.service.clone(), row.active)).or_default();
+            let others = core::mem::replace(here, here.saturating_add(1));
+            let cause = match others {
+                _ if self.is_stranded(&row) => Cause::Room(name_of(&row)),
+                0 => continue,
+                _ => Cause::Crowded(name_of(&row), others),
+            };
+            if let Some(active) = self.own_board_for(&row) {
+                let standby = Some(row.active).filter(|_| row.standby.is_some());
+                self.placer.put(Row { active, standby, fill: None, able: None, ..row });
+            } else if let Some(node) = self.first_that(sleepers, |it| it.own_board_for(&row)) {
+                return Some((node, cause));
+            }
+        }
+        for row in self.rows() {
+            if !self.lacks_standby(&row) {
+                continue;
+            }
+            if let Some(standby) = self.standby_for(&row) {
+                self.placer.put(Row { standby: Some(standby), fill: None, able: None, ..row });
+            } else if let Some(node) = self.first_that(sleepers, |it| it.standby_for(&row)) {
+                return Some((node, Cause::Standby(name_of(&row))));
+            }
+        }
+        None
+    }
+
+    fn rows(&self) -> Vec<Row> {
+        self.placer.rows().map(|(row, _)| row.clone()).collect()
+    }
+
+    /// The first sleeper with which `find` succeeds.
+    fn first_that(
+        &mut self,
+        sleepers: &[NodeId],
+        find: impl Fn(&mut Self) -> Option<NodeId>,
+    ) -> Option<NodeId> {
+        sleepers.iter().copied().find(|node| {
+            let was_silent = self.silent.remove(node);
+            self.placer.assumed_awake.insert(*node);
+            let is_found = find(self) == Some(*node);
+            self.placer.assumed_awake.remove(node);
+            self.silent.extend(was_silent.then_some(*node));
+            is_found
+        })
+    }
+
+    /// Whether all boards of an instance are down, and it could begin anew on another one.
+    fn is_stranded(&self, row: &Row) -> bool {
+        self.placer.is_without_data(row) && !row.boards().any(|it| self.placer.members.is_up(&it))
+    }
+
+    fn lacks_standby(&mut self, row: &Row) -> bool {
+        let Some(spec) = self.placer.specs.get(&row.spec) else { return false };
+        let is_wanted = spec.later.placement.wants_standby() || !self.is_usable(&row.active);
+        if !is_wanted || !self.placer.members.is_up(&row.active) && !self.is_usable(&row.active) {
+            return false;
+        }
+        if let Some(fill) = row.fill.filter(|it| self.is_usable(it)) {
+            self.placer.put(Row { standby: Some(fill), fill: None, able: None, ..row.clone() });
+            return false;
+        }
+        let standby = row.standby.filter(|it| self.is_usable(it) && row.able != Some(false));
+        standby.is_none_or(|it| self.placer.overbooks(row, &it) || !self.placer.is_fit(spec, &it))
+    }
+
+    fn avoided(&self, row: &Row) -> BTreeSet<NodeId> {
+        self.silent.iter().copied().chain((self.useless)(row)).collect()
+    }
+
+    /// A board for the instance on which no other one of its service runs.
+    fn own_board_for(&mut self, row: &Row) -> Option<NodeId> {
+        let (spec, instance) = (self.placer.specs.get(&row.spec)?, row.instance());
+        let mut avoided = self.avoided(row);
+        avoided.extend(self.placer.rows_of(&row.service).map(|it| it.active));
+        self.placer
+            .without(&instance, |it| it.active((&instance, spec), &avoided, Spare::Kept).ok())
+    }
+
+    /// A board that could stand by for the instance, and run all that it would take over.
+    fn standby_for(&mut self, row: &Row) -> Option<NodeId> {
+        let (spec, avoided) = (self.placer.specs.get(&row.spec)?, self.avoided(row));
+        let standby = row.standby.filter(|_| row.able == Some(false));
+        let row = Row { standby, fill: None, ..row.clone() };
+        self.placer.without(&row.instance(), |placer| {
+            let best = placer.standby((&row, spec), &avoided).ok();
+            best.filter(|node| placer.can_stand_by((&row, spec), node))
+        })
+    }
+}
+
+/// Whether `by` has a hook that cycles that board.
+pub(crate) fn can_cycle(by: &NodeRecord, board: &NodeRecord) -> bool {
+    by.power().abilities.switch_of(&board.name).is_some_and(|it| it.can_cycle)
+}
+
+/// Whether `by` has a hook that switches that board on.
+pub(crate) fn can_switch_on(by: &NodeRecord, board: &NodeRecord) -> bool {
+    by.power().abilities.switch_of(&board.name).is_some_and(|it| it.can_wake)
+}
+
+/// The IPv4 addresses that a board has told.
+pub(crate) fn ipv4_of(board: &NodeRecord) -> Vec<Ipv4Addr> {
+    let all = board.addresses.iter().filter_map(|address| match ip_in(address)? {
+        IpAddr::V4(ip) => Some(ip),
+        IpAddr::V6(_) => None,
+    });
+    all.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Whether a member can switch another one. With two boards of one name, a hook could hit the wrong one.
+pub(crate) fn has_unique_name(members: &Members, board: &NodeRecord) -> bool {
+    let mut others = members.iter().filter(|(node, _)| **node != board.node);
+    others.all(|(node, it)| it.record.name != board.name || members.has_left(node))
+}
+
+/// How well `by` could wake `sleeper`: a hook is best, and then the nearest address. None: not at all.
+fn can_wake(by: &Member, sleeper: &Member) -> Option<u32> {
+    if can_switch_on(&by.record, &sleeper.record) {
+        return Some(u32::MAX);
+    }
+    sleeper.record.power().abilities.wake_mac.filter(|_| by.record.board.runs_services())?;
+    let has_ip = |it: &Member| it.record.addresses.iter().any(|address| ip_in(address).is_some());
+    if !has_ip(by) && !has_ip(sleeper) {
+        // Such a transport has one network only.
+        return Some(0);
+    }
+    let (here, there) = (ipv4_of(&by.record), ipv4_of(&sleeper.record));
+    let pairs = here.iter().flat_map(|one| there.iter().map(move |other| (one, other)));
+    // Boards behind one router tell the same outside address, and bridges of containers have the same one everywhere.
+    let pairs = pairs.filter(|(one, other)| one != other && !one.is_loopback());
+    let shared = pairs.map(|(one, other)| (one.to_bits() ^ other.to_bits()).leading_zeros());
+    shared.max().filter(|bits| *bits >= LAN_PREFIX_MIN)
+}
+
+fn can_vote(member: &Member) -> bool {
+    member.record.board.durable
+}
+
+fn name_of(row: &Row) -> Name {
+    Name::capped(&row.instance().to_string())
+}

@@ -1,0 +1,106 @@
+//! What a board says about power in its signed record. The hooks themselves never leave the board.
+
+use serde::{Deserialize, Serialize};
+
+use super::record::NodeRecord;
+use crate::base::bounded::List;
+use crate::base::codec;
+
+/// The most boards that one board can switch. So many fit one extension of a record.
+pub const SWITCHED_MAX: usize = 32;
+/// The extension of the record.
+pub(super) const EXTENSION: u16 = 2;
+
+/// What the settings of a board allow.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PowerAbilities {
+    /// Whether the board has a hook that suspends it.
+    pub can_sleep: bool,
+    /// The board may sleep when it has been idle for so many seconds. None: only on an order.
+    pub sleep_after_s: Option<u32>,
+    /// The board is idle while it runs no instance and uses at most so many percent of its processors.
+    pub idle_percent: u8,
+    /// The network card that wakes the board on a magic packet.
+    pub wake_mac: Option<[u8; 6]>,
+    /// The board cycles another one that has been down for so many seconds. None: only on an order.
+    pub cycle_after_s: Option<u32>,
+    /// The boards that it can switch.
+    pub switches: List<Switched, SWITCHED_MAX>,
+}
+
+/// A board that another one can switch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Switched {
+    /// A hash of its name, which has a fixed length.
+    name: [u8; 5],
+    pub(crate) can_wake: bool,
+    pub(crate) can_cycle: bool,
+}
+
+/// The content of the extension.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct PowerClaims {
+    pub(crate) abilities: PowerAbilities,
+    /// The highest use of the processors in percent, if the board has been idle for long enough.
+    pub(crate) idle: Option<u8>,
+    /// The board runs its hook `suspend` next. Members count it as down at once, and tell nobody.
+    pub(crate) is_asleep: bool,
+    /// The computer shuts down on purpose.
+    pub(crate) is_off: bool,
+}
+
+impl Switched {
+    /// The board with that name, and which hooks there are for it.
+    pub fn new(name: &str, can_wake: bool, can_cycle: bool) -> Self {
+        Self { name: short_hash(name), can_wake, can_cycle }
+    }
+}
+
+impl PowerAbilities {
+    /// The hooks for the board with that name.
+    pub(crate) fn switch_of(&self, name: &str) -> Option<Switched> {
+        let name = short_hash(name);
+        self.switches.iter().find(|it| it.name == name).copied()
+    }
+}
+
+impl NodeRecord {
+    /// Whether the board says anything about power.
+    pub(crate) fn tells_power(&self) -> bool {
+        self.extension(EXTENSION).is_some()
+    }
+
+    /// What the board says about power. What cannot be read counts as not said.
+    pub(crate) fn power(&self) -> PowerClaims {
+        self.extension(EXTENSION).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
+    }
+
+    /// Whether the board has a hook that suspends it.
+    pub fn can_sleep(&self) -> bool {
+        self.power().abilities.can_sleep
+    }
+}
+
+fn short_hash(name: &str) -> [u8; 5] {
+    blake3::hash(name.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trust::record::EXTENSION_BYTES_MAX;
+
+    #[test]
+    fn the_largest_claims_fit_one_extension() {
+        let abilities = PowerAbilities {
+            sleep_after_s: Some(u32::MAX),
+            wake_mac: Some([255; 6]),
+            cycle_after_s: Some(u32::MAX),
+            switches: List::capped([Switched::new("pi", true, true); SWITCHED_MAX]),
+            ..PowerAbilities::default()
+        };
+        let claims = PowerClaims { abilities, idle: Some(100), ..PowerClaims::default() };
+        assert!(codec::encode(&claims).unwrap().len() <= EXTENSION_BYTES_MAX);
+    }
+}
