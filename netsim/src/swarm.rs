@@ -204,6 +204,9 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
         jobs::add(&mut plan, heal_at);
     }
     if family == Schedule::Power {
+        if seed % 3 > 0 {
+            scaling::add(&mut plan, heal_at);
+        }
         power::add(&mut plan, heal_at);
     }
     plan

@@ -173,7 +173,7 @@ function details(board) {
   };
   return facts([
     ["Path", [pathLabel(board.path), trip]],
-    ["Power", board.power ? prose(`It ${board.power.why}`) : muted("No decision")],
+    board.power ? ["Power", prose(`It ${board.power.why}`)] : undefined,
     ["Version", board.version],
     ["Class", board.class.toLowerCase()],
     ["Throttled", sensor("throttled")],

@@ -58,6 +58,11 @@ pub(crate) async fn begin(context: &Context, board: &NodeView, task: Task) -> Ou
         let message = format!("{} has left the mesh, or was revoked", board.name);
         return Err(Failure::new(Exit::Failed, "unreachable", message));
     }
+    if board.state == "asleep" {
+        let wake = context.command(&format!("power {} wake", board.name));
+        let message = format!("{} sleeps; `{wake}` wakes it", board.name);
+        return Err(Failure::new(Exit::Failed, "unreachable", message));
+    }
     let unreachable = |why: &str| {
         let (name, advice) = (&board.name, context.command(&format!("why {}", board.name)));
         Failure::new(

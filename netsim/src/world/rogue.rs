@@ -247,7 +247,9 @@ impl World {
     }
 
     fn say(&mut self, from: BoardIndex, to: BoardIndex, frames: Vec<Vec<u8>>) -> bool {
-        let Some((conn, end)) = self.carrier(from, to) else { return false };
+        // A board that sleeps and says that it is awake would rightly be cycled.
+        let carrier = self.carrier(from, to).filter(|_| !self.sleeps(from));
+        let Some((conn, end)) = carrier else { return false };
         let has_any = !frames.is_empty();
         for frame in frames {
             self.net.send(self.now, conn, end, Load::Frame(frame), &mut self.queue);

@@ -60,7 +60,16 @@ impl Policy for Wild {
                 ),
             }
         };
-        view.services.iter().map(propose).collect()
+        let mut all: Vec<_> = view.services.iter().map(propose).collect();
+        let boards = view.boards.iter().chain(&view.sleepers).filter_map(|it| it.node);
+        for board in boards.filter(|_| !view.sleepers.is_empty()) {
+            match draw.below(40) {
+                0 => all.push(Proposal::wake(board, "\n")),
+                1..10 => all.push(Proposal::sleep(board, "")),
+                _ => {}
+            }
+        }
+        all
     }
 }
 

@@ -83,6 +83,7 @@ fn of_mesh(all: &mut Families, status: &Status) {
         let board = board(&node.name, node.node);
         let is_master = status.master.as_ref().is_some_and(|it| it.node == node.node);
         all.flag("board_up", "Whether the board is up.", &board, node.state == "up");
+        all.flag("board_asleep", "Whether the mesh lets it sleep.", &board, node.state == "asleep");
         all.flag("board_master", "Whether the board is the master.", &board, is_master);
         all.flag("board_info", "Its version.", &with(&board, "version", &node.version), true);
     }

@@ -1,13 +1,16 @@
 //! Boards that sleep, wake and are cycled. The hook `suspend` stops the agent, and a stand-in for the network card lets it go on.
 
 use std::fs;
-use std::net::UdpSocket;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{Board, until};
+use crate::harness::board::{Board, PATIENCE, until};
 use crate::harness::network::Lan;
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
@@ -22,6 +25,25 @@ command = ["sleep", "600"]
 port = [{ name = "http", port = 8080 }]
 spare = 0
 replicas = 4
+"#;
+/// Each request takes 10 ms of CPU, so twelve in a second fill three instances.
+const SCALED: &str = r#"
+name = "web"
+command = ["python3", "-c", """
+import http.server, os, time
+class Work(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        end = time.thread_time() + 0.01
+        while time.thread_time() < end: pass
+        self.send_response(204)
+        self.end_headers()
+    def log_message(self, *_): pass
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT_HTTP"])), Work).serve_forever()
+"""]
+port = [{ name = "http", publish = 8080, protocol = "http" }]
+health = { tcp = "${PORT_HTTP}" }
+replicas = 3
+scale = { max = 4, cores = 0.04, shrink_after = "4s" }
 "#;
 
 fn set_power(board: &Board, settings: &str) {
@@ -56,7 +78,7 @@ fn listen(lan: &Lan, place: usize, board: &Board) -> thread::JoinHandle<()> {
         UdpSocket::bind("0.0.0.0:9").unwrap()
     };
     let card = thread::scope(|scope| scope.spawn(bind).join().unwrap());
-    card.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    card.set_read_timeout(Some(PATIENCE)).unwrap();
     let agent = Pid::from_child(board.daemon.as_ref().unwrap());
     thread::spawn(move || {
         let mut packet = [0; 200];
@@ -87,6 +109,7 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     let refusal = pi.ask(&["power", "pi-1", "sleep"]).failure(1, "still-needed");
     assert!(refusal.contains("only 2 other boards could vote"), "{refusal}");
     assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
+    assert!(pi.ask(&["status", "pi-3"]).failure(1, "unreachable").contains("power pi-3 wake"));
     // Longer than a verdict and `cycle_after` take.
     thread::sleep(Duration::from_secs(8));
     let status = pi.status().unwrap();
@@ -106,6 +129,68 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     let card = listen(&lan, 3, &boards[3]);
     assert_eq!(pi.json(&["power", "pi-3", "wake"])["done"], "awake");
     card.join().unwrap();
+}
+
+/// Whether the published port of the board at this place answers a request.
+fn is_answered(place: u64) -> bool {
+    let mut answer = String::new();
+    let _ = TcpStream::connect(format!("192.0.2.{}:8080", place + 1)).and_then(|mut stream| {
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
+        stream.read_to_string(&mut answer)
+    });
+    answer.starts_with("HTTP/1.1 204")
+}
+
+#[test]
+fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
+    let Some(lan) = Lan::new(4) else { return };
+    let sleeper = format!("{SLEEPER}sleep_after = '3s'\nidle_cpu = '100%'");
+    let boards = mesh(&lan, &["", "", "", &sleeper]);
+    let pi = &boards[0];
+    until("it sleeps", || pi.events().contains("pi-3 sleeps"));
+    fs::write(pi.home.join("web.toml"), SCALED).unwrap();
+    pi.json(&["run", pi.home.join("web.toml").to_str().unwrap()]);
+    let card = listen(&lan, 3, &boards[3]);
+    lan.go_to(0);
+    until("each board answers", || (0..3).all(is_answered));
+    let (asked, failed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let request = || {
+        let is_answered = is_answered(asked.fetch_add(1, Ordering::Relaxed) % 3);
+        failed.fetch_add(u64::from(!is_answered), Ordering::Relaxed);
+    };
+    thread::scope(|threads| {
+        // The clients end with the sender, also if the test fails.
+        let (pauses, changes) = mpsc::channel();
+        threads.spawn(move || {
+            let mut pause = Duration::from_millis(60);
+            loop {
+                match changes.recv_timeout(pause) {
+                    Ok(next) => pause = next,
+                    Err(RecvTimeoutError::Timeout) => _ = threads.spawn(request),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        });
+        let step = Instant::now();
+        let reach = |what: &str, is_reached: &dyn Fn() -> bool| {
+            until(what, is_reached);
+            eprintln!("{:.1?} after the step, {what}", step.elapsed());
+        };
+        reach("a replica is added", &|| pi.events().contains("web grows from 3 to 4"));
+        reach("the board is awake", &|| pi.events().contains("pi-3 is awake: web.3 had to share"));
+        reach("it serves", &|| {
+            let last = &pi.ps()[3];
+            last["active"] == "pi-3" && last["endpoints"][0].is_string()
+        });
+        pauses.send(Duration::from_millis(700)).unwrap();
+        reach("the replica goes", &|| pi.events().contains("web shrinks from 4"));
+        reach("the board sleeps", &|| state(pi, "pi-3") == "asleep");
+    });
+    card.join().unwrap();
+    eprintln!("{asked:?} requests");
+    assert_eq!(failed.into_inner(), 0);
+    assert!(!pi.events().contains("member-down"));
 }
 
 #[test]

@@ -4,12 +4,14 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::Node;
+use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::interface::scaling::{Retiring, ScalingView};
 use crate::parts::failover::serves_by;
 use crate::policy::scaling::{BoardLoad, InstanceLoad, Readiness, ServiceLoad, View};
 use crate::service::order::Instance;
 use crate::service::scaling::{MANUAL, PolicyName};
+use crate::state::members::Member;
 use crate::state::scales::ScaleRecord;
 use crate::state::table::{Row, Table};
 use crate::words;
@@ -23,13 +25,16 @@ impl Node {
             return views;
         };
         let empty = || {
-            let boards = self.members.up().map(|(node, member)| BoardLoad {
+            let board = |(node, member): (&NodeId, &Member)| BoardLoad {
                 node: Some(*node),
                 name: member.record.name.to_string(),
                 ..BoardLoad::default()
-            });
+            };
+            let boards = self.members.up().map(board).collect();
+            let sleepers =
+                self.members.iter().filter(|(_, it)| self.sleeps(it)).map(board).collect();
             let unix = self.clock.has_clock().then(|| self.clock.shown(now));
-            View { unix, services: Vec::new(), boards: boards.collect() }
+            View { unix, services: Vec::new(), boards, sleepers }
         };
         for record in newest.table.scales.iter().filter(|it| **it.policy() != *MANUAL) {
             if let Some(service) = self.service_load(&newest.table, record) {

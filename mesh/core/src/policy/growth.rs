@@ -59,14 +59,20 @@ fn tiers(placer: &Placer<'_>, spec: &ServiceSpec, without: &Boards) -> Vec<Board
     if !spec.later.placement.is_sharded {
         return vec![without.clone()];
     }
-    let (loads, members) = (placer.loads(), placer.members);
-    let runs = |node: &NodeId| loads.own(node).instances > 0 || is_metered(members, node);
-    let has_role =
-        |node: &NodeId| runs(node) || loads.inherited(node).any(|(_, it)| it.instances > 0);
-    let and = |is_out: &dyn Fn(&NodeId) -> bool| {
-        members.up().map(|(node, _)| *node).filter(is_out).chain(without.iter().copied()).collect()
+    let and = |is_out: fn(&Placer<'_>, &NodeId) -> bool| {
+        let all = placer.members.iter().map(|(node, _)| *node);
+        all.filter(|node| is_out(placer, node)).chain(without.iter().copied()).collect()
     };
-    vec![and(&has_role), and(&runs), without.clone()]
+    vec![and(has_role), and(runs), without.clone()]
+}
+
+/// Whether a board is not free.
+pub(super) fn has_role(placer: &Placer<'_>, node: &NodeId) -> bool {
+    runs(placer, node) || placer.loads().inherited(node).any(|(_, it)| it.instances > 0)
+}
+
+fn runs(placer: &Placer<'_>, node: &NodeId) -> bool {
+    placer.loads().own(node).instances > 0 || is_metered(placer.members, node)
 }
 
 /// The boards on which one more instance of the service would get no CPU of its own.

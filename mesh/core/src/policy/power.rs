@@ -6,6 +6,7 @@ use core::cmp::Reverse;
 use core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::growth;
 use super::paths::{ip_in, relays};
 use super::placement::{Placer, Spare};
 use crate::base::id::NodeId;
@@ -66,6 +67,46 @@ impl<'a> Outlook<'a> {
         named
             .or(voter.map(|node| (*node, Cause::Voters(voters as u8))))
             .or_else(|| self.wanted_by_rows(sleepers))
+    }
+
+    /// Places new instances on paper. Returns the ordinal of the first one that needs a board which is not up yet, and the
+    /// `sleepers` to wake.
+    pub(crate) fn wanted_to_grow(
+        mut self,
+        (rows, spec): (impl Iterator<Item = Row>, &ServiceSpec),
+        without: &BTreeSet<NodeId>,
+        sleepers: &[NodeId],
+    ) -> (Option<u16>, Vec<NodeId>) {
+        self.placer.keep_spare_for(spec);
+        let mut coming = core::mem::take(&mut self.placer.assumed_awake);
+        let mut first = None;
+        for row in rows {
+            // As few boards as possible are woken.
+            let with = |more: &[NodeId]| coming.iter().chain(more).copied().collect();
+            let tries = [BTreeSet::new(), with(&[])].into_iter();
+            let tries = tries.chain(sleepers.chunks(1).chain([sleepers]).map(with));
+            let mut shared = None;
+            let place = |assumed| {
+                self.placer.assumed_awake = assumed;
+                let placed = growth::place(&self.placer, (&row, spec), without).ok()?;
+                // For a shard, a sleeper is a free board.
+                if spec.later.placement.is_sharded && growth::has_role(&self.placer, &placed.active)
+                {
+                    shared.get_or_insert(placed);
+                    return None;
+                }
+                Some(placed)
+            };
+            let Some(placed) = { tries }.find_map(place).or(shared) else { break };
+            let is_absent =
+                |it: &NodeId| !self.placer.members.is_up(it) || self.table.is_resting(it);
+            for node in placed.boards().filter(is_absent) {
+                first.get_or_insert(placed.ordinal);
+                coming.insert(node);
+            }
+            self.placer.put(placed);
+        }
+        (first, sleepers.iter().copied().filter(|it| coming.contains(it)).collect())
     }
 
     /// Checks that the mesh could decide, relay and survive a death without that board (rule `sleep-keeps-spares`).

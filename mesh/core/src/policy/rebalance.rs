@@ -61,7 +61,15 @@ pub(crate) type Excluded<'a> = &'a dyn Fn(&Row) -> Option<BTreeSet<NodeId>>;
 
 /// The first move that repairs a broken rule.
 pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<Move> {
-    let broken = |row: &Row| breaks_rule(&placer, row).is_some();
+    // The last instance of a service is the first to go again. So that one moves, and a board that was woken for it can sleep.
+    let some_sleep = placer.members.up().any(|(_, it)| it.record.can_sleep());
+    let stays = |row: &Row| {
+        let is_later = |it: &Row| it.active == row.active && it.ordinal > row.ordinal;
+        some_sleep && placer.rows_of(&row.service).any(is_later)
+    };
+    let broken = |row: &Row| {
+        breaks_rule(&placer, row).is_some_and(|why| why != Why::Siblings || !stays(row))
+    };
     let mut rows: Vec<_> = placer.rows().filter(|(row, _)| broken(row)).cloned().collect();
     // The largest instance first: that needs the fewest moves.
     rows.sort_by_key(|(_, need)| core::cmp::Reverse((need.is_heavy, need.memory_mib())));

@@ -85,6 +85,16 @@ pub enum Proposal {
         /// The figures, for people.
         why: String,
     },
+    /// A board should be awake, or asleep. The mesh wakes boards for a count, and lets idle ones sleep, without this.
+    #[non_exhaustive]
+    Power {
+        /// The board.
+        board: NodeId,
+        /// True: it is woken, and stays awake while this is repeated. False: it sleeps if it runs no instance and can be spared.
+        awake: bool,
+        /// The figures, for people.
+        why: String,
+    },
 }
 
 impl Proposal {
@@ -96,6 +106,16 @@ impl Proposal {
     /// See [`Proposal::Weights`].
     pub fn weights(service: &ServiceLoad, weights: Vec<u8>, why: impl Into<String>) -> Self {
         Self::Weights { service: service.name.clone(), weights, why: why.into() }
+    }
+
+    /// See [`Proposal::Power`].
+    pub fn wake(board: NodeId, why: impl Into<String>) -> Self {
+        Self::Power { board, awake: true, why: why.into() }
+    }
+
+    /// See [`Proposal::Power`].
+    pub fn sleep(board: NodeId, why: impl Into<String>) -> Self {
+        Self::Power { board, awake: false, why: why.into() }
     }
 
     /// The same, cut to the sizes that the master can use.
@@ -110,6 +130,7 @@ impl Proposal {
                 weights.truncate(COUNT_MAX.into());
                 (service, why)
             }
+            Self::Power { why, .. } => (&mut String::new(), why),
         };
         *service = Name::try_from(&**service).unwrap_or_default().to_string();
         *why = Why::capped(why).to_string();

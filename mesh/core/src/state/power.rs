@@ -9,12 +9,15 @@ use super::change::Verdict;
 use super::table::{Row, Table};
 use crate::base::bounded::Text;
 use crate::base::id::{Incarnation, NodeId};
+use crate::service::scaling::PolicyName;
 use crate::trust::record::Name;
 
 /// The most boards with a record.
 pub const POWER_RECORDS_MAX: usize = 128;
 /// The longest text of a failure, bytes.
 pub const FAULT_BYTES_MAX: usize = 160;
+/// The longest reason of a policy, bytes.
+const REASON_BYTES_MAX: usize = 100;
 /// How often a board is switched on or cycled before the master gives it up.
 pub(crate) const TRIES_MAX: u8 = 3;
 
@@ -76,6 +79,8 @@ pub(crate) enum Cause {
     Down(u32),
     /// The board has woken or fallen asleep without a decision.
     Unasked,
+    /// This policy has proposed it, for that reason.
+    Policy(PolicyName, Text<REASON_BYTES_MAX>),
 }
 
 /// The last decision about one board.

@@ -2,6 +2,7 @@
 
 use core::fmt;
 
+use super::plain::clean;
 use crate::base::id::NodeId;
 use crate::interface::power::PowerView;
 use crate::policy::power::Indispensable;
@@ -13,7 +14,7 @@ impl PowerRecord {
         let Self { phase, cause, tries, revision, .. } = self;
         let by = self.by.map(|(by, _)| format!(" by {}", name(&by))).unwrap_or_default();
         let again = if *tries > 1 { format!(" (try {tries})") } else { String::new() };
-        let fault: String = self.fault.chars().filter(|c| !c.is_control()).collect();
+        let fault = &self.fault;
         let mut why = match phase {
             PowerPhase::Awake if *tries == 0 && !fault.is_empty() => "stays awake".to_owned(),
             PowerPhase::Awake if matches!(cause, Cause::Down(_)) => "is back".to_owned(),
@@ -28,6 +29,7 @@ impl PowerRecord {
         if !fault.is_empty() {
             why = format!("{why}; {fault}");
         }
+        let why = clean(&why);
         PowerView { phase: *phase, revision: *revision, failed: !fault.is_empty(), why }
     }
 }
@@ -47,6 +49,7 @@ impl fmt::Display for Cause {
             Self::Room(service) => write!(f, "no other board had room for {service}"),
             Self::Named(instance) => write!(f, "{instance} needs this board"),
             Self::Down(seconds) => write!(f, "it was down for {seconds} s"),
+            Self::Policy(policy, why) => write!(f, "{why} (policy `{policy}`)"),
             Self::Unasked => f.write_str("its power has changed without a decision of the mesh"),
         }
     }

@@ -8,17 +8,19 @@
 //! Each step is a change of the table. Only the clocks are soft: a new master begins each wait again. None of this touches a lease.
 
 mod orders;
+mod policies;
 mod steps;
 
+use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::claim_decisions::NOBODY;
 use super::standby_choice::placer;
 use super::{AuthoritySnapshot, Failover, Notice};
 use crate::base::bounded::Text;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
-use crate::parts::authority::rank::Rank;
 use crate::parts::call_context::CallContext;
 use crate::policy::power::{Outlook, has_unique_name};
 use crate::state::change::{Change, ChangeOf};
@@ -35,9 +37,14 @@ const JUST_WOKEN: Duration = Duration::from_secs(60);
 /// How long the master keeps a link to a board that it waits for.
 const AWAITED: Duration = Duration::from_secs(5);
 
-/// The revision of each record, and since when this board knows it.
+/// The times that the table does not hold.
 #[derive(Debug, Default)]
-pub(super) struct PowerClocks(BTreeMap<NodeId, (u32, Time)>);
+pub(super) struct PowerClocks {
+    /// The revision of each record, and since when this board knows it.
+    since: BTreeMap<NodeId, (u32, Time)>,
+    /// The members that a policy wants awake, and until when.
+    held: BTreeMap<NodeId, Time>,
+}
 
 /// What one round of decisions rests on.
 struct Round<'a> {
@@ -54,10 +61,10 @@ impl PowerClocks {
         let records = ctx.directory.newest().into_iter().flat_map(|it| &it.table.power);
         let since = |record: &PowerRecord| {
             let known =
-                self.0.get(&record.node).filter(|(revision, _)| *revision == record.revision);
+                self.since.get(&record.node).filter(|(revision, _)| *revision == record.revision);
             (record.node, known.copied().unwrap_or((record.revision, ctx.now)))
         };
-        self.0 = records.map(since).collect();
+        self.since = records.map(since).collect();
     }
 
     /// Whether the mesh has just woken that board, because it needs it.
@@ -72,7 +79,7 @@ impl PowerClocks {
     }
 
     fn age(&self, record: &PowerRecord, now: Time) -> Duration {
-        self.0.get(&record.node).map_or(Duration::ZERO, |(_, since)| now.since(*since))
+        self.since.get(&record.node).map_or(Duration::ZERO, |(_, since)| now.since(*since))
     }
 }
 
@@ -115,7 +122,7 @@ impl Failover {
     }
 
     fn change_power(&mut self, what: ChangeOf) {
-        self.notices.push(Notice::Change(Box::new(Change { id: 0, what, order: None })));
+        self.notices.push(Notice::Change(Box::new(Change { id: NOBODY, what, order: None })));
     }
 }
 
@@ -173,7 +180,7 @@ impl Round<'_> {
             let can_wake = (record.phase == PowerPhase::Asleep || is_lost)
                 && !self.table.is_drained(&record.node)
                 && !self.outlook.wakers(member).is_empty();
-            can_wake.then(|| (is_lost, Rank::of(member), record.node))
+            can_wake.then(|| (is_lost, weakness(member), record.node))
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_unstable();
@@ -232,31 +239,41 @@ impl Round<'_> {
 
     /// Sends one idle board to sleep: first one without a vote, and of those the weakest.
     fn sleep_idle(&self) -> Option<ChangeOf> {
-        let is_busy = self.table.power.iter().any(|it| it.is_falling_asleep() || it.is_coming());
-        if is_busy || !self.snapshot.changing.is_empty() || !self.is_protected() {
+        if !self.is_calm() {
             return None;
         }
         let idle = self.ctx.members.up().filter_map(|(node, member)| {
             let claims = member.record.power();
             let cause =
                 Cause::Idle { percent: claims.idle?, seconds: claims.abilities.sleep_after_s? };
-            let rests = self.table.power_of(node).is_some_and(|it| {
-                it.phase != PowerPhase::Awake
-                    || it.tries == 0 && !it.fault.is_empty() && self.age(it) < RESTS_AFTER_FAULT
-            });
-            let runs = self.table.rows.iter().any(|row| row.active == *node && row.needs(node));
-            // An operator works on a board that is drained.
-            (!rests && !runs && !self.table.is_draining_or_leaving(node)).then_some((member, cause))
+            self.is_unused(node).then_some((member, cause))
         });
         let mut idle: Vec<_> = idle.collect();
         idle.sort_by_key(|(it, _)| {
             let node = &it.record.node;
             let roles = (*node == self.ctx.me.id(), self.table.voters.contains(node));
-            (roles, !self.table.is_clear(node), core::cmp::Reverse(Rank::of(it)))
+            (roles, !self.table.is_clear(node), Reverse(weakness(it)))
         });
         let can_spare = |it: &Member| self.outlook.clone().can_spare(it.record.node).is_ok();
         let (member, cause) = idle.into_iter().find(|(it, _)| can_spare(it))?;
         Some(self.put(Self::begin(member, PowerPhase::Clearing, cause)))
+    }
+
+    /// Whether a board may begin to go to sleep now.
+    fn is_calm(&self) -> bool {
+        let is_busy = self.table.power.iter().any(|it| it.is_falling_asleep() || it.is_coming());
+        !is_busy && self.snapshot.changing.is_empty() && self.is_protected()
+    }
+
+    /// Whether a board runs no instance, nobody waits for it, and its last sleep has not failed.
+    fn is_unused(&self, node: &NodeId) -> bool {
+        let rests = self.table.power_of(node).is_some_and(|it| {
+            it.phase != PowerPhase::Awake
+                || it.tries == 0 && !it.fault.is_empty() && self.age(it) < RESTS_AFTER_FAULT
+        });
+        let runs = self.table.rows.iter().any(|row| row.active == *node && row.needs(node));
+        // An operator works on a board that is drained.
+        !rests && !runs && !self.table.is_draining_or_leaving(node) && !self.is_held(node)
     }
 
     /// Whether the mesh has no other trouble to attend to: three voters are up, and no standby is being filled or checked.
@@ -272,4 +289,10 @@ impl Round<'_> {
             && self.table.voters.iter().all(is_there)
             && self.table.rows.iter().all(is_settled)
     }
+}
+
+/// Sorts boards, the most useful one first.
+fn weakness(member: &Member) -> impl Ord + use<> {
+    let (record, board) = (&member.record, &member.record.board);
+    (record.link_cost, Reverse((board.class, board.cores)), record.node)
 }

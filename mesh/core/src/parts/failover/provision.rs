@@ -93,6 +93,9 @@ impl Failover {
                     }
                 }
             }
+            Provision::Propose(policy, Proposal::Power { board, awake, why }) => {
+                return self.on_power_proposal(ctx, snapshot, (policy, &why), (board, awake));
+            }
             Provision::Propose(policy, Proposal::Weights { service, weights, why }) => {
                 weigh(ctx, &self.subject(ctx, snapshot, &service, Some(&policy))?, &weights, &why)?
             }

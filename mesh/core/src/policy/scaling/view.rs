@@ -21,6 +21,8 @@ pub struct View {
     pub services: Vec<ServiceLoad>,
     /// The boards that are up.
     pub boards: Vec<BoardLoad>,
+    /// The boards that sleep or are being woken, without figures.
+    pub sleepers: Vec<BoardLoad>,
 }
 
 /// One service.

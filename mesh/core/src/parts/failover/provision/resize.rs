@@ -40,6 +40,11 @@ impl Failover {
         let pending = self.pending(snapshot);
         check_scale(ctx, &pending, &record.service, count)?;
         let without = snapshot.suspected.iter().chain(avoid).copied().collect();
+        let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
+        let first = &subject.live[0];
+        let blank = first_row(first.instance(), ctx.me.id(), first.spec, table.version);
+        let waiting =
+            self.wake_to_grow(ctx, snapshot, (&blank, &subject.spec, from..count), &without);
         let course = self.course(ctx, &record.service);
         if ctx.now >= course.wanted_until {
             course.search = Search::default();
@@ -49,6 +54,10 @@ impl Failover {
         let mut basis = Basis { pending, suspected: &without, search: &mut course.search };
         let (mut rows, mut to, mut lack) = (vec![subject.first_unchanged()], from, None);
         while to < count {
+            if waiting == Some(to) {
+                lack = Some(plain("a sleeping board is being woken"));
+                break;
+            }
             match next_row(ctx, &mut basis, subject, to) {
                 Ok(Some(change)) => {
                     basis.pending.extend(change.row.clone());
