@@ -8,7 +8,7 @@ use hedgerow_core::interface::io::{Command, Input};
 use hedgerow_core::interface::scaling::Provision;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::scales::{Deed, ScaleRecord};
-use hedgerow_core::state::table::Table;
+use hedgerow_core::state::table::{Row, Table};
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};
@@ -21,6 +21,8 @@ pub(super) struct ScaledSafely {
     services: BTreeMap<String, Placing>,
     /// The commands that have succeeded: the shard, its epoch, and the attempt.
     handed_over: BTreeSet<(Instance, Epoch, u64)>,
+    /// Each attempt, with the epochs of all shards in the table that began it.
+    attempts: BTreeSet<(Instance, u64, Vec<Epoch>)>,
 }
 
 impl ScaledSafely {
@@ -30,6 +32,7 @@ impl ScaledSafely {
             lineage: Lineage::new(usize::from(plan.boards)),
             services: scaled.map(|it| (it.name.clone(), it.placing.clone())).collect(),
             handed_over: BTreeSet::new(),
+            attempts: BTreeSet::new(),
         }
     }
 
@@ -51,10 +54,11 @@ impl ScaledSafely {
                 .or(bare.map(|row| format!("adds {} without a standby", row.instance())));
         }
         let gone = before.row(&instance(*to))?;
-        let began = earlier.map_or(0, |it| it.number);
-        let results =
-            (gone.instance(), gone.epoch, began)..=(gone.instance(), gone.epoch, u64::MAX);
-        if placing.is_sharded && self.handed_over.range(results).next().is_none() {
+        let has_handed_over = before.retires(&gone.instance()).is_some_and(|attempt| {
+            self.handed_over.contains(&(gone.instance(), gone.epoch, attempt))
+                && self.attempts.contains(&(gone.instance(), attempt, epochs(before, name)))
+        });
+        if placing.is_sharded && !has_handed_over {
             return Some(format!(
                 "removes {}, which has not handed its data over",
                 gone.instance()
@@ -87,6 +91,13 @@ impl Invariant for ScaledSafely {
         let Written::New(version) = self.lineage.on(seen) else { return };
         let Some(made) = self.lineage.get(version) else { return };
         let Some(before) = made.from.and_then(|from| self.lineage.get(from)) else { return };
+        for instance in made.table.rows.iter().map(Row::instance) {
+            let attempt = made.table.retires(&instance);
+            if let Some(attempt) = attempt.filter(|_| attempt != before.table.retires(&instance)) {
+                let epochs = epochs(&made.table, &instance.service);
+                self.attempts.insert((instance, attempt, epochs));
+            }
+        }
         let wrong = |record| self.judge(record, &before.table, &made.table);
         if let Some(text) = made.table.scales.iter().find_map(wrong) {
             findings.push(Finding {
@@ -97,4 +108,9 @@ impl Invariant for ScaledSafely {
             });
         }
     }
+}
+
+fn epochs(table: &Table, service: &str) -> Vec<Epoch> {
+    let live = table.rows.iter().filter(|row| *row.service == *service && !row.retiring);
+    live.map(|row| row.epoch).collect()
 }

@@ -129,7 +129,7 @@ impl Table {
     }
 
     /// The attempt with which this instance hands its data over, if it does.
-    pub(crate) fn retires(&self, instance: &Instance) -> Option<u64> {
+    pub fn retires(&self, instance: &Instance) -> Option<u64> {
         let retirement = self.scale(&instance.service)?.retirement?;
         (retirement.ordinal == instance.ordinal).then_some(retirement.attempt)
     }
