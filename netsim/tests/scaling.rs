@@ -45,8 +45,9 @@ fn a_shard_retires_whenever_the_master_or_a_board_of_a_shard_dies() {
 
 #[test]
 fn services_that_scale_survive_random_faults() {
-    for seed in 0..8 {
-        let outcome = campaign::run(&swarm::plan(seed, 5, Schedule::Scale), None);
+    // With seed 86, the first shard never runs, so only its siblings tell that it is no replica.
+    for (seed, boards) in (0..8).map(|seed| (seed, 5)).chain([(86, 4)]) {
+        let outcome = campaign::run(&swarm::plan(seed, boards, Schedule::Scale), None);
         assert_eq!(outcome.findings, [], "seed {seed}");
     }
 }

@@ -98,8 +98,11 @@ impl Node {
         let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.is_up(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
         let is_exposed = |(row, need): &&(Row, Need)| {
-            let serves_elsewhere =
-                |other: &Row| other.active != row.active && self.members.is_up(&other.active);
+            // Only its siblings may have told that an instance is a shard.
+            let serves_elsewhere = |other: &Row| {
+                let is_up = other.active != row.active && self.members.is_up(&other.active);
+                is_up && !placer.need(&other.instance(), None).is_sharded
+            };
             let has_replica =
                 !need.is_sharded && placer.rows_of(&row.service).any(serves_elsewhere);
             let is_protected = self.is_ready(row) && self.members.is_up(&row.active);
