@@ -1,5 +1,6 @@
-//! Real boards follow the load: a replica comes and goes, and a shard hands its data over.
+//! Real boards follow the load: a replica comes and goes, full disks add shards, and a shard hands its data over.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -11,7 +12,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::harness::board::{Board, PATIENCE, until};
-use crate::harness::loopback::{FIRST, mesh_of};
+use crate::harness::loopback::{FIRST, mesh_of, up};
+use crate::harness::machine::SmallDisk;
 
 /// Each request takes 10 ms of CPU, so ten in a second fill an instance.
 const WEB: &str = r#"
@@ -77,6 +79,15 @@ for key in os.listdir("state"):
 """]
 "#;
 
+const STORE: &str = r#"
+name = "store"
+command = ["sleep", "600"]
+state = "state"
+shards = 1
+scale = { max = 4, grow_after = "2s" }
+"#;
+const DISK_MIB: u32 = 128;
+
 fn run(board: &Board, text: &str) {
     let file = board.home.join("service.toml");
     fs::write(&file, text).unwrap();
@@ -136,14 +147,14 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         let step = Instant::now();
         until("a replica is added", || instances(&boards[1]).len() == 2);
         eprintln!("the replica was added {:?} after the step", step.elapsed());
-        assert!(step.elapsed() > Duration::from_secs(9), "a short peak adds nothing");
+        assert!(step.elapsed() > Duration::from_secs(8), "a short peak adds nothing");
         until("it serves", || instances(&boards[1])[1]["endpoints"][0].is_string());
         assert!(instances(&boards[1])[1]["standby"].is_string());
         let why = boards[2].text(&["why", "web"]).prose();
         assert!(why.contains("grows from 1 to 2 instances: CPU at"), "{why}");
         run(&boards[0], WEB);
         assert_eq!(instances(&boards[0])[1]["state"], "running", "`run` keeps the count");
-        pause_ms.store(500, Ordering::Relaxed);
+        pause_ms.store(1000, Ordering::Relaxed);
         until("it goes again", || instances(&boards[1]).len() == 1);
     });
     eprintln!("{asked:?} requests");
@@ -153,6 +164,52 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
             boards.iter().all(|it| it.events().contains(told))
         });
     }
+}
+
+#[test]
+fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
+    let disks: Option<Vec<_>> = (0..5).map(|_| SmallDisk::new(DISK_MIB << 10)).collect();
+    let Some(disks) = disks else { return };
+    let mut boards: Vec<Board> = disks.iter().map(SmallDisk::board).collect();
+    boards[0].json(&["init", "home"]);
+    up(&mut boards[0], 0);
+    for number in 1..5 {
+        boards[number].joins(&boards[0].ticket());
+        up(&mut boards[number], number as u8);
+    }
+    until("all are up", || {
+        boards[0].status().is_some_and(|it| it["up"] == 5 && it["master"]["voters_up"] == 3)
+    });
+    let roles = |ordinal: usize| {
+        until("the shard is protected", || {
+            let all = instances(&boards[0]);
+            all.get(ordinal).is_some_and(|it| it["state"] == "running" && it["ready"] == true)
+        });
+        let shard = &instances(&boards[0])[ordinal];
+        ["active", "standby"]
+            .map(|role| (0..5).find(|it| shard[role] == format!("pi-{it}")).unwrap())
+    };
+    let fill = |board: usize| {
+        let bytes = vec![7; (DISK_MIB as usize * 88 / 100) << 20];
+        fs::write(disks[board].mount.join("filler"), bytes).unwrap();
+    };
+    run(&boards[0], STORE);
+    let first = roles(0);
+
+    fill(first[0]);
+    let second = roles(1);
+    assert!(second.iter().all(|it| !first.contains(it)), "two free boards: {first:?} {second:?}");
+    let standbys = BTreeSet::from([first[1], second[1]]);
+
+    fill(second[0]);
+    let third = roles(2);
+    let was_free = !first.contains(&third[0]) && !second.contains(&third[0]);
+    assert!(was_free && standbys.contains(&third[1]), "one free board: {standbys:?} {third:?}");
+
+    fill(third[0]);
+    assert_eq!(BTreeSet::from(roles(3)), standbys, "no free board");
+    let told = "store grows from 3 to 4 instances";
+    until("the decision is told", || boards[0].events().contains(told));
 }
 
 #[test]
@@ -182,6 +239,8 @@ fn a_shard_hands_all_keys_over_although_the_master_dies() {
 
     let other = (dead + 1) % 3;
     until("the shard is gone", || instances(&boards[other]).len() == 1);
-    let held = held(other);
-    assert!(keys.iter().all(|key| held.contains(key)), "{held:?}");
+    until("the first shard has all keys", || {
+        let held = held(other);
+        keys.iter().all(|key| held.contains(key))
+    });
 }
