@@ -319,6 +319,15 @@ pub(crate) enum Command {
     ///
     /// The rules are those of `docker cp`. A source that ends with `/.` means the content of a folder.
     Cp(crate::cp::CpArgs),
+    /// Put a load on services by a script or in a shell, and plot the results. Needs the operator's key.
+    ///
+    /// Clients on the boards that you name send requests at a rate: constant, ramp, sine, flash crowd or trace. The results are CSV
+    /// files and one page, with latency, queueing, instances, boards awake and energy. Ctrl-C stops the clients, and writes the
+    /// results so far. In the shell, `help` lists the verbs.
+    Experiment(crate::experiment::ExperimentArgs),
+    /// The clients of an experiment on this board.
+    #[command(hide = true)]
+    ExperimentClients,
     /// Make, list and revoke tickets.
     #[command(subcommand)]
     Ticket(TicketCommand),

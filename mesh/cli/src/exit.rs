@@ -56,7 +56,7 @@ const TABLE: [(Exit, &str); 13] = [
     (Exit::NoDaemon, "no board runs with this data folder, or none answers this client"),
     (Exit::NotFound, "not found, or more than one matches"),
     (Exit::Ticket, "the ticket is damaged or for another mesh"),
-    (Exit::Config, "a service file or hedgerow.toml is wrong"),
+    (Exit::Config, "a service file, a script or hedgerow.toml is wrong"),
     (Exit::Folder, "the data folder or its disk cannot be used, or a key is missing in it"),
     (Exit::Listen, "cannot listen on an address"),
     (Exit::Halted, "the board stopped by itself: its disk failed, or it was revoked"),

@@ -37,7 +37,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Boards", &["nodes", "ping", "drain", "undrain", "power", "leave", "forget", "recover"]),
     ("Dashboard and API", &["dashboard", "token"]),
     ("Releases", &["update", "delta"]),
-    (OTHERS, &["bundle", "version"]),
+    (OTHERS, &["experiment", "bundle", "version"]),
 ];
 const OTHERS: &str = "Other commands";
 /// The column of the descriptions.

@@ -26,6 +26,7 @@ mod demo;
 mod doctor;
 mod exec;
 mod exit;
+mod experiment;
 mod folder;
 mod help;
 mod init;
@@ -173,6 +174,8 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Logs(args) => client(service::logs::logs(context, args)),
         Command::Exec(args) => client(exec::exec(context, args)),
         Command::Cp(args) => client(cp::cp(context, args)),
+        Command::Experiment(args) => client(experiment::experiment(context, args)),
+        Command::ExperimentClients => client(experiment::worker::serve()),
         Command::Ticket(command) => client(ticket::run(context, command)),
         Command::Token(command) => web::tokens::run(context, command),
         Command::Update(command) => update::run(context, command),

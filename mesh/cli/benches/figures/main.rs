@@ -11,6 +11,7 @@ mod harness;
 mod backup;
 mod balancer;
 mod client;
+mod crowd;
 mod floating;
 mod forwarding;
 mod gateway;
@@ -23,9 +24,10 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 15] = [
+const MEASUREMENTS: [(&str, fn()); 16] = [
     ("backup", backup::beside_restic),
     ("balancer", balancer::beside_haproxy),
+    ("crowd", crowd::flash),
     ("floating", floating::beside_keepalived),
     ("forwarding", forwarding::beside_docker),
     ("rolling", rolling::agents),

@@ -37,7 +37,12 @@ pub(crate) async fn scale(
         .show(&value, |it| format!("{}\n{}", wrap(&sentence, 2), super::see::table(&it.instances)))
 }
 
-async fn scale_by(context: &Context, name: &ShortName, policy: &str) -> Outcome<Said<Done>> {
+/// As [`scale`] with a policy, without output.
+pub(crate) async fn scale_by(
+    context: &Context,
+    name: &ShortName,
+    policy: &str,
+) -> Outcome<Said<Done>> {
     context.orders().scale_by(&name.to_name(), policy).await?;
     let sentence = match policy {
         AUTO => format!("{name} has the policy of its file."),

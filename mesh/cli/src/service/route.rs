@@ -90,7 +90,11 @@ pub(crate) fn policy(word: &str) -> Outcome<Steering> {
     }
 }
 
-fn steering(name: &ShortName, words: &[String]) -> Outcome<Steering> {
+/// The order for a policy or for weights.
+///
+/// # Errors
+/// The words are neither.
+pub(crate) fn steering(name: &ShortName, words: &[String]) -> Outcome<Steering> {
     if let [word] = words
         && !word.contains('=')
     {

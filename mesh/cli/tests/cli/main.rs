@@ -29,6 +29,7 @@ mod disk;
 mod doctor;
 mod drills;
 mod exec;
+mod experiment;
 mod faults;
 mod firewalls;
 mod floating;

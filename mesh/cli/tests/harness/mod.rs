@@ -16,5 +16,6 @@ pub(crate) mod orders;
 pub(crate) mod publisher;
 #[path = "../../../tests/mesh/raw.rs"]
 pub(crate) mod raw;
+pub(crate) mod results;
 pub(crate) mod rolling;
 pub(crate) mod site;

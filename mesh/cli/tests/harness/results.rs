@@ -1,0 +1,15 @@
+//! The tables that an experiment writes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Cells by the names of their columns.
+pub(crate) type Row = BTreeMap<String, String>;
+
+/// A text with a comma ends there.
+pub(crate) fn rows(table: &Path) -> Vec<Row> {
+    let text = std::fs::read_to_string(table).unwrap();
+    let mut lines = text.lines().map(|line| line.split(',').map(str::to_owned));
+    let heading = lines.next().unwrap();
+    lines.map(|cells| heading.clone().zip(cells).collect()).collect()
+}
