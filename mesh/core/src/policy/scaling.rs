@@ -7,6 +7,7 @@
 //! A policy runs on the master's board, but outside the node. It only proposes. So a policy that is wrong can waste capacity
 //! within the limits of a service file, and can break no rule.
 
+mod predictive;
 mod reactive;
 mod view;
 
@@ -14,12 +15,13 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::predictive::Predictive;
 pub use self::reactive::Reactive;
 pub use self::view::{BoardLoad, Fill, History, InstanceLoad, Readiness, ServiceLoad, View};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::service::placement::COUNT_MAX;
-use crate::service::scaling::REACTIVE;
+use crate::service::scaling::{PREDICTIVE, REACTIVE};
 use crate::state::scales::{SCALES_MAX, Why};
 use crate::state::table::TABLE_NODES_MAX;
 use crate::trust::record::Name;
@@ -55,6 +57,7 @@ pub trait Policy: Send {
 pub fn built_in(name: &str) -> Option<Box<dyn Policy>> {
     match name {
         REACTIVE => Some(Box::new(Reactive::default())),
+        PREDICTIVE => Some(Box::new(Predictive::default())),
         _ => None,
     }
 }

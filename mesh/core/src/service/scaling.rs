@@ -12,6 +12,8 @@ use crate::state::scales::Why;
 pub const POLICY_NAME_BYTES_MAX: usize = 32;
 /// The policy of a file that names none.
 pub const REACTIVE: &str = "reactive";
+/// The policy that also follows the last days.
+pub const PREDICTIVE: &str = "predictive";
 /// The policy that proposes nothing. Only operators change the count.
 pub const MANUAL: &str = "manual";
 /// No policy has this name. An operator says it to let the policy of the file count again.

@@ -1,4 +1,4 @@
-//! Decisions about scaling, and the figures behind those of the policy `reactive`.
+//! Decisions about scaling, and the figures behind those of the built-in policies.
 
 use core::fmt;
 use core::time::Duration;
@@ -81,8 +81,18 @@ pub(crate) fn fills(fills: &[Option<(&str, u32)>], scaling: &Scaling) -> String 
     format!("a shard is full above {} %, and they have {each}", scaling.above_percent)
 }
 
+pub(crate) fn expected(millicores: u32, minutes: u64, percent: u8) -> String {
+    let cores = cores(millicores.into());
+    format!(
+        "the last days needed {cores} cores within {minutes} minutes from now, planned at {percent} % use"
+    )
+}
+
+fn cores(milli: u64) -> String {
+    format!("{}.{:02}", milli / 1000, milli % 1000 / 10)
+}
+
 fn used(cpu: Fill) -> String {
-    let cores = |milli: u64| format!("{}.{:02}", milli / 1000, milli % 1000 / 10);
     format!("CPU at {} % ({} of {} cores)", cpu.percent(), cores(cpu.used), cores(cpu.total))
 }
 
