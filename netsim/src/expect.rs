@@ -249,10 +249,7 @@ impl Expect {
                 let master = evidence.master()?.board;
                 if nodes.contains(&master) { Ok(()) } else { Err(format!("n{master} is master")) }
             }
-            Self::NoMaster => {
-                let first = evidence.masters.first();
-                first.map_or(Ok(()), |master| Err(format!("n{} is master", master.board)))
-            }
+            Self::NoMaster => no_master(evidence),
             Self::Voters { nodes } => evidence.voters(nodes),
             Self::RunsOn { service, node } => evidence.runs_on(service, *node),
             Self::FoundOn { service, node } => evidence.found_on(service, *node),
@@ -291,10 +288,7 @@ impl Expect {
                 was.map_err(|()| format!("the answers were {heard:?}"))
             }
             Self::Asleep { count, nodes } => asleep(evidence, *count, nodes),
-            Self::Cycled { node, count } => match evidence.cycles.get(node).copied().unwrap_or(0) {
-                cycles if cycles == *count => Ok(()),
-                cycles => Err(format!("n{node} was cycled {cycles} times")),
-            },
+            Self::Cycled { node, count } => cycled(evidence, *node, *count),
             Self::Drained { nodes } => drained(evidence, nodes),
             Self::Isolated { node } => isolated(evidence, *node),
             Self::Running { service, version, count, boards } => {
@@ -471,4 +465,15 @@ fn never_down_for(evidence: &Evidence, service: &str, ms: u64) -> Result<(), Str
 fn commits_every(evidence: &Evidence, service: &str, ms: u64) -> Result<(), String> {
     let longest = evidence.longest_pause(service)? / MILLI;
     if longest <= ms { Ok(()) } else { Err(format!("no commit was acknowledged for {longest} ms")) }
+}
+
+fn cycled(evidence: &Evidence, node: BoardIndex, count: u32) -> Result<(), String> {
+    match evidence.cycles.get(&node).copied().unwrap_or(0) {
+        cycles if cycles == count => Ok(()),
+        cycles => Err(format!("n{node} was cycled {cycles} times")),
+    }
+}
+
+fn no_master(evidence: &Evidence) -> Result<(), String> {
+    evidence.masters.first().map_or(Ok(()), |master| Err(format!("n{} is master", master.board)))
 }

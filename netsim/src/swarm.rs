@@ -204,7 +204,7 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
         jobs::add(&mut plan, heal_at);
     }
     if family == Schedule::Power {
-        if seed % 3 > 0 {
+        if !seed.is_multiple_of(3) {
             scaling::add(&mut plan, heal_at);
         }
         power::add(&mut plan, heal_at);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_netsim::exam::mutants;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     "design/membership",
     "design/authority",
     "design/failover",

@@ -8,6 +8,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Command, Effect, Reply};
 use crate::interface::journal::Record;
 use crate::interface::reason::{CommandError, Reason};
+use crate::interface::scaling::Provision;
 use crate::parts::ops::Purpose;
 use crate::service::order::{Action, Order, SignedOrder};
 use crate::trust::ticket::Revocation;
@@ -21,12 +22,7 @@ impl Node {
             Command::Instances => Reply::Instances(self.instances(now)),
             Command::Resolve(service) => self.resolve(&service),
             Command::Order(order) if self.phase == Phase::Running => {
-                if let Some(reply) = self.recover_mesh(now, &order, out) {
-                    return out.push(Effect::Reply { op, reply });
-                }
-                let snapshot = self.snapshot(now);
-                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
-                return failover.on_order(&mut ctx, &snapshot, op, *order);
+                return self.on_order(now, op, *order, out);
             }
             Command::Power(news) => {
                 self.on_power_news(now, news, out);
@@ -62,10 +58,7 @@ impl Node {
                 return self.capture_for(now, op, &instance, out);
             }
             Command::Provision(news) if self.phase == Phase::Running => {
-                let snapshot = self.snapshot(now);
-                let (parts, mut ctx) = self.ctx(now, out);
-                let taken = parts.failover.on_provision(&mut ctx, &snapshot, news);
-                taken.map_or_else(Reply::from, |()| Reply::Done)
+                self.on_provision(now, news, out)
             }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
@@ -89,6 +82,22 @@ impl Node {
             | Command::Order(_) => CommandError::NotRunning.into(),
         };
         out.push(Effect::Reply { op, reply });
+    }
+
+    fn on_order(&mut self, now: Time, op: OpId, order: SignedOrder, out: &mut Effects) {
+        if let Some(reply) = self.recover_mesh(now, &order, out) {
+            return out.push(Effect::Reply { op, reply });
+        }
+        let snapshot = self.snapshot(now);
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+        failover.on_order(&mut ctx, &snapshot, op, order);
+    }
+
+    fn on_provision(&mut self, now: Time, news: Provision, out: &mut Effects) -> Reply<Reason> {
+        let snapshot = self.snapshot(now);
+        let (parts, mut ctx) = self.ctx(now, out);
+        let taken = parts.failover.on_provision(&mut ctx, &snapshot, news);
+        taken.map_or_else(Reply::from, |()| Reply::Done)
     }
 
     /// Carries out a forced recovery on this board, since there is no master to ask. None for any other

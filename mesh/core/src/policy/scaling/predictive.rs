@@ -113,7 +113,7 @@ mod tests {
         View {
             unix: Some(peaks.len() as u64 * DAY + second),
             services: vec![service],
-            boards: vec![],
+            ..View::default()
         }
     }
 
