@@ -243,6 +243,17 @@ fn a_restore_ends_a_recovery_that_was_not_carried_out() {
 }
 
 #[test]
+fn a_board_that_cannot_start_after_its_takeover_gives_no_board_the_state_without_the_tail() {
+    let (mut bench, _) = starting(Fsync::Standby);
+    bench.report(10, super::active::fails());
+    bench.failover.take_notices();
+    bench.failover.tell_copies(&kv());
+    let notices = bench.failover.take_notices();
+    let [Notice::Hosting(_, hosting)] = &notices[..] else { panic!("{notices:?}") };
+    assert_eq!(hosting.base, None);
+}
+
+#[test]
 fn a_takeover_from_a_restored_state_replays_no_log() {
     let (mut bench, row) = starting(Fsync::Standby);
     // Epoch 4 was to start from the same base, on another board.
