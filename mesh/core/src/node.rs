@@ -16,6 +16,7 @@ mod paths;
 mod power;
 mod recover;
 mod remote;
+mod retirement;
 mod routes;
 mod scaling;
 mod services;
@@ -111,6 +112,7 @@ pub struct Node {
     questions: states::Questions,
     planning: moves::Planning,
     power: power::Power,
+    receivers: retirement::Receivers,
     other_memory: capacity::OtherMemory,
     /// The time of the last call.
     called_at: Time,
@@ -283,6 +285,9 @@ impl Node {
         if due(self.power_timeout()) {
             self.run_power(now, out);
         }
+        if due(self.retirement_timeout()) {
+            self.confirm_receivers(now, out);
+        }
         self.act_on_notices(now, out);
     }
 
@@ -323,6 +328,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.questions_timeout());
                 let parts = Timeout::earlier(parts, self.planning_timeout());
                 let parts = Timeout::earlier(parts, self.power_timeout());
+                let parts = Timeout::earlier(parts, self.retirement_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
@@ -551,6 +557,7 @@ impl Node {
                     failover.on_table(&mut ctx);
                     copies.on_table(&mut ctx);
                     self.follow_power(now, out);
+                    self.follow_retirements(now);
                 }
                 Notice::Remember(joined) => {
                     self.ops.persist(Record::Member(joined), Purpose::Memory, out);

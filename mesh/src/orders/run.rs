@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Files, Options};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::policy::scaling::built_in;
 use hedgerow_core::service::placement::COUNT_MAX;
+use hedgerow_core::service::scaling::MANUAL;
 use hedgerow_core::service::spec::ServiceSpec;
 
 use super::follow::Goal;
@@ -292,6 +294,12 @@ impl Orders {
         if let Some(mut all) = spec.containers().filter(|_| self.is_preview()) {
             self.assume_images(&spec.name, &mut all).await?;
             spec.later.containers = Text::capped(&all.to_json()?);
+        }
+        let policy = spec.later.scaling.as_ref().map(|it| &it.policy);
+        if let Some(policy) = policy.filter(|it| ***it != *MANUAL && built_in(it).is_none()) {
+            self.report(Progress::Warning(&format!(
+                "Hedgerow has the policies `reactive`, `predictive` and `manual`. With `{policy}`, the count stays unless the program of the master has that policy"
+            )));
         }
         self.place(self.replace_socket(spec, &run.compose.local).await?, run).await
     }

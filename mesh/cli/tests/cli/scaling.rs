@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::harness::board::{Board, PATIENCE, until};
 use crate::harness::loopback::{FIRST, mesh_of, up};
-use crate::harness::machine::SmallDisk;
+use crate::harness::machine::DiskImage;
 
 /// Each request takes 10 ms of CPU, so ten in a second fill an instance.
 const WEB: &str = r#"
@@ -75,7 +75,6 @@ for key in os.listdir("state"):
                 other.send(key.encode())
                 if other.recv(1): break
         except OSError: pass
-    os.remove("state/" + key)
 """]
 "#;
 
@@ -86,7 +85,7 @@ state = "state"
 shards = 1
 scale = { max = 4, grow_after = "2s" }
 "#;
-const DISK_MIB: u32 = 128;
+const DISK_MIB: u32 = 512;
 
 fn run(board: &Board, text: &str) {
     let file = board.home.join("service.toml");
@@ -168,9 +167,9 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
 
 #[test]
 fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
-    let disks: Option<Vec<_>> = (0..5).map(|_| SmallDisk::new(DISK_MIB << 10)).collect();
+    let disks: Option<Vec<_>> = (0..5).map(|_| DiskImage::new(DISK_MIB)).collect();
     let Some(disks) = disks else { return };
-    let mut boards: Vec<Board> = disks.iter().map(SmallDisk::board).collect();
+    let mut boards: Vec<Board> = disks.iter().map(|it| Board::at(it.mount.join("board"))).collect();
     boards[0].json(&["init", "home"]);
     up(&mut boards[0], 0);
     for number in 1..5 {
@@ -190,8 +189,10 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
             .map(|role| (0..5).find(|it| shard[role] == format!("pi-{it}")).unwrap())
     };
     let fill = |board: usize| {
-        let bytes = vec![7; (DISK_MIB as usize * 88 / 100) << 20];
-        fs::write(disks[board].mount.join("filler"), bytes).unwrap();
+        let disk = rustix::fs::statvfs(&disks[board].mount).unwrap();
+        let bytes = (disk.f_bavail - disk.f_blocks / 10) * disk.f_frsize;
+        let filler = fs::File::create(disks[board].mount.join("filler")).unwrap();
+        rustix::fs::fallocate(filler, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
     };
     run(&boards[0], STORE);
     let first = roles(0);

@@ -55,6 +55,34 @@ impl Drop for Running {
     }
 }
 
+/// An ext4 file system in a file. Unlike on a [`SmallDisk`], a board votes and runs services there.
+pub(crate) struct DiskImage {
+    pub(crate) mount: PathBuf,
+    _place: Place,
+}
+
+impl DiskImage {
+    /// None if that is not possible, with a message.
+    pub(crate) fn new(mib: u32) -> Option<Self> {
+        let place = Place::new();
+        let script = format!(
+            "PATH=$PATH:/usr/sbin:/sbin; mkfs.ext4 -q -m 0 image {mib}M && mkdir disk && mount -o loop image disk"
+        );
+        let made = Command::new("sh").args(["-c", &script]).current_dir(&place.0).output().unwrap();
+        if !made.status.success() {
+            report_skip("a disk image needs root, `mkfs.ext4` and a loop device");
+            return None;
+        }
+        Some(Self { mount: place.0.join("disk"), _place: place })
+    }
+}
+
+impl Drop for DiskImage {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(&self.mount).status();
+    }
+}
+
 impl SmallDisk {
     /// Creates a disk of that size. None if this user may not mount one, with a message.
     pub(crate) fn new(kib: u32) -> Option<Self> {

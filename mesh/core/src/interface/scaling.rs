@@ -57,6 +57,8 @@ pub struct ScalingView {
     pub retiring: Option<String>,
     /// A stopped or removed instance below the last one. While there is one, the count stays.
     pub gap: Option<String>,
+    /// The use of memory and disk below which a shard may retire, percent. None: no shard retires.
+    pub retire_below_percent: Option<u8>,
     /// The last decision with its figures, for people.
     pub decision: Option<String>,
     /// The time of that decision, unix seconds.

@@ -75,8 +75,8 @@ impl Node {
         // An operator who gives a member another ticket says that the boards of the ticket are right. So a board
         // that was away for too long can follow the mesh again (rule `signed-tables`).
         let ticket = |belonging: &Belonging| belonging.credential.ticket.digest();
-        let joined_with = durable.belonging.as_ref().map(ticket);
         let (mut voters, mut members) = (durable.voters, Members::default());
+        let joined_with = durable.belonging.as_ref().map(ticket);
         if let Some(new) = offered.as_ref().map(ticket).filter(|new| Some(*new) != joined_with) {
             voters.reset(new);
         }
@@ -90,18 +90,7 @@ impl Node {
                 && (admission.is_some() || is_founders(known))
                 && admission::came_in_time(&id, &known.credential, admission, &members, u64::MAX)
         });
-        let belonging = match (durable.belonging, offered) {
-            (Some(known), Some(offered)) if known.mesh != offered.mesh => {
-                return Err(RecoverError::OtherMesh);
-            }
-            // A board that was admitted, or that founded the mesh, keeps its credential, since the new ticket
-            // may be revoked.
-            (Some(known), _) if stays => known,
-            (_, Some(offered)) => offered,
-            (Some(_), None) if durable.left => return Err(RecoverError::HasLeft),
-            (Some(known), None) => known,
-            (None, None) => return Err(RecoverError::NoMesh),
-        };
+        let belonging = belonging_of(durable.belonging, offered, stays, durable.left)?;
         let (membership, preset) = (Membership::new(config.membership, now), config.preset);
         let authority = Authority::new(config.preset, durable.voter, durable.table, now);
         let admission = durable.admission.filter(|signed| {
@@ -134,6 +123,7 @@ impl Node {
             withdrawal: None,
             planning: Default::default(),
             power: Default::default(),
+            receivers: Default::default(),
             other_memory: Default::default(),
             questions: Default::default(),
             called_at: now,
@@ -252,6 +242,27 @@ impl Node {
             self.dial_ticket_board(&contact, now + CONTACTS_WANTED, now);
         }
     }
+}
+
+/// The mesh of a board: the one of its journal, or the one of the ticket that it was given.
+fn belonging_of(
+    known: Option<Belonging>,
+    offered: Option<Belonging>,
+    stays: bool,
+    has_left: bool,
+) -> Result<Belonging, RecoverError> {
+    Ok(match (known, offered) {
+        (Some(known), Some(offered)) if known.mesh != offered.mesh => {
+            return Err(RecoverError::OtherMesh);
+        }
+        // A board that was admitted, or that founded the mesh, keeps its credential, since the new ticket
+        // may be revoked.
+        (Some(known), _) if stays => known,
+        (_, Some(offered)) => offered,
+        (Some(_), None) if has_left => return Err(RecoverError::HasLeft),
+        (Some(known), None) => known,
+        (None, None) => return Err(RecoverError::NoMesh),
+    })
 }
 
 /// Whether this credential founded the mesh: its ticket names no boards to contact.

@@ -1,15 +1,13 @@
-//! What the node tells about services that scale: to their policies, to the runner of `retire`, and to people.
+//! What the node tells about services that scale: to their policies, and to people.
 
-use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::Node;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
-use crate::interface::scaling::{Retiring, ScalingView};
+use crate::interface::scaling::ScalingView;
 use crate::parts::failover::serves_by;
 use crate::policy::scaling::{BoardLoad, InstanceLoad, Readiness, ServiceLoad, View};
-use crate::service::order::Instance;
 use crate::service::scaling::{MANUAL, PolicyName};
 use crate::state::members::Member;
 use crate::state::scales::ScaleRecord;
@@ -68,37 +66,10 @@ impl Node {
         })
     }
 
-    /// The shards on this board whose command must run. End a command that is not in this list any more.
-    pub fn retiring(&self) -> Vec<Retiring> {
-        let Some(table) = self.directory.newest().map(|newest| &newest.table) else {
-            return Vec::new();
-        };
-        let here = |record: &ScaleRecord| {
-            let (service, retirement) = (record.service.clone(), record.retirement?);
-            let (instance, attempt) =
-                (Instance { service, ordinal: retirement.ordinal }, retirement.attempt);
-            let row = table.row(&instance).filter(|row| row.active == self.me.id())?;
-            let told = serves_by(&self.specs, &self.directory, row)?.later.retired.as_ref();
-            let scaling = self.specs.get(&row.spec)?.later.scaling.as_ref()?;
-            told.is_none_or(|told| told.attempt != attempt).then(|| Retiring {
-                instance,
-                epoch: row.epoch,
-                attempt,
-                command: scaling.retire.iter().map(ToString::to_string).collect(),
-                within: Duration::from_millis(scaling.retire_within_ms.into()),
-            })
-        };
-        table.scales.iter().filter_map(here).collect()
-    }
-
-    /// Whether an instance hands its data over, so that no client may reach it.
-    pub(super) fn retires(&self, instance: &Instance) -> bool {
-        self.directory.newest().is_some_and(|newest| newest.table.retires(instance).is_some())
-    }
-
     pub(super) fn scaling_view(&self, row: &Row) -> Option<ScalingView> {
         let table = &self.directory.newest()?.table;
         let (record, service) = (table.scale(&row.service)?, &row.service);
+        let scaling = self.specs.get(&row.spec).and_then(|spec| spec.later.scaling.as_ref());
         let name = |ordinal| format!("{service}.{ordinal}");
         Some(ScalingView {
             policy: record.policy().to_string(),
@@ -108,6 +79,9 @@ impl Node {
             wanted: Some(record.wanted).filter(|wanted| *wanted > 0),
             retiring: record.retirement.map(|it| name(it.ordinal)),
             gap: gap(&table.live_rows(service)).map(name),
+            retire_below_percent: scaling
+                .filter(|it| !it.retire.is_empty())
+                .map(|it| it.retire_below_percent),
             decision: record.last.as_ref().map(|last| words::decision(service, last)),
             decided_at: record.last.as_ref().map(|last| last.at),
         })

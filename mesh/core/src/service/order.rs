@@ -427,7 +427,7 @@ pub struct ServingLater {
     /// How its fsyncs do. None: it has no write log.
     #[serde(default)]
     pub fsync: Option<FsyncStatus>,
-    /// How its `retire` command has ended, if one has run since its start.
+    /// How its `retire` command has ended. Or, for another shard: its standby has what that command has handed over.
     #[serde(default)]
     pub retired: Option<Retired>,
 }

@@ -44,6 +44,8 @@ pub struct Scaling {
     pub shrink_after_ms: u32,
     /// The command that hands the data of a shard to the other shards. Empty: no shard goes by itself.
     pub retire: List<Word, COMMAND_WORDS_MAX>,
+    /// A shard retires only while the memory and the disk of each shard are below this use, percent.
+    pub retire_below_percent: u8,
     /// The time for that command, milliseconds.
     pub retire_within_ms: u32,
 }
@@ -60,6 +62,7 @@ impl Default for Scaling {
             grow_after_ms: 10_000,
             shrink_after_ms: 60_000,
             retire: List::new(),
+            retire_below_percent: 25,
             retire_within_ms: 600_000,
         }
     }
@@ -91,6 +94,9 @@ pub enum ScalingError {
     /// The thresholds leave no use at which the service stays as it is.
     #[error("`scale` needs below < above < 100 %, but `below` is {0} % and `above` is {1} %")]
     Thresholds(u8, u8),
+    /// A shard could retire although the others are full.
+    #[error("`scale.retire_below` must be less than `above`")]
+    RetireBelow,
     /// Replicas have no data to hand over.
     #[error("`scale.retire` hands the data of a shard over: set `shards`, or remove the command")]
     RetireOfNothing,
@@ -129,6 +135,7 @@ impl ServiceSpec {
             _ if it.below_percent >= it.above_percent || it.above_percent >= 100 => {
                 ScalingError::Thresholds(it.below_percent, it.above_percent)
             }
+            _ if it.retire_below_percent >= it.above_percent => ScalingError::RetireBelow,
             Some(_) if !self.later.placement.is_sharded => ScalingError::RetireOfNothing,
             Some(program) if program.is_empty() || it.retire_within_ms == 0 => {
                 ScalingError::NoRetire

@@ -21,6 +21,7 @@ use crate::service::networks::Offer;
 use crate::service::order::{Instance, Order, Reach, Serving, SignedOrder};
 use crate::service::placement::Need;
 use crate::service::spec::Publish;
+use crate::state::scales::Why;
 use crate::trust::record::Name;
 use crate::wire::gossip::Fact;
 
@@ -307,6 +308,12 @@ impl Directory {
     /// A number that rises whenever a service may be reached somewhere else.
     pub fn moves(&self) -> u64 {
         self.moves
+    }
+
+    /// What a shard has reported about this attempt to retire the last shard of its service.
+    pub(crate) fn retired(&self, instance: &Instance, attempt: u64) -> Option<&Result<(), Why>> {
+        let told = self.serving(instance)?.later.retired.as_ref();
+        told.filter(|told| told.attempt == attempt).map(|told| &told.result)
     }
 
     /// Where an instance can be reached, as its active says.

@@ -10,6 +10,8 @@ use crate::service::scaling::Scaling;
 use crate::state::scales::{Decision, Deed};
 
 pub(crate) const HANDED_OVER: &str = "the last shard has handed its data over";
+pub(crate) const NOT_COPIED: &str =
+    "the standbys of the other shards have not got its data within `retire_within`";
 
 /// A decision about a service, as a sentence.
 pub fn decision(service: &str, Decision { policy, deed, why, .. }: &Decision) -> String {
@@ -42,6 +44,12 @@ impl fmt::Display for ScalingView {
         if let Some(wanted) = self.wanted {
             write!(f, ", and waits for room for {wanted}")?;
         }
+        if let Some(percent) = self.retire_below_percent {
+            write!(
+                f,
+                ". A shard retires only while memory and disk of each one are below {percent} % (`retire_below`)"
+            )?;
+        }
         match self.decision.as_ref().zip(self.decided_at) {
             Some((decision, at)) => write!(f, ". Last decision, {} UTC: {decision}", date(at)),
             None => Ok(()),
@@ -63,7 +71,10 @@ pub(crate) fn busy(cpu: Fill, scaling: &Scaling, is_again: bool) -> String {
 
 pub(crate) fn idle(cpu: Fill, scaling: &Scaling, is_sharded: bool) -> String {
     let (below, time) = (scaling.below_percent, seconds(scaling.shrink_after()));
-    let also = if is_sharded { ", as were memory and disk" } else { "" };
+    let also = match is_sharded {
+        true => format!("; memory and disk below {} %", scaling.retire_below_percent),
+        false => String::new(),
+    };
     format!("{}, below {below} % for {time}{also}", used(cpu))
 }
 

@@ -13,7 +13,7 @@ use crate::orders::amount::Millis;
 use crate::orders::placing;
 
 /// The least and the most `cores`.
-const CORES: std::ops::RangeInclusive<f64> = 0.01..=1024.0;
+const CORES: std::ops::RangeInclusive<f64> = 0.01..=256.0;
 
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields, expecting = "a table such as { max = 4 }")]
@@ -21,13 +21,33 @@ pub(super) struct ScaleTable {
     policy: Option<PolicyName>,
     min: Option<u64>,
     max: u64,
-    cores: Option<f64>,
+    cores: Option<Cores>,
     above: Option<Percent>,
     below: Option<Percent>,
     grow_after: Option<Millis>,
     shrink_after: Option<Millis>,
     retire: Option<List<Word, COMMAND_WORDS_MAX>>,
+    retire_below: Option<Percent>,
     retire_within: Option<Millis>,
+}
+
+/// In thousandths. A compose file gives a fraction as a text.
+#[derive(Clone, Copy, Debug)]
+struct Cores(u32);
+
+impl<'de> Deserialize<'de> for Cores {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let cores = match toml::Value::deserialize(from)? {
+            toml::Value::Integer(number) => Some(number as f64),
+            toml::Value::Float(number) => Some(number),
+            toml::Value::String(text) => text.parse().ok(),
+            _ => None,
+        };
+        let cores = cores.filter(|it| CORES.contains(it)).map(|it| Self((it * 1e3).round() as u32));
+        let advice =
+            "`cores` is the CPU of one instance, from 0.01 to 256: write for instance 1 or 0.5";
+        cores.ok_or_else(|| de::Error::custom(advice))
+    }
 }
 
 /// `85` or `"85%"`.
@@ -73,22 +93,18 @@ impl ScaleTable {
         if it.min > placement.instances() {
             placement.count = it.min;
         }
-        if self.cores.is_some_and(|cores| !CORES.contains(&cores)) {
-            return Err(
-                "`cores` is the CPU of one instance, from 0.01 on: write for instance 1".into()
-            );
-        }
         if self.retire.as_ref().map_or(self.retire_within.is_some(), |words| words.is_empty()) {
             return Err("name a program in `retire`, as in retire = [\"./hand-over\"]".into());
         }
         let millis = |time: Option<Millis>, default| time.map_or(default, |time| time.0);
         it.policy = self.policy.clone().unwrap_or(it.policy);
-        it.millicores = self.cores.map_or(0, |cores| (cores * 1e3).round() as u32);
+        it.millicores = self.cores.map_or(0, |cores| cores.0);
         it.above_percent = self.above.map_or(it.above_percent, |given| given.0);
         it.below_percent = self.below.map_or(it.below_percent, |given| given.0);
         it.grow_after_ms = millis(self.grow_after, it.grow_after_ms);
         it.shrink_after_ms = millis(self.shrink_after, it.shrink_after_ms);
         it.retire = self.retire.clone().unwrap_or_default();
+        it.retire_below_percent = self.retire_below.map_or(it.below_percent, |given| given.0);
         it.retire_within_ms = millis(self.retire_within, it.retire_within_ms);
         Ok(it)
     }
@@ -117,7 +133,7 @@ mod tests {
             limits("scale = { min = 3, max = 6, cores = 1, above = 70 }"),
             Some((3, 3, 6, 1000, 70))
         );
-        let keys = "replicas = 4\nscale = { min = 1, max = 6, cores = 0.1, above = \"90 %\" }";
+        let keys = "replicas = 4\nscale = { min = 1, max = 6, cores = \"0.1\", above = \"90 %\" }";
         assert_eq!(limits(keys), Some((1, 4, 6, 100, 90)));
     }
 
@@ -136,6 +152,7 @@ mod tests {
                 "scale = { max = 2, retire = [\"x\"] }",
                 "3: `scale.retire` hands the data of a shard",
             ),
+            ("scale = { max = 2, retire_below = 90 }", "3: `scale.retire_below` must be"),
             ("scale = { max = 2, retire = [] }", "3: name a program"),
             ("scale = { max = 2 }\nstate = \"state\"", "3: the service has data"),
             ("everywhere = true\nscale = { max = 2 }", "3: a service that runs everywhere has no"),

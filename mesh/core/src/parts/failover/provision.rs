@@ -42,6 +42,8 @@ pub(super) struct Course {
     next_at: Time,
     shrinks_at: Time,
     wanted_until: Time,
+    /// The last attempt whose `retire` command has succeeded, and since when the master knows that.
+    command_ended: Option<(u64, Time)>,
     search: Search,
 }
 
@@ -161,6 +163,7 @@ impl Failover {
             next_at: ctx.now,
             shrinks_at: ctx.now,
             wanted_until: ctx.now + WANTED_FOR,
+            command_ended: None,
             search: Search::default(),
         })
     }

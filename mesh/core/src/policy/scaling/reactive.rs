@@ -18,6 +18,8 @@ const SATURATED: u32 = 95;
 const SETTLES_IN: Duration = Duration::from_secs(3);
 /// After this time, a new instance that does not serve delays no further step.
 const START_PATIENCE: Duration = Duration::from_secs(120);
+/// After so long without a call, as under another master, nothing is known about the load meanwhile.
+const FORGETS_AFTER: Duration = Duration::from_secs(20);
 /// A shard that was full gets clients again when it is so many percent below the threshold.
 const REOPENS_BELOW: u32 = 5;
 
@@ -25,6 +27,7 @@ const REOPENS_BELOW: u32 = 5;
 #[derive(Clone, Debug, Default)]
 pub struct Reactive {
     courses: BTreeMap<String, Course>,
+    called_at: Time,
 }
 
 /// The recent past of one service.
@@ -47,6 +50,9 @@ struct Spell(Option<Time>);
 impl Policy for Reactive {
     fn decide(&mut self, now: Time, view: &View) -> Vec<Proposal> {
         let mut before = core::mem::take(&mut self.courses);
+        if now.since(core::mem::replace(&mut self.called_at, now)) > FORGETS_AFTER {
+            before.clear();
+        }
         let mut proposals = Vec::new();
         for service in &view.services {
             let mut course = before.remove(&service.name).unwrap_or_default();
@@ -139,7 +145,7 @@ impl Course {
     fn follow_idle(&mut self, now: Time, service: &ServiceLoad) -> Option<String> {
         let (scaling, count) = (&service.scaling, u64::from(service.count()));
         let is_low = |fill: Option<Fill>| {
-            fill.is_some_and(|fill| fill.percent() < scaling.below_percent.into())
+            fill.is_some_and(|fill| fill.percent() < scaling.retire_below_percent.into())
         };
         let can_give = |it: &InstanceLoad| {
             let has_little = || !scaling.retire.is_empty() && is_low(it.memory) && is_low(it.disk);
@@ -154,7 +160,9 @@ impl Course {
             count > 1 && after.percent() < scaling.above_percent.into()
         };
         let cpu = service.cpu().filter(|cpu| {
-            is_low(Some(*cpu)) && others_carry(cpu) && service.instances.iter().all(can_give)
+            cpu.percent() < scaling.below_percent.into()
+                && others_carry(cpu)
+                && service.instances.iter().all(can_give)
         });
         let is_due = self.idle.has_lasted(now, cpu.is_some(), scaling.shrink_after());
         cpu.filter(|_| is_due).map(|cpu| words::idle(cpu, scaling, service.is_sharded))

@@ -18,6 +18,8 @@ use crate::runtime::inside::{Site, Told};
 
 /// Until all boards have the table, they may send the shard new clients.
 const NEWS_SPREADS: Duration = Duration::from_secs(3);
+/// The command may have been a client of its own shard. Its connections take a moment to close.
+const COMMAND_LEAVES: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// So much of the end of the command's errors is told, bytes.
 const ERRORS_BYTES_MAX: usize = 120;
@@ -58,16 +60,28 @@ async fn hand_over(client: &Client, retiring: &Retiring) -> Result<(), String> {
     let instance = retiring.instance.clone();
     let check = client.look(move |services, _| services.workloads.client_check(&instance));
     let has_clients = check.await.map_err(text)?;
-    while spawn_blocking(has_clients.clone()).await.map_err(text)? {
-        // What such a client writes after the command would be lost.
-        if began.elapsed() >= CLIENTS_TIME_MAX {
-            return Err(format!("it still has clients after {CLIENTS_TIME_MAX:?}"));
-        }
-        sleep(LOOK_AGAIN).await;
+    // What a client writes after the command would be lost.
+    if !clients_leave(has_clients.clone(), began + CLIENTS_TIME_MAX).await? {
+        return Err(format!("it still has clients after {CLIENTS_TIME_MAX:?}"));
     }
     let site = client.site(Name::capped(&retiring.instance.to_string())).await.map_err(text)?;
     let late = |_| format!("`retire` has not ended within {:?}", retiring.within);
-    timeout(retiring.within, run(site, retiring.clone())).await.map_err(late)?
+    timeout(retiring.within, run(site, retiring.clone())).await.map_err(late)??;
+    let is_alone = clients_leave(has_clients, Instant::now() + COMMAND_LEAVES).await?;
+    is_alone.then_some(()).ok_or_else(|| "a client has connected to it during `retire`".to_owned())
+}
+
+async fn clients_leave(
+    has_clients: impl FnOnce() -> bool + Clone + Send + 'static,
+    until: Instant,
+) -> Result<bool, String> {
+    while spawn_blocking(has_clients.clone()).await.map_err(text)? {
+        if Instant::now() >= until {
+            return Ok(false);
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    Ok(true)
 }
 
 /// The helper kills the command if this future is dropped.

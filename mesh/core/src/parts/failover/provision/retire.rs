@@ -1,10 +1,10 @@
 //! A shard goes only when its command has handed its data over (rule `retire-before-removal`).
 //!
 //! ```text
-//! the table names the shard ─▶ it gets no clients ─▶ its active runs the command ─▶ all members hear the result ─▶ the row goes
+//! the table names the shard ─▶ its active runs the command ─▶ the other shards confirm their copies ─▶ the row goes
 //! ```
 //!
-//! The first step is in the table and the result is in the active's report. So a new master goes on at any point.
+//! The first step is in the table and the results are in the reports of the actives. So a new master goes on at any point.
 
 use core::time::Duration;
 
@@ -12,9 +12,11 @@ use super::{Step, Subject, decided};
 use crate::interface::scaling::Retiring;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
+use crate::service::order::Instance;
 use crate::service::scaling::Retired;
 use crate::state::scales::{Deed, ScaleRecord, Why};
-use crate::words::scaling::HANDED_OVER;
+use crate::state::table::Row;
+use crate::words::scaling::{HANDED_OVER, NOT_COPIED};
 
 /// A shard that has stayed is not asked again for so long: each try takes its clients away.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -28,9 +30,20 @@ impl Failover {
         result: Result<(), Why>,
     ) {
         if ctx.directory.serving(instance).is_some_and(|told| told.epoch == *epoch) {
-            let retired = Some(Retired { attempt: *attempt, result });
-            self.amend_serving(ctx, instance, |serving| serving.later.retired = retired);
+            self.tell_retired(ctx, instance, *attempt, result);
         }
+    }
+
+    /// As active: tells all members that a shard has done its part in this attempt.
+    pub(crate) fn tell_retired(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        attempt: u64,
+        result: Result<(), Why>,
+    ) {
+        let retired = Some(Retired { attempt, result });
+        self.amend_serving(ctx, instance, |serving| serving.later.retired = retired);
     }
 
     /// As master: the step that follows from the result of the command, if there is one.
@@ -40,14 +53,19 @@ impl Failover {
         subject: &Subject,
     ) -> Option<Step> {
         let attempt = subject.record.retirement?.attempt;
-        let told = ctx.directory.serving(&subject.last().instance())?.later.retired.as_ref();
-        match &told.filter(|told| told.attempt == attempt)?.result {
-            Ok(()) if subject.can_spare_last(ctx) => {
-                Some(self.remove_last(ctx, subject, HANDED_OVER))
-            }
-            Ok(()) => None,
-            Err(why) => Some(self.keep_shard(ctx, subject, why)),
+        let told = |row: &Row| ctx.directory.retired(&row.instance(), attempt);
+        if let Err(why) = told(subject.last())? {
+            return Some(self.keep_shard(ctx, subject, why));
         }
+        let is_copied = |row: &Row| told(row) == Some(&Ok(())) || row.standby.is_none();
+        if subject.can_spare_last(ctx) && subject.live.iter().all(is_copied) {
+            return Some(self.remove_last(ctx, subject, HANDED_OVER));
+        }
+        let ended = &mut self.course(ctx, &subject.record.service).command_ended;
+        let (_, since) =
+            *ended.insert(ended.filter(|it| it.0 == attempt).unwrap_or((attempt, ctx.now)));
+        let within = Duration::from_millis(subject.scaling.retire_within_ms.into());
+        (ctx.now.since(since) >= within).then(|| self.keep_shard(ctx, subject, NOT_COPIED))
     }
 
     /// The shard gets clients again, and its active ends the command.

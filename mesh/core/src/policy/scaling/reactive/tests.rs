@@ -80,7 +80,21 @@ fn a_shard_is_added_only_when_all_are_full_and_goes_only_with_a_command() {
     let mut empty = shards(&[10, 10]);
     assert_eq!(changes(empty.clone(), |_| 0), []);
     empty.scaling.retire = List::capped([Text::capped("./hand-over")]);
-    assert_eq!(changes(empty, |_| 0), [(64, 1)]);
+    assert_eq!(changes(empty.clone(), |_| 0), [(64, 1)]);
+    let mut half = ServiceLoad { scaling: empty.scaling, ..shards(&[55, 55]) };
+    assert_eq!(changes(half.clone(), |_| 0), []);
+    half.scaling.retire_below_percent = 60;
+    assert_eq!(changes(half, |_| 0), [(64, 1)]);
+}
+
+#[test]
+fn an_idle_spell_from_before_a_pause_of_the_policy_does_not_count() {
+    let (mut policy, mut service) = (Reactive::default(), service(2));
+    service.instances.iter_mut().for_each(|it| it.cpu = percent(0));
+    let view = View { services: vec![service], ..View::default() };
+    for second in [0, 2, 4, 6, 3600, 3602] {
+        assert_eq!(policy.decide(Time(0) + Duration::from_secs(second), &view), []);
+    }
 }
 
 #[test]

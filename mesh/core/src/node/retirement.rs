@@ -1,0 +1,98 @@
+//! This board's part when a shard retires (rule `retire-before-removal`): it runs the command of that shard, or confirms that
+//! the standby of another shard has what the command has handed over.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::Node;
+use crate::base::machine::{Time, Timeout};
+use crate::interface::effects::Effects;
+use crate::interface::scaling::Retiring;
+use crate::parts::failover::serves_by;
+use crate::service::order::Instance;
+use crate::state::scales::ScaleRecord;
+
+/// The time between two looks while a shard retires.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Receivers {
+    /// The shards here that may have taken data: the attempt, and since when this board knows that its command has ended.
+    since: BTreeMap<Instance, (u64, Time)>,
+    look_at: Option<Time>,
+}
+
+impl Node {
+    /// The shards on this board whose command must run. End a command that is not in this list any more.
+    pub fn retiring(&self) -> Vec<Retiring> {
+        let Some(table) = self.directory.newest().map(|newest| &newest.table) else {
+            return Vec::new();
+        };
+        let here = |record: &ScaleRecord| {
+            let (service, retirement) = (record.service.clone(), record.retirement?);
+            let (instance, attempt) =
+                (Instance { service, ordinal: retirement.ordinal }, retirement.attempt);
+            let row = table.row(&instance).filter(|row| row.active == self.me.id())?;
+            let told = serves_by(&self.specs, &self.directory, row)?.later.retired.as_ref();
+            let scaling = self.specs.get(&row.spec)?.later.scaling.as_ref()?;
+            told.is_none_or(|told| told.attempt != attempt).then(|| Retiring {
+                instance,
+                epoch: row.epoch,
+                attempt,
+                command: scaling.retire.iter().map(ToString::to_string).collect(),
+                within: Duration::from_millis(scaling.retire_within_ms.into()),
+            })
+        };
+        table.scales.iter().filter_map(here).collect()
+    }
+
+    /// Whether an instance hands its data over, so that no client may reach it.
+    pub(super) fn retires(&self, instance: &Instance) -> bool {
+        self.directory.newest().is_some_and(|newest| newest.table.retires(instance).is_some())
+    }
+
+    pub(super) fn retirement_timeout(&self) -> Option<Timeout> {
+        self.receivers.look_at.map(|at| Timeout { at, reason: "retirement" })
+    }
+
+    /// Follows a newer table.
+    pub(super) fn follow_retirements(&mut self, now: Time) {
+        let mut records = self.directory.newest().into_iter().flat_map(|it| &it.table.scales);
+        let next = self.receivers.look_at.unwrap_or(now + LOOK_AGAIN);
+        self.receivers.look_at = records.any(|it| it.retirement.is_some()).then_some(next);
+    }
+
+    /// Tells all members of each shard here whose copy is newer than the end of the command.
+    pub(super) fn confirm_receivers(&mut self, now: Time, out: &mut Effects) {
+        let before = core::mem::take(&mut self.receivers).since;
+        self.follow_retirements(now);
+        for (instance, attempt) in self.unconfirmed_receivers() {
+            let known = before.get(&instance).filter(|(known, _)| *known == attempt);
+            let since = known.map_or(now, |(_, since)| *since);
+            let age = self.copy_age_ms(now, &instance).map(Duration::from_millis);
+            let is_copied = age.is_some_and(|age| age < now.since(since));
+            if is_copied || self.copies.source(&instance).is_none() {
+                let (parts, ctx) = self.ctx(now, out);
+                parts.failover.tell_retired(&ctx, &instance, attempt, Ok(()));
+            }
+            self.receivers.since.insert(instance, (attempt, since));
+        }
+    }
+
+    fn unconfirmed_receivers(&self) -> Vec<(Instance, u64)> {
+        let Some(table) = self.directory.newest().map(|newest| &newest.table) else {
+            return Vec::new();
+        };
+        let here = table.rows.iter().filter(|row| row.active == self.me.id() && !row.retiring);
+        let unconfirmed = here.filter_map(|row| {
+            let retirement = table.scale(&row.service)?.retirement?;
+            let last = Instance { service: row.service.clone(), ordinal: retirement.ordinal };
+            let is_done = |it| self.directory.retired(it, retirement.attempt) == Some(&Ok(()));
+            let instance = row.instance();
+            let is_open = is_done(&last) && !is_done(&instance);
+            is_open.then_some((instance, retirement.attempt))
+        });
+        unconfirmed.collect()
+    }
+}
