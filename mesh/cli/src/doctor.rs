@@ -8,6 +8,7 @@ mod board;
 mod client;
 mod disk;
 mod network;
+mod power;
 mod services;
 
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ use crate::{settings, text};
 type Check = fn(&Board) -> Vec<Found>;
 
 /// Everything that is looked at, in this order. The name stands before each line of the result.
-const CHECKS: [(&str, Check); 12] = [
+const CHECKS: [(&str, Check); 13] = [
     ("board", board::agent),
     ("clock", board::clock),
     ("disk", disk::folder),
@@ -40,6 +41,7 @@ const CHECKS: [(&str, Check); 12] = [
     ("ports", network::ports),
     ("firewall", network::firewall),
     ("forwarding", network::forwarding),
+    ("power", power::settings),
 ];
 
 /// The width of the column with the results.
@@ -52,6 +54,8 @@ struct Board {
     agent: Outcome<Version>,
     /// The addresses of the board that runs here.
     listens: Vec<String>,
+    /// The names of the members. Empty if no board runs here.
+    members: Vec<String>,
     /// The settings with which `up` would start.
     settings: Outcome<Settings>,
     /// How the processes of services would be held together; or why that is unknown.
@@ -147,6 +151,7 @@ impl Board {
     async fn read(context: &Context) -> Self {
         let client = context.client();
         let nodes: Vec<NodeView> = client.get("/v1/nodes").await.unwrap_or_default();
+        let members = nodes.iter().map(|node| node.name.clone()).collect();
         let me = nodes.into_iter().find(|node| node.me);
         // As for `up`, the environment counts.
         let flags = match Args::try_parse_from(["hedgerow", "up"]).map(|args| args.command) {
@@ -157,6 +162,7 @@ impl Board {
             context: context.clone(),
             agent: client.get("/v1/version").await,
             listens: me.map(|me| me.addresses).unwrap_or_default(),
+            members,
             settings: settings::resolve(&Home::at(&context.home), flags, None),
             containment: services::probe(),
         }

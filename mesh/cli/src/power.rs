@@ -13,9 +13,10 @@ use std::time::Duration;
 use hedgerow::net::Client;
 use hedgerow_core::interface::io::Command;
 use hedgerow_core::interface::power::{Hook, PowerNews, Switch};
+use tokio::sync::RwLock;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 pub(crate) use self::command::{PowerArgs, Verb, order};
 use self::hook::HookError;
@@ -24,6 +25,8 @@ pub(crate) use self::settings::Power;
 
 /// The time between two measurements of the processors.
 const MEASURE_AGAIN: Duration = Duration::from_secs(2);
+/// The network of this board may come late, or change.
+const TELL_AGAIN: Duration = Duration::from_secs(30);
 /// The pause before the hook `shutdown_notice` is run again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -31,14 +34,17 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) struct Attendant {
     settings: Arc<Power>,
     watchdog: Option<Arc<Watchdog>>,
+    /// Each hook that switches another board shares this lock while it runs.
+    switching: Arc<RwLock<()>>,
     _tasks: JoinSet<()>,
 }
 
 impl Attendant {
     pub(crate) fn start(settings: Power, node: &Client) -> Self {
         let (settings, mut tasks) = (Arc::new(settings), JoinSet::new());
+        let switching = Arc::new(RwLock::new(()));
         if settings.suspend.is_some() || !settings.of.is_empty() || settings.wake_on_lan.is_some() {
-            tasks.spawn(run_hooks(settings.clone(), node.clone()));
+            tasks.spawn(run_hooks(settings.clone(), node.clone(), switching.clone()));
         }
         if settings.suspend.is_some() && settings.sleep_after.0.is_some() {
             tasks.spawn(measure(node.clone()));
@@ -62,7 +68,7 @@ impl Attendant {
             };
             tasks.spawn(pulse::beat(every, answers, run));
         }
-        Self { settings, watchdog, _tasks: tasks }
+        Self { settings, watchdog, switching, _tasks: tasks }
     }
 
     /// Returns when the hook `shutdown_notice` says that the power is about to go.
@@ -91,20 +97,38 @@ impl Attendant {
         }
     }
 
+    /// Waits for the hooks that switch other boards. One that is killed between off and on would leave its board off.
+    pub(crate) async fn finish(self) {
+        let switching = self.switching.clone();
+        let _alone = switching.write().await;
+        drop(self);
+    }
+
     /// The agent stops on purpose, so the watchdog must not reset the board.
     pub(crate) fn disarm(&self) {
         self.watchdog.iter().for_each(|watchdog| watchdog.disarm());
     }
 }
 
-async fn run_hooks(settings: Arc<Power>, node: Client) {
+async fn run_hooks(settings: Arc<Power>, node: Client, switching: Arc<RwLock<()>>) {
     let (mut switches, mut running) = (node.switches(), JoinSet::new());
-    node.tell_power(PowerNews::Abilities(settings.abilities())).await;
+    let (abilities, mut ticks) = (settings.abilities(), interval(TELL_AGAIN));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
+            _ = ticks.tick() => {
+                node.tell_power(PowerNews::Abilities(abilities.clone())).await;
+            }
             switch = switches.recv() => match switch {
                 // The table has one command for each board, so these are few.
-                Ok(switch) => _ = running.spawn(run_hook(settings.clone(), node.clone(), switch)),
+                Ok(switch) => {
+                    let (settings, node, switching) = (settings.clone(), node.clone(), switching.clone());
+                    running.spawn(async move {
+                        // The hook `suspend` may wait for the end of this agent.
+                        let _held = if switch.how == Hook::Suspend { None } else { Some(switching.read().await) };
+                        run_hook(settings, node, switch).await;
+                    });
+                }
                 Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => return,
             },

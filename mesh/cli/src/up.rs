@@ -106,7 +106,8 @@ async fn serve(
     if !matches!(end, Ok(End::Halted(_))) {
         power.disarm();
     }
-    drop((alerts, power));
+    drop(alerts);
+    power.finish().await;
     if !matches!(end, Ok(End::Again | End::Left { waits: true })) {
         systemd::stopping();
     }

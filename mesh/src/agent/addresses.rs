@@ -72,6 +72,18 @@ impl Interfaces {
         List::capped(all.iter().map(|address| Text::capped(address)))
     }
 
+    /// The most useful IPv4 address that has a broadcast address, with the length of its prefix.
+    #[cfg(feature = "net")]
+    pub(super) fn main_network(&self) -> Option<(std::net::Ipv4Addr, u8)> {
+        let all = self.networks.iter().filter_map(|(ip, prefix)| match (ip, prefix) {
+            (IpAddr::V4(own), 1..=30) if !own.is_loopback() => {
+                Some((self.known.get(ip)?, *own, *prefix))
+            }
+            _ => None,
+        });
+        all.min().map(|(_, own, prefix)| (own, prefix))
+    }
+
     fn usefulness(&self, address: &str) -> Usefulness {
         let known = ip_in(address).and_then(|ip| self.known.get(&ip));
         known.copied().unwrap_or(Usefulness::Virtual)

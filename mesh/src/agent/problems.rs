@@ -238,7 +238,12 @@ impl Facts<'_> {
             text = format!("{text}; it {}", power.why);
         }
         let forget = self.command(&format!("forget {}", quote(&name)));
-        let next = format!("check its power and network. If it is gone for good: {forget}");
+        let is_lost = board.power.as_ref().is_some_and(|it| it.phase == PowerPhase::Lost);
+        let again = match is_lost {
+            true => format!(", and try {}", self.command(&format!("power {} wake", quote(&name)))),
+            false => String::new(),
+        };
+        let next = format!("check its power and network{again}. If it is gone for good: {forget}");
         let problem = MeshProblem::new("board-down", &name, text).with_next(next);
         verdict.add(true, MeshProblem { instances: [down, exposed].concat(), ..problem });
     }

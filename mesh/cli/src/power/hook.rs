@@ -58,7 +58,8 @@ impl TryFrom<String> for Line {
         // The shell would take an empty line for a success.
         match text.trim().is_empty() || text.contains('\0') {
             true => Err("a hook is a command for the shell, such as \"systemctl suspend\""),
-            false => Ok(Self(text)),
+            // The shell takes the line end of Windows for a part of the last word.
+            false => Ok(Self(text.replace("\r\n", "\n"))),
         }
     }
 }

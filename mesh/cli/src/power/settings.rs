@@ -8,6 +8,7 @@ use hedgerow::orders::Millis;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::trust::power::{PowerAbilities, SWITCHED_MAX, Switched};
 use serde::Deserialize;
+use toml::Value;
 
 use super::hook::Line;
 use crate::names::ShortName;
@@ -46,15 +47,15 @@ pub(super) struct Other {
 
 /// Whole seconds, or "off".
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[serde(try_from = "Value")]
 pub(super) struct Wait(pub(super) Option<u32>);
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[serde(try_from = "Value")]
 pub(super) struct Span(pub(super) Duration);
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[serde(try_from = "Value")]
 struct Percent(u8);
 
 /// A network card.
@@ -110,6 +111,24 @@ impl Power {
         })
     }
 
+    /// What these settings name, but this board or its mesh lacks. Without `members`, no name is checked.
+    pub(crate) fn doubts(&self, members: &[String]) -> Vec<String> {
+        let card = self.wake_on_lan.as_ref().and_then(|it| it.address().err());
+        // Opening the device would start its timer.
+        let watchdog = self.watchdog.as_ref().and_then(|path| {
+            let error = rustix::fs::access(path, rustix::fs::Access::WRITE_OK).err()?;
+            Some(format!("`watchdog`: cannot write to {}: {error}", path.display()))
+        });
+        let names = self.of.keys().map(ToString::to_string);
+        let unknown = names.filter(|name| !members.is_empty() && !members.contains(name));
+        let unknown = unknown.map(|name| {
+            format!(
+                "`[power.of.{name}]`: no board has this name; `hedgerow nodes` lists the boards"
+            )
+        });
+        card.into_iter().chain(watchdog).chain(unknown).collect()
+    }
+
     /// What the mesh learns of these settings.
     pub(super) fn abilities(&self) -> PowerAbilities {
         let switched = |(name, it): (&ShortName, &Other)| {
@@ -118,27 +137,32 @@ impl Power {
         let mut all = PowerAbilities::default();
         (all.can_sleep, all.sleep_after_s) = (self.suspend.is_some(), self.sleep_after.0);
         (all.idle_percent, all.cycle_after_s) = (self.idle_cpu.0, self.cycle_after.0);
-        all.wake_mac = self.wake_on_lan.as_ref().and_then(Card::address);
+        // Without its card, the board must still join its mesh.
+        let address = |card: &Card| card.address().inspect_err(|why| tracing::error!("{why}")).ok();
+        all.wake_mac = self.wake_on_lan.as_ref().and_then(address);
         all.switches = List::capped(self.of.iter().map(switched));
         all
     }
 }
 
 impl Card {
-    /// None if the card is missing. The board must still join its mesh.
-    fn address(&self) -> Option<[u8; 6]> {
+    fn address(&self) -> Result<[u8; 6], String> {
         let name = match self {
-            Self::Address(address) => return Some(*address),
+            Self::Address(address) => return Ok(*address),
             Self::Named(name) => name,
         };
         let text = std::fs::read_to_string(format!("/sys/class/net/{name}/address"));
-        let address = text.ok().and_then(|text| mac_in(text.trim()));
-        if address.is_none() {
-            tracing::error!(
-                "`wake_on_lan`: there is no Ethernet card {name}; `ip link` lists the cards"
-            );
-        }
-        address
+        text.ok().and_then(|text| mac_in(text.trim())).ok_or_else(|| {
+            format!("`wake_on_lan`: there is no Ethernet card {name}; `ip link` lists the cards")
+        })
+    }
+}
+
+/// A number in the place of a text gets the same advice as a wrong text.
+fn text_of(value: Value) -> String {
+    match value {
+        Value::String(text) => text,
+        other => other.to_string(),
     }
 }
 
@@ -158,20 +182,22 @@ impl TryFrom<String> for Card {
     }
 }
 
-impl TryFrom<String> for Span {
+impl TryFrom<Value> for Span {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(value: Value) -> Result<Self, String> {
+        let text = text_of(value);
         let Millis(ms) = Millis::try_from(text).map_err(|error| error.to_string())?;
         let span = Some(Duration::from_millis(ms.into())).filter(|it| *it >= SPAN_MIN);
         span.map(Self).ok_or_else(|| format!("write at least \"{}ms\"", SPAN_MIN.as_millis()))
     }
 }
 
-impl TryFrom<String> for Wait {
+impl TryFrom<Value> for Wait {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(value: Value) -> Result<Self, String> {
+        let text = text_of(value);
         if text == "off" {
             return Ok(Self(None));
         }
@@ -182,10 +208,11 @@ impl TryFrom<String> for Wait {
     }
 }
 
-impl TryFrom<String> for Percent {
+impl TryFrom<Value> for Percent {
     type Error = &'static str;
 
-    fn try_from(text: String) -> Result<Self, Self::Error> {
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let text = text_of(value);
         let number = text.strip_suffix('%').and_then(|it| it.trim().parse().ok());
         number.filter(|it| *it <= 100).map(Self).ok_or("write a percentage from \"0%\" to \"100%\"")
     }
@@ -206,6 +233,8 @@ mod tests {
             ("suspend = ' '", "a command for the shell"),
             ("sleep_after = '0s'", "at least \"1s\""),
             ("sleep_after = 'never'", "or \"off\""),
+            ("sleep_after = 60", "has no unit"),
+            ("idle_cpu = 0.25", "a percentage"),
             ("idle_cpu = '101%'", "a percentage"),
             ("wake_on_lan = '02:00:5e'", "such as \"eth0\""),
             ("wake_on_lan = '../eth0'", "such as \"eth0\""),
@@ -218,6 +247,17 @@ mod tests {
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(told), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_device_or_a_board_that_does_not_exist_is_doubted() {
+        let text =
+            "wake_on_lan = 'eht0'\nwatchdog = '/no/dog'\nof.pi3.on = 'true'\nof.pi-4.on = 'true'";
+        let doubts = read(text).unwrap().doubts(&["pi-3".to_owned(), "pi-4".to_owned()]);
+        assert_eq!(doubts.len(), 3, "{doubts:?}");
+        for (doubt, named) in doubts.iter().zip(["eht0", "/no/dog", "pi3"]) {
+            assert!(doubt.contains(named), "{doubt}");
         }
     }
 

@@ -121,6 +121,8 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     pi.json(&["run", pi.home.join("web.toml").to_str().unwrap()]);
     card.join().unwrap();
     assert!(pi.events().contains("pi-3 is awake: no other board had room for web"));
+    let why = pi.text(&["why", "pi-3"]).prose();
+    assert!(why.contains("it does not sleep now: it runs web"), "{why}");
     assert!(pi.ps().as_array().unwrap().iter().any(|it| it["active"] == "pi-3"));
     assert!(!boards[3].events().contains("stalled"));
 

@@ -395,6 +395,8 @@ pub enum Finding {
     Scaling(Box<super::scaling::ScalingView>),
     /// The last decision about the power of the member, in words.
     Power(String),
+    /// Why a member that can sleep is awake now, in words.
+    Awake(String),
 }
 
 /// What the standby of a service could do.

@@ -7,7 +7,7 @@
 //! A hook may return before the board sleeps, or after it has woken. So only the leap of the lease clock shows that it has slept.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Node, Parts, Phase};
 use crate::base::bounded::Text;
@@ -16,9 +16,12 @@ use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::power::{Hook, PowerNews, PowerView, Switch, SwitchId};
-use crate::policy::power::{can_cycle, can_switch_on, ipv4_of};
+use crate::policy::placement::Placer;
+use crate::policy::power::{
+    Indispensable, Outlook, can_cycle, can_switch_on, has_unique_name, ipv4_of,
+};
 use crate::state::members::Member;
-use crate::state::power::{PowerPhase, PowerRecord};
+use crate::state::power::{Cause, PowerPhase, PowerRecord};
 use crate::trust::power::PowerClaims;
 use crate::wire::gossip::Standing;
 use crate::wire::power::HookFailed;
@@ -59,6 +62,7 @@ struct Task {
 impl Node {
     pub(super) fn on_power_news(&mut self, now: Time, news: PowerNews, out: &mut Effects) {
         match news {
+            PowerNews::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
             PowerNews::Abilities(abilities) => {
                 self.power.idle = None;
                 self.claim(now, out, |claims| (claims.abilities, claims.idle) = (abilities, None));
@@ -164,6 +168,29 @@ impl Node {
         Some(self.directory.newest()?.table.power_of(node)?.view(&|node| self.name_of(node)))
     }
 
+    /// Why a board that has a hook to sleep is awake now. The sentence follows the name of the board.
+    pub(super) fn why_awake(&self, member: &Member) -> Option<String> {
+        let (node, claims) = (member.record.node, member.record.power());
+        let table = &self.directory.newest()?.table;
+        let is_awake = self.members.is_up(&node) && !table.is_draining_or_leaving(&node);
+        (claims.abilities.can_sleep && is_awake).then_some(())?;
+        let placer = Placer::of(&self.members, &self.specs, &self.directory)?;
+        let outlook = Outlook::new(placer, table, BTreeSet::new(), &|_| Vec::new());
+        let runs = table.rows.iter().find(|row| row.active == node && row.needs(&node));
+        let why = match (runs, claims.abilities.sleep_after_s) {
+            (_, None) => Indispensable::OnlyByOrder,
+            (Some(row), _) => Indispensable::Runs(row.instance().to_string()),
+            (None, Some(seconds)) => {
+                let percent = claims.abilities.idle_percent;
+                let spared = outlook.can_spare(node, &Cause::Idle { percent, seconds });
+                spared
+                    .err()
+                    .or(claims.idle.is_none().then_some(Indispensable::Busy { percent, seconds }))?
+            }
+        };
+        Some(format!("does not sleep now: {why}"))
+    }
+
     /// Whether a member is silent on purpose.
     pub(super) fn sleeps(&self, member: &Member) -> bool {
         let record = self.directory.newest().and_then(|it| it.table.power_of(&member.record.node));
@@ -183,7 +210,14 @@ impl Node {
             (PowerPhase::Suspending, _) if id.node == me.node && me.can_sleep() => {
                 Ok(Hook::Suspend)
             }
-            (PowerPhase::Waking, Some(board)) if can_switch_on(me, &board.record) => Ok(Hook::On),
+            // A hook may switch a board off before it switches it on.
+            (PowerPhase::Waking, _) if is_heard => Err("it still answers"),
+            (PowerPhase::Waking, Some(board))
+                if can_switch_on(me, &board.record)
+                    && has_unique_name(&self.members, &board.record) =>
+            {
+                Ok(Hook::On)
+            }
             (PowerPhase::Waking, Some(board)) => {
                 magic_packet(board).ok_or("there is no way to wake it")
             }

@@ -352,6 +352,7 @@ impl Node {
         let is_told = matches!(view.why, Reason::Board(BoardReason::Resting(_)));
         let mut findings = vec![Finding::Board(view.state, seconds, Box::new(view.why))];
         findings.extend(view.power.filter(|_| !is_told).map(|it| Finding::Power(it.why)));
+        findings.extend(self.why_awake(member).map(Finding::Awake));
         if view.me {
             findings.push(Finding::Answers(self.view(now).0));
         }

@@ -2,12 +2,11 @@
 //!
 //! One search answers both questions: a board may sleep only if the mesh would not wake it again.
 
-use core::cmp::Reverse;
 use core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::growth;
-use super::paths::{ip_in, relays};
+use super::paths::{ip_in, is_private, relays};
 use super::placement::{Placer, Spare};
 use crate::base::id::NodeId;
 use crate::service::spec::ServiceSpec;
@@ -16,15 +15,24 @@ use crate::state::power::Cause;
 use crate::state::table::{Row, Table, VOTERS_MAX};
 use crate::trust::record::{Name, NodeRecord};
 
-/// Two addresses with fewer equal leading bits are not taken for one LAN.
-const LAN_PREFIX_MIN: u32 = 16;
+/// So many boards must be able to wake one that sleeps without an order. One of them may be the board that dies.
+const WAKERS_MIN: usize = 2;
 
 /// Why a board must stay awake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Indispensable {
     NoHook,
+    OnlyByOrder,
+    /// It runs this instance.
+    Runs(String),
+    /// It has not been at so little CPU for so long.
+    Busy {
+        percent: u8,
+        seconds: u32,
+    },
     NoWaker,
-    /// Only it can wake this sleeper.
+    OneWaker,
+    /// Too few other boards can wake this sleeper.
     LastWaker(String),
     Relay,
     /// So many other boards could vote.
@@ -110,18 +118,23 @@ impl<'a> Outlook<'a> {
     }
 
     /// Checks that the mesh could decide, relay and survive a death without that board (rule `sleep-keeps-spares`).
-    pub(crate) fn can_spare(mut self, node: NodeId) -> Result<(), Indispensable> {
+    pub(crate) fn can_spare(mut self, node: NodeId, cause: &Cause) -> Result<(), Indispensable> {
         let members = self.placer.members;
         let member = members.get(&node).filter(|it| it.record.can_sleep());
         let member = member.ok_or(Indispensable::NoHook)?;
         // A board that is only expected may never come.
         self.placer.assumed_awake.clear();
         self.silent.insert(node);
-        if self.wakers(member).is_empty() {
-            return Err(Indispensable::NoWaker);
+        let wakers_min = if *cause == Cause::Ordered { 1 } else { WAKERS_MIN };
+        match self.wakers(member).len() {
+            0 => return Err(Indispensable::NoWaker),
+            wakers if wakers < wakers_min => return Err(Indispensable::OneWaker),
+            _ => {}
         }
         let sleepers = self.table.power.iter().filter(|it| it.is_asleep() && it.node != node);
-        let depends = |it: &&Member| can_wake(member, it).is_some() && self.wakers(it).is_empty();
+        let depends = |it: &&Member| {
+            can_wake(members, member, it).is_some() && self.wakers(it).len() < wakers_min
+        };
         if let Some(other) = sleepers.filter_map(|it| members.get(&it.node)).find(depends) {
             return Err(Indispensable::LastWaker(other.record.name.to_string()));
         }
@@ -146,9 +159,11 @@ impl<'a> Outlook<'a> {
 
     /// The boards that could wake this one, the best one first.
     pub(crate) fn wakers(&self, sleeper: &Member) -> Vec<NodeId> {
-        let able = self.awake().filter_map(|it| Some((can_wake(it, sleeper)?, it.record.node)));
+        let members = self.placer.members;
+        let able =
+            self.awake().filter_map(|it| Some((can_wake(members, it, sleeper)?, it.record.node)));
         let mut able: Vec<_> = able.filter(|(_, node)| *node != sleeper.record.node).collect();
-        able.sort_by_key(|(nearness, _)| Reverse(*nearness));
+        able.sort_by_key(|(way, _)| *way);
         able.into_iter().map(|(_, node)| node).collect()
     }
 
@@ -318,23 +333,42 @@ pub(crate) fn has_unique_name(members: &Members, board: &NodeRecord) -> bool {
     others.all(|(node, it)| it.record.name != board.name || members.has_left(node))
 }
 
-/// How well `by` could wake `sleeper`: a hook is best, and then the nearest address. None: not at all.
-fn can_wake(by: &Member, sleeper: &Member) -> Option<u32> {
-    if can_switch_on(&by.record, &sleeper.record) {
-        return Some(u32::MAX);
+/// How a board can wake another one; the better way comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Way {
+    Hook,
+    MagicPacket,
+}
+
+fn can_wake(members: &Members, by: &Member, sleeper: &Member) -> Option<Way> {
+    let (by, sleeper) = (&by.record, &sleeper.record);
+    if can_switch_on(by, sleeper) && has_unique_name(members, sleeper) {
+        return Some(Way::Hook);
     }
-    sleeper.record.power().abilities.wake_mac.filter(|_| by.record.board.runs_services())?;
-    let has_ip = |it: &Member| it.record.addresses.iter().any(|address| ip_in(address).is_some());
-    if !has_ip(by) && !has_ip(sleeper) {
-        // Such a transport has one network only.
-        return Some(0);
-    }
-    let (here, there) = (ipv4_of(&by.record), ipv4_of(&sleeper.record));
-    let pairs = here.iter().flat_map(|one| there.iter().map(move |other| (one, other)));
-    // Boards behind one router tell the same outside address, and bridges of containers have the same one everywhere.
-    let pairs = pairs.filter(|(one, other)| one != other && !one.is_loopback());
-    let shared = pairs.map(|(one, other)| (one.to_bits() ^ other.to_bits()).leading_zeros());
-    shared.max().filter(|bits| *bits >= LAN_PREFIX_MIN)
+    let abilities = sleeper.power().abilities;
+    abilities.wake_mac.filter(|_| by.board.runs_services())?;
+    let is_near = match abilities.wake_network {
+        Some(network) => is_in_network(&ipv4_of(by), &ipv4_of(sleeper), network),
+        // A transport without IP addresses has one network only.
+        None => sleeper.addresses.iter().all(|address| ip_in(address).is_none()),
+    };
+    is_near.then_some(Way::MagicPacket)
+}
+
+/// Whether a board with the addresses `here` is in the network of one with the addresses `there`.
+fn is_in_network(here: &[Ipv4Addr], there: &[Ipv4Addr], (own, prefix): (Ipv4Addr, u8)) -> bool {
+    let is_inside = |ip: &Ipv4Addr| {
+        *ip != own && (ip.to_bits() ^ own.to_bits()).leading_zeros() >= prefix.into()
+    };
+    // Many sites have the same private network. Boards behind one router tell the same outside address.
+    let outside = |all: &[Ipv4Addr]| -> BTreeSet<Ipv4Addr> {
+        all.iter()
+            .copied()
+            .filter(|ip| *ip != own && !is_inside(ip) && !is_private((*ip).into()))
+            .collect()
+    };
+    let (near, far) = (outside(here), outside(there));
+    here.iter().any(is_inside) && (near.is_empty() || far.is_empty() || !near.is_disjoint(&far))
 }
 
 fn can_vote(member: &Member) -> bool {
@@ -343,4 +377,23 @@ fn can_vote(member: &Member) -> bool {
 
 fn name_of(row: &Row) -> Name {
     Name::capped(&row.instance().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_magic_packet_needs_a_board_in_the_same_network_of_the_same_site() {
+        let reaches = |here: &[&str], prefix| {
+            let here: Vec<Ipv4Addr> = here.iter().map(|it| it.parse().unwrap()).collect();
+            let there = [Ipv4Addr::new(192, 168, 2, 7), Ipv4Addr::new(203, 0, 113, 1)];
+            is_in_network(&here, &there, (there[0], prefix))
+        };
+        assert!(reaches(&["192.168.2.9"], 24));
+        assert!(reaches(&["192.168.2.9", "203.0.113.1"], 24));
+        assert!(reaches(&["192.168.1.9"], 16));
+        assert!(!reaches(&["192.168.1.9"], 24));
+        assert!(!reaches(&["192.168.2.9", "198.51.100.1"], 24));
+    }
 }

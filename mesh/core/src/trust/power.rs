@@ -1,5 +1,7 @@
 //! What a board says about power in its signed record. The hooks themselves never leave the board.
 
+use core::net::Ipv4Addr;
+
 use serde::{Deserialize, Serialize};
 
 use super::record::NodeRecord;
@@ -23,6 +25,8 @@ pub struct PowerAbilities {
     pub idle_percent: u8,
     /// The network card that wakes the board on a magic packet.
     pub wake_mac: Option<[u8; 6]>,
+    /// Its address and the length of its prefix, in the network where that packet must be sent.
+    pub wake_network: Option<(Ipv4Addr, u8)>,
     /// The board cycles another one that has been down for so many seconds. None: only on an order.
     pub cycle_after_s: Option<u32>,
     /// The boards that it can switch.
@@ -33,7 +37,7 @@ pub struct PowerAbilities {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Switched {
     /// A hash of its name, which has a fixed length.
-    name: [u8; 5],
+    name: [u8; 4],
     pub(crate) can_wake: bool,
     pub(crate) can_cycle: bool,
 }
@@ -82,7 +86,7 @@ impl NodeRecord {
     }
 }
 
-fn short_hash(name: &str) -> [u8; 5] {
+fn short_hash(name: &str) -> [u8; 4] {
     blake3::hash(name.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default()
 }
 
@@ -96,6 +100,7 @@ mod tests {
         let abilities = PowerAbilities {
             sleep_after_s: Some(u32::MAX),
             wake_mac: Some([255; 6]),
+            wake_network: Some((Ipv4Addr::BROADCAST, 30)),
             cycle_after_s: Some(u32::MAX),
             switches: List::capped([Switched::new("pi", true, true); SWITCHED_MAX]),
             ..PowerAbilities::default()

@@ -70,7 +70,8 @@ impl Explain for Finding {
             Self::Watched(heard_ms, rtt_us) => {
                 write!(f, "this board watches it: heard {heard_ms} ms ago, round trip {rtt_us} µs")
             }
-            Self::Power(why) => write!(f, "power: it {why}"),
+            Self::Power(why) => write!(f, "the last decision about its power: it {why}"),
+            Self::Awake(why) => write!(f, "it {why}"),
             Self::NeverHeard => f.write_str("this board watches it but has never had an answer"),
             Self::Unwatched => f.write_str("this board does not watch it; other members do"),
             Self::Connected(at) if at.contains("/p2p") || at.is_empty() => f.write_str("connected"),

@@ -59,10 +59,16 @@ impl fmt::Display for Indispensable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoHook => f.write_str("its hedgerow.toml has no `suspend` under `[power]`"),
+            Self::OnlyByOrder => f.write_str("its `sleep_after` is \"off\""),
+            Self::Runs(instance) => write!(f, "it runs {instance}"),
+            Self::Busy { percent, seconds } => {
+                write!(f, "its CPU has not stayed at or below {percent} % (`idle_cpu`) for {seconds} s")
+            }
             Self::NoWaker => f.write_str(
                 "no other board could wake it. Give it `wake_on_lan`, or give another board an `on` hook for it",
             ),
-            Self::LastWaker(other) => write!(f, "no other board could wake {other}"),
+            Self::OneWaker => f.write_str("only one other board could wake it. Give a second board an `on` hook for it"),
+            Self::LastWaker(other) => write!(f, "too few other boards could wake {other}"),
             Self::Relay => f.write_str("boards in other networks need it as their relay"),
             Self::Voters(others) => write!(
                 f,

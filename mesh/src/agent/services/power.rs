@@ -23,7 +23,12 @@ impl Client {
     }
 
     /// Gives the node news about power. Returns false if the node has stopped.
-    pub async fn tell_power(&self, news: PowerNews) -> bool {
+    pub async fn tell_power(&self, mut news: PowerNews) -> bool {
+        if let PowerNews::Abilities(abilities) = &mut news
+            && abilities.wake_mac.is_some()
+        {
+            abilities.wake_network = Interfaces::read().await.main_network();
+        }
         self.ask_for_codes(Command::Power(news)).await.is_ok()
     }
 

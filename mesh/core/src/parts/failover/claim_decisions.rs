@@ -12,6 +12,7 @@ use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::state::change::{Change, ChangeOf};
 use crate::state::noted::{Noted, has_room};
+use crate::state::power::PowerRecord;
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::{Claim, Claimed};
 
@@ -131,6 +132,11 @@ impl Failover {
         let bound = self.granted.get(&row.instance()).is_some_and(|g| g.promise.binds(ctx.now));
         let silent = ctx.now < self.silent_until;
         if row.standby != Some(from) || !row.ready || row.retiring || bound || silent {
+            return None;
+        }
+        // Rule `wake-before-takeover`.
+        let power = ctx.directory.newest().and_then(|it| it.table.power_of(&row.active));
+        if power.is_some_and(PowerRecord::is_coming) {
             return None;
         }
         let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());

@@ -25,13 +25,15 @@ use crate::parts::call_context::CallContext;
 use crate::policy::power::{Outlook, has_unique_name};
 use crate::state::change::{Change, ChangeOf};
 use crate::state::members::Member;
-use crate::state::power::{Cause, PowerPhase, PowerRecord};
+use crate::state::power::{Cause, PowerPhase, PowerRecord, TRIES_MAX};
 use crate::state::table::{Row, Table, VOTERS_MAX};
 use crate::wire::WIRE_POWER;
 use crate::wire::gossip::Standing;
 
 /// After a failure, the master does not try the same with that board for so long.
 const RESTS_AFTER_FAULT: Duration = Duration::from_secs(600);
+/// The pause before the first further try with a sleeper that has not come back. Its switch may have been out of reach only briefly.
+const WAKE_PAUSE_MIN: Duration = Duration::from_secs(20);
 /// A board that was woken for an instance may get it at once, for so long.
 const JUST_WOKEN: Duration = Duration::from_secs(60);
 /// How long the master keeps a link to a board that it waits for.
@@ -165,7 +167,7 @@ impl Round<'_> {
     fn wake(&self, node: &NodeId, cause: Cause) -> Option<ChangeOf> {
         let (member, known) = (self.ctx.members.get(node)?, self.table.power_of(node));
         let lost = known.filter(|it| it.phase == PowerPhase::Lost && cause != Cause::Ordered);
-        let tries = lost.map_or(0, |it| it.tries.max(crate::state::power::TRIES_MAX));
+        let tries = lost.map_or(0, |it| it.tries.max(TRIES_MAX));
         let record = PowerRecord { tries, ..Self::begin(member, PowerPhase::Waking, cause) };
         Some(self.put(self.next_try(member, record)?))
     }
@@ -176,7 +178,7 @@ impl Round<'_> {
             let member = self.ctx.members.get(&record.node)?;
             let is_lost = record.phase == PowerPhase::Lost
                 && member.record.power().is_asleep
-                && self.age(record) >= RESTS_AFTER_FAULT;
+                && self.age(record) >= wake_pause(record.tries);
             let can_wake = (record.phase == PowerPhase::Asleep || is_lost)
                 && !self.table.is_drained(&record.node)
                 && !self.outlook.wakers(member).is_empty();
@@ -254,8 +256,9 @@ impl Round<'_> {
             let roles = (*node == self.ctx.me.id(), self.table.voters.contains(node));
             (roles, !self.table.is_clear(node), Reverse(weakness(it)))
         });
-        let can_spare = |it: &Member| self.outlook.clone().can_spare(it.record.node).is_ok();
-        let (member, cause) = idle.into_iter().find(|(it, _)| can_spare(it))?;
+        let (member, cause) = idle
+            .into_iter()
+            .find(|(it, cause)| self.outlook.clone().can_spare(it.record.node, cause).is_ok())?;
         Some(self.put(Self::begin(member, PowerPhase::Clearing, cause)))
     }
 
@@ -289,6 +292,12 @@ impl Round<'_> {
             && self.table.voters.iter().all(is_there)
             && self.table.rows.iter().all(is_settled)
     }
+}
+
+/// The pause after so many tries to wake a board. It doubles with each further try.
+fn wake_pause(tries: u8) -> Duration {
+    let factor = 2_u32.saturating_pow(tries.saturating_sub(TRIES_MAX).into());
+    WAKE_PAUSE_MIN.saturating_mul(factor).min(RESTS_AFTER_FAULT)
 }
 
 /// Sorts boards, the most useful one first.

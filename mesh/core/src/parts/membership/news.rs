@@ -251,7 +251,8 @@ impl Membership {
         // After a restart, this board must still know who sleeps, and how to wake it.
         let moved = moved
             || known_power.is_some_and(|it| {
-                (it.is_asleep, it.abilities) != (power.is_asleep, power.abilities)
+                (it.is_asleep, it.is_off, it.abilities)
+                    != (power.is_asleep, power.is_off, power.abilities)
             });
         // After a restart, a board behind a forwarded port learns its outside address only if a member dials it there.
         if let Some(Member { record: old, .. }) = before

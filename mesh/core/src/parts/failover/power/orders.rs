@@ -77,8 +77,8 @@ impl Failover {
 
 impl Round<'_> {
     /// A change that only notes the order.
-    fn nothing(&self, node: NodeId) -> ChangeOf {
-        ChangeOf::Drain { node, drained: self.table.is_drained(&node) }
+    fn nothing() -> ChangeOf {
+        ChangeOf::Rows(Vec::new())
     }
 
     fn phase_of(&self, member: &Member) -> PowerPhase {
@@ -89,7 +89,7 @@ impl Round<'_> {
         let (node, name) = (member.record.node, &member.record.name);
         match self.phase_of(member) {
             PowerPhase::Clearing | PowerPhase::Suspending | PowerPhase::Asleep => {
-                return Ok(self.nothing(node));
+                return Ok(Self::nothing());
             }
             PowerPhase::Awake if member.standing == Standing::Up => {}
             _ => return Err(CommandError::Refused(format!("{name} cannot sleep: it is not up"))),
@@ -99,7 +99,7 @@ impl Round<'_> {
             let why = format!("{other} is on its way to sleep: try again when it sleeps");
             return Err(CommandError::Told("busy", why));
         }
-        let spared = self.outlook.clone().can_spare(node);
+        let spared = self.outlook.clone().can_spare(node, &Cause::Ordered);
         spared.map_err(|why| {
             CommandError::Told("still-needed", format!("{name} stays awake: {why}"))
         })?;
@@ -109,7 +109,7 @@ impl Round<'_> {
     fn order_wake(&self, member: &Member) -> Decided {
         let (node, name) = (member.record.node, &member.record.name);
         match (self.phase_of(member), member.standing) {
-            (PowerPhase::Awake, Standing::Up) => Ok(self.nothing(node)),
+            (PowerPhase::Awake, Standing::Up) => Ok(Self::nothing()),
             (_, Standing::Up) => Ok(self.put(Self::begin(member, PowerPhase::Awake, Cause::Ordered))),
             _ => self.wake(&node, Cause::Ordered).ok_or_else(|| {
                 CommandError::Refused(format!(
@@ -126,6 +126,8 @@ impl Round<'_> {
             "it is up. Only a board that is down is cycled".to_owned()
         } else if self.table.is_resting(&member.record.node) {
             "it sleeps. Wake it instead".to_owned()
+        } else if self.phase_of(member) == PowerPhase::Cycling {
+            "it is being cycled, and may boot just now. Try again in five minutes".to_owned()
         } else if !has_unique_name(self.ctx.members, &member.record) {
             "another board has the same name, and the hook could hit that one".to_owned()
         } else {

@@ -93,7 +93,7 @@ impl Round<'_> {
             && self.table.power_of(&node).is_none_or(|it| self.age(it) >= SLEEP_PAUSE)
             && self.is_calm()
             && self.is_unused(&node)
-            && self.outlook.clone().can_spare(node).is_ok();
+            && self.outlook.clone().can_spare(node, &cause).is_ok();
         may.then(|| self.put(Self::begin(member, PowerPhase::Clearing, cause)))
     }
 }
