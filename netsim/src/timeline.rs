@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Effect, Event, FsyncNeed, Input};
+use hedgerow_core::interface::io::{Effect, Event, FsyncNeed, Input, Reply};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::{Row, Version};
 use hedgerow_core::wire::Message;
@@ -167,6 +167,9 @@ impl Words {
                 }
             },
             Effect::Switch(switch) => format!("switches {}: {:?}", switch.board, switch.how),
+            Effect::Reply { reply: Reply::Error(error), .. } if self.all => {
+                format!("refuses a command: {error:?}")
+            }
             Effect::Thaw { instance } => format!("asks its shim to thaw {instance}"),
             Effect::Capture { instance, id, freeze: true, .. } => {
                 format!("captures the last state of {instance}: {}/{}", id.epoch.0, id.seq)

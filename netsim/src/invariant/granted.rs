@@ -15,6 +15,7 @@ use hedgerow_core::interface::io::Effect;
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::wire::Message;
+use hedgerow_core::wire::failover::Claimed;
 
 use crate::observe::{Observation, What, kind};
 use crate::time::{MILLI, Nanos};
@@ -129,6 +130,13 @@ impl Promises {
                     Some(known) => known.until = known.until.max(until),
                     None => made.push(Promised { to: *to, epoch, until }),
                 }
+            }
+            // The row of that epoch is removed next, and a later instance of its name is another one.
+            What::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
+                if claim.claim == Claimed::Stopped =>
+            {
+                let Some(node) = self.nodes[board] else { return };
+                self.give_up(node, claim.instance.clone(), claim.epoch.0);
             }
             what => {
                 if let Some((op, Record::Released { instance, epoch, .. })) = what.record() {

@@ -404,6 +404,12 @@ impl World {
                 if wanted.what == What::Remove && wanted.tries > 1 && *error.code == *"not-found" {
                     wanted.outcome = Some(true);
                 }
+                // A version that fails must be replaced, so the operator asks for less, as the refusal says.
+                let is_crowded = *error.code == *"no-room" && wanted.tries >= CROWDED_TRIES;
+                if is_crowded && wanted.what == What::Update(false, None) {
+                    wanted.what = What::Update(false, Some(0));
+                    wanted.tries = 0;
+                }
                 if wanted.what.may_be_impossible() && wanted.tries >= TRIES_MAX {
                     wanted.outcome = Some(false);
                 }
@@ -470,6 +476,8 @@ const PATIENCE: Nanos = 12 * SECOND;
 const LOOK_AGAIN: Nanos = SECOND;
 /// An order that may be impossible is tried this often.
 const TRIES_MAX: u32 = 4;
+/// After so many tries, the operator does not wait for capacity any more.
+const CROWDED_TRIES: u32 = 30;
 /// How often the operator looks for a state to go back to.
 const LOOKS_MAX: u32 = 60;
 /// How long an order stays valid, seconds.
