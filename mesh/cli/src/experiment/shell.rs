@@ -32,7 +32,7 @@ pub(super) async fn run(session: &mut Session) -> Outcome {
         let line = line.map_err(|it| Failure::failed(format!("cannot read the input: {it}")))?;
         let done = match decode("input", &line).as_deref().map(str::trim) {
             Ok("quit" | "exit") => break,
-            Ok("help") => {
+            Ok(text) if text.split_whitespace().next() == Some("help") => {
                 FORMS.iter().chain(&["status", "quit"]).for_each(|it| tell(&text::wrap(it, 4)));
                 continue;
             }

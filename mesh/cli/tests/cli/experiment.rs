@@ -17,7 +17,9 @@ name = "web"
 spare = 0
 scale = { max = 2, cores = 1 }
 port = [{ name = "http", publish = 28497, protocol = "http" }]
-command = ["python3", "-c", '''
+command = ["python3", "NOTES.py"]
+"#;
+const PROGRAM: &str = r#"
 import http.server, os, time
 class Page(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -29,7 +31,6 @@ class Page(http.server.BaseHTTPRequestHandler):
         self.send_response(404 if self.path == "/missing" else 204)
         self.end_headers()
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT_HTTP"])), Page).serve_forever()
-''']
 "#;
 
 /// One connection takes ten slow requests in a second, and twenty are due.
@@ -170,6 +171,7 @@ impl Lab {
         lab.write("sleeper", &sleeper.daemon.as_ref().unwrap().id().to_string());
         lab.0.push(sleeper);
         until("all are up", || lab.0.iter().all(|it| it.status().unwrap()["up"] == 4));
+        lab.write("notes.py", &PROGRAM.replace("NOTES", &lab.path("notes")));
         let file = lab.write("web.toml", &WEB.replace("NOTES", &lab.path("notes")));
         lab.0[0].json(&["run", &file]);
         lab
