@@ -102,6 +102,7 @@ impl Thread {
     }
 
     /// Tells the operator something about this start, in the log and in `ps`.
+    #[cfg(feature = "containers")]
     pub(super) fn remark(&self, text: String) {
         tracing::warn!("service {}: {text}", self.instance);
         *super::workers::locked(&self.shared.remark) = Some(text);
