@@ -392,7 +392,7 @@ pub(crate) struct UpArgs {
     /// QUIC and TCP].
     #[arg(long, env = "HEDGEROW_LISTEN", value_delimiter = ',', value_name = "ADDRESS")]
     pub(crate) listen: Vec<String>,
-    /// An address that other boards use instead, for example behind a forwarded port.
+    /// A DNS name or an address that other boards use instead, for example behind a forwarded port.
     #[arg(long, env = "HEDGEROW_ANNOUNCE", value_delimiter = ',', value_name = "ADDRESS")]
     pub(crate) announce: Vec<String>,
     /// Do not look for other boards on the LAN.

@@ -3,6 +3,8 @@
 //! clap merges flags and environment. The file and all its keys are optional. An unknown key is an error,
 //! because a key with a typo would have no effect otherwise.
 
+mod announce;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroU64};
@@ -47,7 +49,7 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 #listen = ["/ip4/0.0.0.0/udp/4711/quic-v1", "/ip4/0.0.0.0/tcp/4711",
 #"/ip6/::/udp/4711/quic-v1", "/ip6/::/tcp/4711"]
 
-# Addresses that other boards use instead, for example behind a forwarded port.
+# Addresses that other boards use instead, for example behind a forwarded port: ["home.example.org"].
 #announce = []
 
 # Find other boards on the LAN.
@@ -189,11 +191,14 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
         true => file.labels.unwrap_or_default().into_iter().collect(),
         false => flags.labels.into_iter().map(|label| (label.key, label.value)).collect(),
     };
+    let announce = given(flags.announce).or(file.announce).unwrap_or_default();
+    let entries = announce.iter().filter(|it| !it.is_empty());
+    let announce: Result<Vec<_>, _> = entries.map(|it| announce::addresses(it)).collect();
     Ok(Settings {
         home: home.path().to_owned(),
         name: name.to_name(),
         listen: listen.unwrap_or_else(|| LISTEN.map(str::to_owned).to_vec()),
-        announce: given(flags.announce).or(file.announce).unwrap_or_default(),
+        announce: announce.map_err(|why| Failure::new(Exit::Config, "config", why))?.concat(),
         mdns: flags.no_mdns.map(|no| !no).or(file.mdns).unwrap_or(true),
         labels: bounded(labels)?,
         ticket,

@@ -34,6 +34,7 @@ mod gate;
 mod handler;
 mod key;
 mod limits;
+mod lookup;
 mod paths;
 mod peers;
 mod protocol;

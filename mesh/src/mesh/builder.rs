@@ -124,7 +124,8 @@ impl Builder {
         self
     }
 
-    /// A multiaddr that other boards use instead of the listening addresses. Call it again for more.
+    /// A multiaddr that other boards use instead of the listening addresses. It may have a DNS name, as
+    /// `/dns/home.example.org/tcp/4711` has. Call it again for more.
     pub fn announce(mut self, address: &str) -> Self {
         self.announce.push(address.to_owned());
         self

@@ -87,6 +87,52 @@ fn boards_behind_nats_find_their_paths_and_outlive_their_relay() {
 }
 
 #[test]
+fn boards_find_their_relay_by_its_name_after_its_address_has_changed() {
+    let Some(lab) = Lab::or_skip() else { return };
+    let hosts = lab.folder().join("hosts");
+    let point_at =
+        |host: &Host| std::fs::write(&hosts, format!("{} hub.test\n", host.address())).unwrap();
+    std::fs::write(&hosts, "").unwrap();
+    // Each host has mounts of its own.
+    let host = |nat, name| {
+        let host = host(&lab, nat, name);
+        let bind =
+            host.command("mount").args(["-n", "--bind"]).arg(&hosts).arg("/etc/hosts").status();
+        assert!(bind.unwrap().success());
+        host
+    };
+    let (program, first) = (Path::new(env!("CARGO_BIN_EXE_hedgerow")), host(Nat::Public, "hub"));
+    point_at(&first);
+    let mut hub =
+        Board::found(program, first, &["--announce", "hub.test", "--label", "runs=yes"]).unwrap();
+    let [barn, car] =
+        ["barn", "car"].map(|name| hub.invite(host(Nat::Symmetric, name), &[]).unwrap());
+    has_path(&barn, "car", "relay via hub");
+    let (file, echo) = (lab.folder().join("echo.toml"), lab.folder().join("echo.py"));
+    std::fs::write(&echo, include_str!("nat/echo.py")).unwrap();
+    let service = format!(
+        "name = 'echo'\ncommand = ['python3', {echo:?}]\nplace = {{ labels = {{ runs = 'yes' }} }}
+         port = [{{ name = 'echo', publish = 7000 }}, {{ name = 'plain' }}, {{ name = 'local' }}]"
+    );
+    std::fs::write(&file, service).unwrap();
+    wait(&hub, "the service runs", || hub.json(&["run", file.to_str().unwrap()]).is_ok());
+
+    // The hub has no address of a board behind a NAT, so only the name can lead them back.
+    hub.host.move_to(&lab.site(Nat::Public, Link::WAN).unwrap()).unwrap();
+    let old = std::fs::read_to_string(&hosts).unwrap();
+    wait(&barn, "the hub is lost", || barn.ping("hub", 1).is_err());
+    point_at(&hub.host);
+    assert_ne!(old, std::fs::read_to_string(&hosts).unwrap());
+    has_path(&barn, "hub", "direct");
+    has_path(&car, "barn", "relay via hub");
+    for board in [&hub, &car] {
+        wait(board, "the published port", || {
+            exchange(board, PUBLISHED, b"hello").is_some_and(|it| it == b"hello")
+        });
+    }
+}
+
+#[test]
 fn clients_reach_a_service_through_a_relay() {
     let Some(lab) = Lab::or_skip() else { return };
     let hub = found(&lab);

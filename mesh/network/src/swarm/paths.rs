@@ -87,6 +87,7 @@ enum Done {
     /// The ports that a member found open at this address. None: it did not answer.
     Checked(std::net::IpAddr, Option<Vec<talk::Port>>),
     Mapped(Result<u16, UpnpError>),
+    Resolved(NodeId, Result<Vec<libp2p::Multiaddr>, String>),
 }
 
 impl Turn<'_> {
@@ -260,6 +261,7 @@ impl Paths {
             Done::Looked(peer, connection, look) => self.routes.on_look(&peer, connection, look),
             Done::Checked(ip, open) => self.reach.on_checked(ip, open),
             Done::Mapped(port) => self.reach.on_mapped(port),
+            Done::Resolved(peer, found) => self.dials.on_resolved(peer, found),
         }
     }
 }

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use super::Line;
 use crate::swarm::gate::{why_not_dialled, without_peer};
 use crate::swarm::protocol::{Ask, Protocol};
-use crate::swarm::{DIAL_ADDRESSES_MAX, key, transport};
+use crate::swarm::{DIAL_ADDRESSES_MAX, key, lookup, transport};
 
 /// On a LAN, QUIC waits so long. The kernel closes a TCP connection when either process is killed, and refuses one at once.
 const TCP_HEAD_START: Duration = Duration::from_millis(150);
@@ -98,6 +98,10 @@ pub async fn dial(board: NodeId, addresses: &[String]) -> Result<Dialled, DialEr
 async fn dial_one(board: NodeId, address: &str) -> Result<Dialled, DialError> {
     let failed = |why: &dyn ToString| DialError::Unreachable(why.to_string());
     let parsed: Multiaddr = address.parse().map_err(|error| failed(&error))?;
+    let found = match lookup::has_name(&parsed) {
+        true => lookup::resolve(&[parsed]).await.map_err(DialError::Unreachable)?,
+        false => vec![parsed],
+    };
     let board = key::peer_id(&board).ok_or_else(|| failed(&"its id is no key"))?;
     let fresh = Keypair::from_seed(&hedgerow_sys::random_seed());
     let keys = key::to_libp2p(&fresh);
@@ -105,7 +109,7 @@ async fn dial_one(board: NodeId, address: &str) -> Result<Dialled, DialError> {
     let transport = transport::build(&keys).map_err(|error| failed(&error))?;
     let behaviour = Behaviour { ping: ping::Behaviour::default(), opener: Opener::default() };
     let mut swarm = Swarm::new(transport, behaviour, me, Config::with_tokio_executor());
-    let dial = DialOpts::peer_id(board).addresses(vec![parsed]).build();
+    let dial = DialOpts::peer_id(board).addresses(found).build();
     swarm.dial(dial).map_err(|error| failed(&why_not_dialled(&error)))?;
     let stream = loop {
         match swarm.select_next_some().await {

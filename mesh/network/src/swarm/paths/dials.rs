@@ -12,10 +12,10 @@ use libp2p::swarm::{ConnectionId, DialError};
 use libp2p::{Multiaddr, Swarm};
 use tokio::time::Instant;
 
-use super::{Turn, relays};
+use super::{Done, Turn, relays};
 use crate::swarm::gate::{why_not_dialled, without_peer};
 use crate::swarm::task::Behaviour;
-use crate::swarm::{DIAL_ADDRESSES_MAX, SwarmEvent, key};
+use crate::swarm::{DIAL_ADDRESSES_MAX, SwarmEvent, key, lookup};
 
 /// How long the direct dial runs alone. A LAN answers within this time.
 const HEAD_START: Duration = Duration::from_millis(200);
@@ -51,6 +51,15 @@ pub(super) struct Dials {
     pending: BTreeMap<ConnectionId, Pending>,
     /// Peers whose silent connection was replaced since the last tick.
     replaced: Vec<NodeId>,
+    /// At most one for each peer, so a silent DNS server holds only few threads.
+    lookups: BTreeMap<NodeId, (Motive, Lookup)>,
+}
+
+/// The addresses of a peer that have a DNS name.
+enum Lookup {
+    Due(Vec<Multiaddr>),
+    Runs,
+    Ended(Result<Vec<Multiaddr>, String>),
 }
 
 struct Attempt {
@@ -87,8 +96,14 @@ impl Dials {
             _ => true,
         });
         let direct = wanted.take(DIAL_ADDRESSES_MAX).filter_map(|it| it.parse().ok());
-        let direct: Vec<Multiaddr> = direct.filter(|it| !relays::is_circuit(it)).collect();
+        let (named, direct): (Vec<_>, Vec<_>) =
+            direct.filter(|it| !relays::is_circuit(it)).partition(lookup::has_name);
+        if !named.is_empty() {
+            // A lookup that runs already serves the new attempt.
+            self.lookups.entry(peer).or_insert((motive, Lookup::Due(named))).0 = motive;
+        }
         let failure = match direct.is_empty() {
+            true if self.lookups.contains_key(&peer) => Some("DNS has not answered".to_owned()),
             true => Some(format!("no usable address in {addresses:?}")),
             false => self
                 .dial(swarm, direct.clone(), Pending { peer, motive, direct })
@@ -148,9 +163,42 @@ impl Dials {
         Some((peer, why))
     }
 
+    pub(super) fn on_resolved(&mut self, peer: NodeId, found: Result<Vec<Multiaddr>, String>) {
+        self.lookups.entry(peer).and_modify(|(_, lookup)| *lookup = Lookup::Ended(found));
+    }
+
+    /// Begins the lookups that are due, and dials what the others have found.
+    fn look_up(&mut self, turn: &mut Turn<'_>) {
+        for (peer, (motive, lookup)) in std::mem::take(&mut self.lookups) {
+            let found = match lookup {
+                Lookup::Ended(found) => found,
+                under_way => {
+                    if let Lookup::Due(named) = under_way {
+                        turn.jobs.spawn(async move {
+                            Done::Resolved(peer, lookup::resolve(&named).await)
+                        });
+                    }
+                    self.lookups.insert(peer, (motive, Lookup::Runs));
+                    continue;
+                }
+            };
+            if motive == Motive::Link && turn.hub.peer(&peer).is_some() {
+                continue;
+            }
+            let dialled = found.and_then(|direct| {
+                let pending = Pending { peer, motive, direct: direct.clone() };
+                self.dial(turn.swarm, direct, pending).map_err(|it| it.to_string())
+            });
+            if let (Err(why), Some(attempt)) = (dialled, self.attempts.get_mut(&peer)) {
+                attempt.direct_failure = why;
+            }
+        }
+    }
+
     /// Tries the relays that are due, and ends the attempts that have failed.
     pub(super) fn tick(&mut self, turn: &mut Turn<'_>, relays: &[NodeId]) {
         self.replaced.drain(..).for_each(|peer| turn.tell(PathNews::Replaced(peer)));
+        self.look_up(turn);
         for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
             let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();
             usable.sort_by_key(|relay| attempt.motive == Motive::Replace(Some(*relay)));
@@ -166,7 +214,8 @@ impl Dials {
                 let _tried_again = self.dial(turn.swarm, circuit.into_iter().collect(), pending);
             }
             let is_own = |dial: &Pending| (dial.peer, dial.motive) == (peer, attempt.motive);
-            if goes_on || self.pending.values().any(is_own) {
+            let looks_up = turn.now < attempt.until && self.lookups.contains_key(&peer);
+            if goes_on || looks_up || self.pending.values().any(is_own) {
                 self.attempts.insert(peer, attempt);
             } else if attempt.motive == Motive::Link {
                 let mut reason = attempt.direct_failure;
