@@ -339,7 +339,8 @@ fn facts(index: BoardIndex, hardware: &Hardware) -> Facts {
         host: Text::capped(&format!("board-{index}")),
         arch: Text::capped("aarch64"),
         page_bytes: 4096,
-        version: Text::capped(env!("CARGO_PKG_VERSION")),
+        // A constant, so that the version of the crate does not change the traces.
+        version: Text::capped("0.3.0"),
         memory_bytes: hardware.memory_mib << 20,
         cores: hardware.cores,
         class: hardware.class,
