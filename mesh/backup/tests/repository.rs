@@ -1,4 +1,4 @@
-//! Real repositories in temporary folders. `mesh/cli/tests/cli/backup.rs` kills processes and fills disks.
+//! Real repositories in temporary folders. `mesh/cli/tests/system/backup.rs` kills processes and fills disks.
 
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 

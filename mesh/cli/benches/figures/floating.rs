@@ -65,7 +65,7 @@ fn keepalived(lan: &Lan, place: &Place, settings: &str) -> Vec<Programs> {
 fn measure(lan: &Lan, place: &Place, holder: usize, fault: Fault) -> (f64, f64) {
     until("the phone gets an answer", || asks(lan, ADDRESS, PUT));
     let script = place.0.join("watch.py");
-    fs::write(&script, include_str!("../../tests/cli/floating/watch.py")).unwrap();
+    fs::write(&script, include_str!("../../tests/system/floating/watch.py")).unwrap();
     let watch = |place: usize, what: &[&str]| {
         let mut watch = lan.enter(place);
         watch.args(["python3", script.to_str().unwrap()]).args(what);

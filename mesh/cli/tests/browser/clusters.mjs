@@ -1,4 +1,4 @@
-// The view of a federation. `tests/cli/federation.rs` starts the clusters, and gives the link on standard input.
+// The view of a federation. `tests/system/federation.rs` starts the clusters, and gives the link on standard input.
 // With HEDGEROW_SCREENSHOTS=FOLDER, it also saves the view.
 
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-// One visit of the dashboard. `tests/cli/dashboard.rs` starts the boards, and describes them on standard input.
+// One visit of the dashboard. `tests/system/dashboard.rs` starts the boards, and describes them on standard input.
 // With HEDGEROW_SCREENSHOTS=FOLDER, it also saves each view.
 
 import assert from "node:assert/strict";

@@ -74,7 +74,7 @@ impl Home {
         let place = Place::new();
         fs::create_dir_all(&place.0).unwrap();
         let registries = registries(&lan, &place.0);
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         let folder = place.0.join("image");
         let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 mosquitto", folder.display());
         lan.shell(0, &format!("PATH=$PATH:/usr/sbin {make}"));

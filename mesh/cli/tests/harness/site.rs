@@ -117,7 +117,7 @@ impl Site {
     /// Gives the registry the image `tools`: busybox and these programs of this computer. Its files stay in `tools/bundle`.
     pub(crate) fn push_tools(&self, programs: &str) {
         self.shell(&format!(
-            r#""$STACKS/../cli/containers/image.sh" tools 127.0.0.1:5000/tools {programs}"#
+            r#""$STACKS/../system/containers/image.sh" tools 127.0.0.1:5000/tools {programs}"#
         ));
     }
 

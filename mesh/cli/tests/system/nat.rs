@@ -223,7 +223,7 @@ fn a_router_that_takes_no_lease_time_forwards_the_port_until_the_board_stops() {
     let Some(lab) = Lab::or_skip() else { return };
     let (site, log) = (lab.site(Nat::Symmetric, Link::WAN).unwrap(), lab.folder().join("router"));
     let mut router = site.router_command("python3");
-    router.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/nat/permanent_router.py"));
+    router.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/nat/permanent_router.py"));
     let mut router = router.stdout(std::fs::File::create(&log).unwrap()).spawn().unwrap();
     let heard = || std::fs::read_to_string(&log).unwrap();
 

@@ -2,7 +2,7 @@
 //! The tests ask until a condition is true or the time is over. They end every process by its id.
 //!
 //! Several of these tests run at once. So a test uses preset `sd` or `wan`, and ports that the system chooses or a network
-//! namespace of its own. A test that needs the computer for itself belongs into `tests/alone`.
+//! namespace of its own. A test that needs the computer for itself belongs into `tests/exclusive`.
 
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 

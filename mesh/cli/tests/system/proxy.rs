@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::harness::machine::skip;
 
-const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/proxy");
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");
 const PATIENCE: Duration = Duration::from_secs(180);
 const APPLICATIONS: [&str; 2] = ["blog", "shop"];
 /// What the database holds.

@@ -1,6 +1,6 @@
 //! Random orders for a service that writes all the time.
 //!
-//! `HEDGEROW_SEEDS=2..20 cargo test --test cli random_orders -- --nocapture` tries further seeds.
+//! `HEDGEROW_SEEDS=2..20 cargo test --test system random_orders -- --nocapture` tries further seeds.
 
 use std::fs;
 

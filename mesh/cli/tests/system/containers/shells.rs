@@ -46,7 +46,7 @@ impl Shells {
             return None;
         }
         let mut all = Self { boards: Vec::new(), lan, place: Place::new() };
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         all.lan.shell(0, &format!("{script} {} '' {programs}", all.path("image").display()));
         fs::set_permissions(all.folder("talk"), fs::Permissions::from_mode(0o777)).unwrap();
         fs::write(all.path("talk/shell"), SHELL).unwrap();

@@ -31,7 +31,7 @@ fn memory_moves_between_the_releases_whichever_has_started_the_container() {
     }
     let place = Place::new();
     let mut image =
-        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh"));
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh"));
     image.arg(&place.0).arg("");
     assert_eq!(finish(image, "").code, Some(0));
     let file = place.0.join("compose.yaml");

@@ -17,7 +17,7 @@ use crate::harness::docker::Docker;
 use crate::harness::machine::skip;
 use crate::harness::network::Lan;
 
-const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/as_docker");
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/as_docker");
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/containers.md");
 /// The places on the LAN. The last one is a client, a web server and the name server.
 const DOCKER: usize = 0;

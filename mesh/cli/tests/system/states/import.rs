@@ -8,7 +8,7 @@ use crate::harness::board::{finish, until};
 use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with};
 use crate::harness::machine::skip;
 
-const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/proxy/start-postgres");
+const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy/start-postgres");
 /// The programs are those of this computer.
 const COMPOSE: &str = r#"
 name: ${NAME}

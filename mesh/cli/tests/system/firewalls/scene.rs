@@ -29,7 +29,7 @@ impl Scene {
         // A new network inherits the setting of this computer.
         (0..places)
             .for_each(|place| drop(this.on(place, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/containers/image.sh");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         this.on(
             0,
             &format!("{script} image '' {programs}; mkdir www bin; echo hello > www/index.html"),
