@@ -1,0 +1,24 @@
+//! Waiting for a condition. The timeout only ends a test that hangs: it is not a check of speed.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// More time than an ordinary step needs on a busy computer.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Polls until `condition` is true. Panics after [`TIMEOUT`].
+#[track_caller]
+pub fn until(what: &str, condition: impl FnMut() -> bool) {
+    until_within(what, TIMEOUT, condition);
+}
+
+/// Polls until `condition` is true. Panics after `timeout`.
+#[track_caller]
+pub fn until_within(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
+        thread::sleep(POLL_INTERVAL);
+    }
+}
