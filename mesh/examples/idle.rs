@@ -33,7 +33,8 @@ const INSIDE: &str = "HEDGEROW_IDLE_INSIDE";
 const SCRIPT: &str =
     "for n in 1 2 3 4 5 6 7 8 9; do echo $n > data/$n; done; exec sleep 999999 3>> data/log";
 const PROGRAM: &str = "sleep";
-const MAKE_IMAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/tests/system/containers/image.sh");
+const MAKE_IMAGE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/cli/tests/system/containers/image.sh");
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 

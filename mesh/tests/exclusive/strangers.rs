@@ -23,7 +23,7 @@ use crate::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
 /// Fewer connections than a node accepts, so that the node judges each stranger by its messages.
 const AT_ONCE: usize = 24;
 /// The node closes a connection that is not admitted after ten seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The actions of one stranger: it opens these substreams in turn and writes these bytes.
 struct Attack {
@@ -65,7 +65,7 @@ async fn attack(attack: &Attack, address: &str) -> Outcome {
             }
         }
     };
-    outcome.closed = timeout(PATIENCE, heard).await.is_ok();
+    outcome.closed = timeout(TIMEOUT, heard).await.is_ok();
     outcome
 }
 

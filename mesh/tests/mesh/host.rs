@@ -14,7 +14,7 @@ use hedgerow::proto::record::Name;
 use hedgerow::proto::ticket::{Bootstrap, Role, Ticket, TicketRequest};
 
 /// More time than any step needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A board. Its folder outlives its node, so the board can be started again.
 pub(crate) struct Host {
@@ -154,7 +154,7 @@ pub(crate) async fn until<F: Future<Output = bool>>(what: &str, condition: impl 
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, asked).await.is_ok(), "not within {PATIENCE:?}: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, asked).await.is_ok(), "not within {TIMEOUT:?}: {what}");
 }
 
 /// Waits until every one of these boards sees all of them up.

@@ -19,7 +19,7 @@ struct Line(BufReader<UnixStream>);
 impl Line {
     fn to(handle: &Handle) -> Self {
         let stream = UnixStream::connect(handle.files().control()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -36,7 +36,7 @@ impl Line {
 
 pub(crate) fn next_commit(handle: &mut Handle) -> u64 {
     loop {
-        match handle.connection().next_notice(PATIENCE).unwrap() {
+        match handle.connection().next_notice(TIMEOUT).unwrap() {
             Some(Notice::CommitRequested { id }) => return id,
             Some(_) => {}
             None => panic!("no commit was requested"),
@@ -138,7 +138,7 @@ fn a_reader_of_the_lease_file_never_sees_a_mixture_of_two_leases() {
             reads
         });
         for _ in 0..2_000 {
-            handle.extend(clock::now_ns() + PATIENCE.as_nanos() as u64).unwrap();
+            handle.extend(clock::now_ns() + TIMEOUT.as_nanos() as u64).unwrap();
         }
         done.store(true, Ordering::Relaxed);
         assert!(reader.join().unwrap() > 0);
@@ -155,12 +155,12 @@ fn the_lease_file_says_expired_before_the_service_dies() {
         assert!(lease.valid_now(7));
         let service = Process::of(handle.pid().unwrap() as i32).unwrap();
         let at_its_death = std::thread::spawn(move || {
-            assert!(service.ends_within(PATIENCE));
+            assert!(service.ends_within(TIMEOUT));
             lease.read().unwrap()
         });
         handle.kill().unwrap();
         assert_eq!(at_its_death.join().unwrap().valid_until_ns, 0);
-        handle.wait_exit(PATIENCE).unwrap();
+        handle.wait_exit(TIMEOUT).unwrap();
     }
 }
 

@@ -16,10 +16,10 @@ const LEASE: u64 = 2_000 * MS;
 fn notices_until_exit(handle: &mut Handle) -> (Vec<Notice>, Exit) {
     let mut all = Vec::new();
     loop {
-        match handle.connection().next_notice(PATIENCE).unwrap() {
+        match handle.connection().next_notice(TIMEOUT).unwrap() {
             Some(Notice::Exited(exit)) => return (all, exit),
             Some(notice) => all.push(notice),
-            None => panic!("not dead within {PATIENCE:?}; so far {all:?}"),
+            None => panic!("not dead within {TIMEOUT:?}; so far {all:?}"),
         }
     }
 }
@@ -35,7 +35,7 @@ fn expiry_kills_all(isolate_pids: bool) {
     assert!(alive.len() >= 2, "service and daemon at least");
 
     let (notices, exit) = notices_until_exit(&mut handle);
-    all_end_within(&alive, PATIENCE);
+    all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
     assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Fenced));
     assert_eq!(exit.bound_broken_ns, None);
@@ -63,13 +63,10 @@ fn keep_running_without_the_fence_outlives_the_deadline_and_comes_back() {
     let mut handle = board.runtime.start(&instance, until).unwrap();
     let lease = LeaseFile::open(&handle.files().lease()).unwrap();
     assert_eq!(board.hear(), "daemon");
-    let started = handle.connection().next_notice(PATIENCE).unwrap();
+    let started = handle.connection().next_notice(TIMEOUT).unwrap();
     assert!(matches!(started, Some(Notice::Started { .. })), "{started:?}");
     // This also proves that the test above can see a service that was not killed.
-    assert_eq!(
-        handle.connection().next_notice(PATIENCE).unwrap(),
-        Some(Notice::Isolated { until })
-    );
+    assert_eq!(handle.connection().next_notice(TIMEOUT).unwrap(), Some(Notice::Isolated { until }));
     clock_reaches(until);
     assert!(board.alive().len() >= 2);
     assert!(handle.status().unwrap().isolated);
@@ -95,7 +92,7 @@ fn an_extension_keeps_the_service_alive_unless_it_comes_too_late() {
     assert!(lease.valid_now(7));
     assert!(!lease.valid_now(8), "the lease belongs to another epoch");
 
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!(exit.cause, Cause::Fenced);
     assert!(exit.at_ns >= until - D);
     assert_eq!(lease.read().unwrap().valid_until_ns, 0, "the file says that the lease has expired");
@@ -129,7 +126,7 @@ fn a_service_that_was_paused_past_its_deadline_dies_when_the_shim_continues() {
     let (board, mut handle, alive) = pause_past_deadline(None);
     let resumed = clock::now_ns();
     let (notices, exit) = notices_until_exit(&mut handle);
-    all_end_within(&alive, PATIENCE);
+    all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
     // A wide limit, because the machine is shared. The example `shim-figures` measures the real value.
     assert!(exit.at_ns < resumed + 1_000 * MS, "{} ms", (exit.at_ns - resumed) / MS);
@@ -140,7 +137,7 @@ fn a_service_that_was_paused_past_its_deadline_dies_when_the_shim_continues() {
 
 #[test]
 fn a_paused_service_with_a_waiting_extension_survives() {
-    let (board, mut handle, _) = pause_past_deadline(Some(PATIENCE.as_nanos() as u64));
+    let (board, mut handle, _) = pause_past_deadline(Some(TIMEOUT.as_nanos() as u64));
     assert!(handle.extend(0).unwrap() > clock::now_ns());
     assert!(board.alive().len() >= 2, "the lease was valid all the time");
 }
@@ -171,7 +168,7 @@ fn a_frozen_service_does_not_run_and_dies_at_its_deadline() {
     assert!(cpu_ticks() > before, "the loop runs again: the check above can fail");
 
     handle.freeze().unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(board.alive().is_empty());
 }
@@ -181,12 +178,12 @@ fn without_a_cgroup_and_a_namespace_freezing_works_by_signals() {
     let board = Board::new();
     let mut instance = board.instance(WITH_DAEMON);
     instance.isolate_pids = false;
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), "daemon");
     handle.freeze().unwrap();
     handle.stop(std::time::Duration::from_millis(1)).unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!(exit.cause, Cause::Stopped);
     assert!(board.alive().is_empty());
 }

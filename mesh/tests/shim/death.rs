@@ -36,13 +36,13 @@ fn uncontained_its_init_still_cleans_up_after_a_killed_shim() {
     let board = Board::new();
     let mut instance = board.instance(WITH_DAEMON);
     instance.isolate_pids = false;
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), "daemon");
     assert!(board.alive().len() >= 2);
     assert!(!handle.status().unwrap().containment.pid_namespace);
     handle.connection().abort().unwrap();
-    board.nothing_is_left_within(PATIENCE);
+    board.nothing_is_left_within(TIMEOUT);
 }
 
 /// The counter-test of the two tests above: it shows why the PID namespace is needed.
@@ -51,7 +51,7 @@ fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
     let board = Board::new();
     let mut instance = board.instance(WITH_DAEMON);
     instance.isolate_pids = false;
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = board.runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), "daemon");
     let init_pid = parent_of(handle.pid().unwrap());
@@ -67,16 +67,16 @@ fn without_a_namespace_a_daemon_outlives_shim_and_init_killed_together() {
         std::thread::sleep(Duration::from_millis(1));
     }
     handle.connection().abort().unwrap();
-    assert!(handle.connection().wait_gone(PATIENCE).unwrap());
+    assert!(handle.connection().wait_gone(TIMEOUT).unwrap());
     init.signal(Signal::KILL);
-    assert!(init.ends_within(PATIENCE));
+    assert!(init.ends_within(TIMEOUT));
     assert!(!board.alive().is_empty(), "the daemon must survive: the checks above can fail");
 
     // A new agent finds the cgroup by its file, if there was one, and kills its processes.
     let was_in_cgroup = handle.files().cgroup().exists();
     assert!(matches!(board.adopt(), Found::Died { .. }));
     if was_in_cgroup {
-        board.nothing_is_left_within(PATIENCE);
+        board.nothing_is_left_within(TIMEOUT);
     }
 }
 
@@ -118,9 +118,9 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     // From `/proc`, because inside the PID namespace a session from outside has the number 0.
     assert_ne!(session_of(handle.shim_pid()), session_of(std::process::id()));
 
-    handle.stop(PATIENCE).unwrap();
+    handle.stop(TIMEOUT).unwrap();
     assert_eq!(board.hear(), "term");
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Code(0), Cause::Stopped));
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
 }
@@ -145,11 +145,11 @@ fn a_second_shim_is_refused_while_the_first_one_lives() {
     let mut first = board.start("say up; exec sleep 1000");
     // The shell must read the script before it is replaced.
     assert_eq!(board.hear(), "up");
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let again = board.runtime.start(&board.instance("exec sleep 1000"), until);
     assert!(again.unwrap_err().to_string().contains("living shim"));
     first.kill().unwrap();
-    let exit = first.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = first.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Killed));
     // At once, while the first shim may still be ending.
     let mut second = board.start("exec sleep 1000");

@@ -31,7 +31,7 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let until = clock::now_ns() + 4 * D;
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), "up");
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(board.alive().is_empty());
     assert!(!handle.files().exit().exists(), "the disk must stall: the check above can fail");
@@ -47,20 +47,20 @@ fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     let (runtime, _) = of_today(&board);
     let mut found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let instance = board.instance("say again; exec sleep 1000");
     let again = runtime.start(&instance, until);
     assert!(again.unwrap_err().to_string().contains("living shim"));
     found.clear();
 
     handle.kill().unwrap();
-    assert_eq!(handle.wait_exit(PATIENCE).unwrap().unwrap().how, How::Signal(9));
+    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, How::Signal(9));
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), "again");
     let found = runtime.adopt().unwrap();
     assert!(matches!(&found[..], [Found::Running(it)] if it.pid() == handle.pid()), "{found:?}");
     handle.kill().unwrap();
-    handle.wait_exit(PATIENCE).unwrap().unwrap();
+    handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert!(handle.files().exit().starts_with(board.folder.join("run")));
     assert!(matches!(&runtime.adopt().unwrap()[..], [Found::Ended { .. }]));
 }

@@ -13,7 +13,7 @@ use crate::support::*;
 
 fn raw(handle: &Handle) -> UnixStream {
     let stream = UnixStream::connect(handle.files().socket()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 
@@ -99,7 +99,7 @@ fn an_agent_that_does_not_read_is_dropped_and_delays_nothing() {
         Err(_) => true,
     });
     assert!(dropped, "the shim never dropped the agent");
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.cause, exit.bound_broken_ns), (Cause::Fenced, None));
     assert!(exit.at_ns < until);
 }
@@ -112,6 +112,6 @@ fn replies_have_the_id_of_their_call() {
     let first = connection.send(Request::Status).unwrap();
     let second = connection.send(Request::Extend { until: 1 }).unwrap();
     assert_ne!(first, second);
-    assert!(matches!(connection.call(Request::Thaw, PATIENCE).unwrap(), Reply::Ok));
+    assert!(matches!(connection.call(Request::Thaw, TIMEOUT).unwrap(), Reply::Ok));
     assert_eq!(connection.version(), 1);
 }

@@ -68,12 +68,12 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     instance.env.insert(HOME.to_owned(), home.display().to_string());
     instance.folder = home.join("services/svc");
     instance.isolate_pids = isolate_pids;
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut handle = runtime.start(&instance, until).unwrap();
     let containment = handle.status().unwrap().containment.clone();
     let asked = next_commit(&mut handle);
     handle.committed(asked, CommitResult::Unprotected).unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     let log = fs::read_to_string(handle.files().log()).unwrap_or_default();
     assert_eq!(exit.how, How::Code(0), "{log}");
     let said = fs::read_to_string(home.join("services/svc/state/reached")).unwrap();
@@ -104,7 +104,7 @@ fn be_the_service(home: &Path) {
 
 fn extend(home: &Path) -> Option<()> {
     let files = Files::new(&home.join("run/svc.0")).unwrap();
-    let until = clock::now_ns() + 2 * PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + 2 * TIMEOUT.as_nanos() as u64;
     let mut shim = Connection::open(&files, ANSWER_WAIT).ok()?;
     match shim.call(Request::Extend { until }, ANSWER_WAIT).ok()? {
         Reply::Extended { .. } => Some(()),

@@ -29,8 +29,8 @@ fn after_the_deadline_nothing_starts() {
     assert_eq!(handle.status().unwrap().phase, Phase::Waiting);
     assert!(!board.state("ran").exists());
     // The start was refused early, so the same shim can still start the service.
-    handle.start(clock::now_ns() + PATIENCE.as_nanos() as u64).unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    handle.start(clock::now_ns() + TIMEOUT.as_nanos() as u64).unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!(exit.how, How::Code(0));
     assert!(
         board.state("ran").exists(),
@@ -55,7 +55,7 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
                 // A service that was killed just after its start may have run, within its lease.
                 let asked_in_time = handle.status().is_err();
                 let never_ran = !asked_in_time || {
-                    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+                    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
                     matches!(exit.how, How::NotStarted(_))
                 };
                 held_back += u32::from(asked_in_time && never_ran);
@@ -70,7 +70,7 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
 /// An init process that waits for this test instead of the shim.
 fn held_init(board: &Board) -> (Child, UnixStream) {
     let (ours, theirs) = UnixStream::pair().unwrap();
-    ours.set_read_timeout(Some(PATIENCE)).unwrap();
+    ours.set_read_timeout(Some(TIMEOUT)).unwrap();
     let init = Command::new(env!("CARGO_BIN_EXE_hedgerow-shim"))
         .arg("shim-init")
         .current_dir(board.folder.join("state"))
@@ -119,7 +119,7 @@ fn a_process_that_waits_for_its_start_has_executed_nothing_of_the_service() {
     assert!(exe.ends_with("hedgerow-shim"), "{}", exe.display());
     // If the shim dies now, the process dies with it.
     drop(gate);
-    assert!(held.ends_within(PATIENCE));
+    assert!(held.ends_within(TIMEOUT));
     init.wait().unwrap();
     assert!(!board.state("ran").exists());
 
@@ -151,7 +151,7 @@ fn the_exit_code_or_the_signal_is_reported_and_kept() {
     ] {
         let board = Board::new();
         let mut handle = board.start(script);
-        let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+        let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
         assert_eq!((exit.how, exit.cause), (how, Cause::Itself), "{script}");
         assert_eq!((exit.epoch, exit.boot_id), (7, clock::boot_id().unwrap()));
     }
@@ -162,21 +162,21 @@ fn stop_asks_first_and_kills_after_the_grace() {
     let board = Board::new();
     let mut handle = board.start("trap 'exit 3' TERM; say up; while :; do sleep 1000 & wait; done");
     assert_eq!(board.hear(), "up");
-    handle.stop(PATIENCE).unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    handle.stop(TIMEOUT).unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Code(3), Cause::Stopped));
 
     let mut handle = board.start("trap '' TERM; say up; while :; do sleep 1000; done");
     assert_eq!(board.hear(), "up");
     handle.stop(Duration::from_millis(20)).unwrap();
-    let exit = handle.wait_exit(PATIENCE).unwrap().unwrap();
+    let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Stopped));
 }
 
 #[test]
 fn an_error_names_the_program_or_folder_that_is_missing() {
     let board = Board::new();
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let mut instance = board.instance("");
     instance.command = vec!["/nonexistent/program".to_owned()];
     let error = board.runtime.start(&instance, until).unwrap_err();
@@ -205,7 +205,7 @@ fn the_service_sees_its_environment_its_namespace_and_its_ports() {
     let port = free_ports(1).unwrap()[0];
     instance.ports.insert("http".to_owned(), port);
     instance.command.push("${PORT_HTTP}".to_owned());
-    let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+    let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
     let _handle = board.runtime.start(&instance, until).unwrap();
     assert_eq!(board.hear(), format!("svc 0 7 node {port} {port} []"));
 }
@@ -241,7 +241,7 @@ fn the_size_of_the_logs_is_limited() {
     let mut handle = board
         .start("echo first; echo bad >&2; head -c 300000 /dev/zero | tr '\\0' '\\n'; echo last");
     let log = handle.files().log();
-    assert_eq!(handle.wait_exit(PATIENCE).unwrap().unwrap().how, How::Code(0));
+    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, How::Code(0));
     // As long as output is being written, the folder is locked.
     let folder = fs::File::open(handle.files().disk()).unwrap();
     rustix::fs::flock(&folder, rustix::fs::FlockOperation::LockShared).unwrap();

@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 /// A test fails after waiting this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// Names the program of the shims, if the folder of the build cannot be used.
 pub(crate) const PROGRAM: &str = "SHIM_TEST_PROGRAM";
 pub(crate) const MS: u64 = 1_000_000;
@@ -89,7 +89,7 @@ impl Board {
 
     /// Starts `script` with a lease that outlasts the test.
     pub(crate) fn start(&self, script: &str) -> Handle {
-        let until = clock::now_ns() + PATIENCE.as_nanos() as u64;
+        let until = clock::now_ns() + TIMEOUT.as_nanos() as u64;
         self.runtime.start(&self.instance(script), until).unwrap()
     }
 
@@ -97,10 +97,7 @@ impl Board {
     pub(crate) fn hear(&self) -> String {
         let mut word = Vec::new();
         loop {
-            assert!(
-                readable(&self.fifo, PATIENCE),
-                "the service sent no whole word, only {word:?}"
-            );
+            assert!(readable(&self.fifo, TIMEOUT), "the service sent no whole word, only {word:?}");
             let mut byte = [0];
             (&self.fifo).read_exact(&mut byte).unwrap();
             if byte[0] == b'\n' {
@@ -151,7 +148,7 @@ impl Drop for Board {
         for found in self.runtime.adopt().into_iter().flatten() {
             if let Found::Running(mut handle) = found {
                 let _ = handle.connection().abort();
-                let _ = handle.connection().wait_gone(PATIENCE);
+                let _ = handle.connection().wait_gone(TIMEOUT);
             }
         }
         // Kills the processes in the cgroup of a shim that was aborted.
@@ -211,7 +208,7 @@ pub(crate) fn clock_reaches(at: u64) {
     let mut timer = Timer::new().unwrap();
     while clock::now_ns() < at {
         timer.arm(at).unwrap();
-        assert!(readable(&timer, PATIENCE));
+        assert!(readable(&timer, TIMEOUT));
         timer.clear();
     }
 }

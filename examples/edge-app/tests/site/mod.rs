@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// How long a client waits for one answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The boards of one farm. They end, and their folders are removed, when this is dropped.
 pub(crate) struct Site {
@@ -61,7 +61,7 @@ impl Site {
     fn all_vote(&self) {
         let begun = Instant::now();
         while self.door.ask("/v1/status").unwrap_or_default()["master"]["voters_up"] != 3 {
-            assert!(begun.elapsed() < PATIENCE, "three boards do not vote");
+            assert!(begun.elapsed() < TIMEOUT, "three boards do not vote");
             sleep(Duration::from_millis(50));
         }
     }
@@ -103,7 +103,7 @@ impl Site {
         self.up(number, port, &[]);
         let begun = Instant::now();
         while self.door.ask_board(number, "/v1/instances").unwrap_or_default()[0]["ready"] != true {
-            assert!(begun.elapsed() < PATIENCE, "board {number} does not show `ready`");
+            assert!(begun.elapsed() < TIMEOUT, "board {number} does not show `ready`");
             sleep(Duration::from_millis(10));
         }
     }
@@ -132,7 +132,7 @@ impl Site {
     /// The same, on another board than this one.
     pub(crate) fn settled_without(&self, former: usize) -> usize {
         let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
+        while begun.elapsed() < TIMEOUT {
             let all = self.door.ask("/v1/instances").unwrap_or_default();
             let engine = &all[0];
             let is_whole = ["ready", "current"].iter().all(|part| engine[part] == true);
@@ -143,7 +143,7 @@ impl Site {
             }
             sleep(Duration::from_millis(50));
         }
-        panic!("no board could take over within {PATIENCE:?}: see {}", self.door.folder.display());
+        panic!("no board could take over within {TIMEOUT:?}: see {}", self.door.folder.display());
     }
 }
 
@@ -152,7 +152,7 @@ impl Door {
     pub(crate) fn serves_at(&self, port: u16) {
         let (begun, port) = (Instant::now(), format!(":{port}"));
         while !self.resolve().is_some_and(|address| address.ends_with(&port)) {
-            assert!(begun.elapsed() < PATIENCE, "the engine does not move to {port}");
+            assert!(begun.elapsed() < TIMEOUT, "the engine does not move to {port}");
             sleep(Duration::from_millis(10));
         }
     }
@@ -285,7 +285,7 @@ impl Writer {
                         break;
                     }
                 }
-                assert!(last.elapsed() < PATIENCE, "the engine has not answered for {PATIENCE:?}");
+                assert!(last.elapsed() < TIMEOUT, "the engine has not answered for {TIMEOUT:?}");
                 sleep(PAUSE);
             }
             Written { rules, gap }

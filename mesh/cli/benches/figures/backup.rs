@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::harness::board::{Board, Place, finish_within};
 
 const FILES: u64 = 1000;
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// How 1 % of the bytes changes.
 #[derive(Clone, Copy)]
@@ -114,7 +114,7 @@ fn write(path: &Path, bytes: u64, random: &mut blake3::OutputReader) {
 fn run(mut command: Command, desk: &Path, repository: &str) -> (f64, u64) {
     command.current_dir(desk);
     let (before, begun) = (size(&desk.join(repository)), Instant::now());
-    let ended = finish_within(command, "", PATIENCE);
+    let ended = finish_within(command, "", TIMEOUT);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     (begun.elapsed().as_secs_f64(), size(&desk.join(repository)).saturating_sub(before))
 }

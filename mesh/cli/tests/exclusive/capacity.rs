@@ -10,7 +10,7 @@ use std::time::Instant;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE, finish_within, until};
+use crate::harness::board::{Board, TIMEOUT, finish_within, until};
 use crate::harness::loopback::{add_board, own_network, save_image_with, up_with};
 
 /// A Raspberry Pi 4 with 4 GB.
@@ -50,7 +50,7 @@ fn run_all(board: &Board, files: &[impl AsRef<Path> + Sync]) {
         for file in files {
             let mut command = board.command(&["run", "-o", "json"]);
             command.arg(file.as_ref());
-            scope.spawn(move || finish_within(command, "", PATIENCE * 2).json());
+            scope.spawn(move || finish_within(command, "", TIMEOUT * 2).json());
         }
     });
 }
@@ -124,7 +124,7 @@ fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_boar
         if deaths > 1 {
             up_with(&mut boards[dead], dead.try_into().unwrap(), &PI_4);
             until_survives(&boards[dead], SERVICES);
-            finish_within(boards[0].command(&["rebalance", "-o", "json"]), "", PATIENCE * 3).json();
+            finish_within(boards[0].command(&["rebalance", "-o", "json"]), "", TIMEOUT * 3).json();
             until_survives(&boards[dead], SERVICES);
         }
     }

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
 use crate::turn;
 use scene::{Scene, size, withstands};
@@ -31,7 +31,7 @@ async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Dice, &Keypa
         let key = dice.key();
         let Ok(mut line) = Line::dial(&key, scene.address(number)).await else { return false };
         let _open = line.write(HELLO, &bytes(&mut dice, &key)).await;
-        while let Some(message) = timeout(PATIENCE, line.hear()).await.unwrap() {
+        while let Some(message) = timeout(TIMEOUT, line.hear()).await.unwrap() {
             assert!(matches!(message, Message::Refused(_)), "{message:?}");
         }
         true
@@ -55,7 +55,7 @@ async fn member(ticket: &Ticket, key: &Keypair, address: &str) -> Option<Line> {
 }
 
 async fn is_closed(mut line: Line) {
-    timeout(PATIENCE, async { while line.hear().await.is_some() {} }).await.unwrap();
+    timeout(TIMEOUT, async { while line.hear().await.is_some() {} }).await.unwrap();
 }
 
 /// A member repeats these bytes until the target bans it.
@@ -108,7 +108,7 @@ fn no_ticket() {
             let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
             lines.push((line, control));
         }
-        assert_eq!(timeout(PATIENCE, lines[0].0.hear()).await, Ok(None));
+        assert_eq!(timeout(TIMEOUT, lines[0].0.hear()).await, Ok(None));
     });
 }
 

@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// More time than any step needs on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A folder of one test. It is removed with everything in it.
@@ -282,7 +282,7 @@ impl Drop for Board {
 pub(crate) fn get(home: &Path, path: &str) -> Option<String> {
     let name = ShortPath::of(&home.join("api.sock")).ok()?;
     let mut socket = UnixStream::connect(name.path()).ok()?;
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     // In HTTP/1.0, the body has no chunks and ends with the connection.
     socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
     let mut answer = String::new();
@@ -307,9 +307,9 @@ fn without_settings(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Runs a command to its end, within [`PATIENCE`].
+/// Runs a command to its end, within [`TIMEOUT`].
 pub(crate) fn finish(command: Command, input: &str) -> Ended {
-    finish_within(command, input, PATIENCE)
+    finish_within(command, input, TIMEOUT)
 }
 
 /// Runs a command to its end, within the given time.
@@ -338,7 +338,7 @@ pub(crate) fn finish_within(mut command: Command, input: &str, patience: Duratio
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(start.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         thread::sleep(POLL_INTERVAL);
     }
 }

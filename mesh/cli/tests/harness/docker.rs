@@ -23,7 +23,7 @@ use super::machine::skip;
 use super::network::Lan;
 
 /// The engine makes networks one after the other, and each takes dozens of calls of iptables.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A running engine.
 pub(crate) struct Docker {
@@ -100,7 +100,7 @@ impl Docker {
 
     fn must(&self, command: Command) -> Ended {
         let line = format!("{command:?}");
-        let ended = finish_within(command, "", PATIENCE);
+        let ended = finish_within(command, "", TIMEOUT);
         assert_eq!(ended.code, Some(0), "{line}: {ended:?}");
         ended
     }

@@ -12,7 +12,7 @@ use hedgerow::net::Home;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::board::{Board, PATIENCE, children, until};
+use super::board::{Board, TIMEOUT, children, until};
 use super::publisher::{Publisher, version};
 
 const STEPS: [&str; 6] = ["stage", "preflight", "switch", "trial", "commit", "rollback"];
@@ -44,7 +44,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
         let (mut push, board, began, mut last) =
             (push.spawn().unwrap(), &mut publisher.board, Instant::now(), None);
         while journal(board).2 != Some(new) {
-            assert!(began.elapsed() < PATIENCE, "{:?}", journal(board));
+            assert!(began.elapsed() < TIMEOUT, "{:?}", journal(board));
             let step = journal(board)
                 .1
                 .filter(|step| kills[&**step] < wanted && Some(step) != last.as_ref());

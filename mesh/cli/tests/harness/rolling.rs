@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::board::{Board, PATIENCE, get, until};
+use super::board::{Board, TIMEOUT, get, until};
 
 /// The pause of the client after each write.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -105,7 +105,7 @@ impl Trio {
                     (written, gap) = (written + 1, gap.max(last.elapsed()));
                     (last, is_done) = (Instant::now(), has_ended);
                 }
-                assert!(last.elapsed() < PATIENCE, "no write was acknowledged for {PATIENCE:?}");
+                assert!(last.elapsed() < TIMEOUT, "no write was acknowledged for {TIMEOUT:?}");
                 sleep(PAUSE);
             }
         });
@@ -125,7 +125,7 @@ impl Trio {
 /// The body of the answer to a request without a body. None if the request has failed.
 fn http(address: &str, method: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream
         .write_all(format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n").as_bytes())
         .ok()?;

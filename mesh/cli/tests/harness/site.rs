@@ -16,7 +16,7 @@ pub(crate) const PHONE: usize = 3;
 /// The compose files and scripts.
 pub(crate) const STACKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stacks");
 /// Large images and databases need minutes in a debug build.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct Site {
     pub(crate) boards: Vec<Board>,
@@ -109,7 +109,7 @@ impl Site {
     pub(crate) fn shell(&self, script: &str) -> String {
         let mut command = self.command(0);
         command.args(["sh", "-ec", script]).env("STACKS", STACKS);
-        let ended = finish_within(command, "", PATIENCE);
+        let ended = finish_within(command, "", TIMEOUT);
         assert_eq!(ended.code, Some(0), "{script}: {ended:?}");
         ended.out
     }
@@ -138,7 +138,7 @@ impl Site {
             .arg(home)
             .args(["-o", "json", "run"])
             .args(words.split(' '));
-        finish_within(command, "", PATIENCE)
+        finish_within(command, "", TIMEOUT)
     }
 
     /// Repeats a command until its output contains `wanted`. Returns the output.
@@ -198,11 +198,11 @@ pub(crate) fn address(place: usize) -> String {
     format!("192.0.2.{}", place + 1)
 }
 
-/// Asks until `condition` is true. Panics after [`PATIENCE`].
+/// Asks until `condition` is true. Panics after [`TIMEOUT`].
 pub(crate) fn wait(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(start.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         sleep(Duration::from_millis(200));
     }
 }

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use crate::harness::board::{PATIENCE, finish_within};
+use crate::harness::board::{TIMEOUT, finish_within};
 
 #[test]
 fn a_good_image_is_committed_and_bad_ones_fall_back() {
     let mut demo =
         Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/ab-image/demo"));
     demo.env("HEDGEROW", env!("CARGO_BIN_EXE_hedgerow"));
-    let ended = finish_within(demo, "", 3 * PATIENCE);
+    let ended = finish_within(demo, "", 3 * TIMEOUT);
     // The manual shows this output.
     let readme = include_str!("../../../../examples/ab-image/README.md");
     let expected = readme.split("```text\n").nth(1).unwrap().split("```").next().unwrap();

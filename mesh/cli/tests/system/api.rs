@@ -5,12 +5,12 @@ use std::os::unix::net::UnixStream;
 
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE};
+use crate::harness::board::{Board, TIMEOUT};
 
 /// Makes one request. Returns the status, the header and the body.
 fn http(board: &Board, method: &str, path: &str, body: &[u8]) -> (u16, String, String) {
     let mut socket = UnixStream::connect(board.home.join("api.sock")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let head = format!(
         "{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"

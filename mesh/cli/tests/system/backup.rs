@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, Ended, PATIENCE, Place, finish, finish_within, until};
+use crate::harness::board::{Board, Ended, Place, TIMEOUT, finish, finish_within, until};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::machine::SmallDisk;
 use crate::revisions::operator;
@@ -37,7 +37,7 @@ impl Desk {
     }
 
     fn ask(&self, board: &Board, words: &str) -> Ended {
-        finish_within(self.command(board, &format!("-o json {words}")), "", 4 * PATIENCE)
+        finish_within(self.command(board, &format!("-o json {words}")), "", 4 * TIMEOUT)
     }
 
     fn run(&self, board: &Board, name: &str, more: &str) {

@@ -12,7 +12,7 @@ use std::{fs, thread};
 
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::machine::skip;
 use crate::harness::network::Lan;
 use crate::harness::site::{PHONE, wait};
@@ -116,7 +116,7 @@ impl Drop for Clients {
 
 fn ask() -> io::Result<String> {
     let mut stream = TcpStream::connect(DOOR)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"hello\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::loopback::{FIRST, mesh_of};
 
 const WEB: &str = r#"
@@ -86,7 +86,7 @@ impl Web {
     fn try_client(&self, board: u8) -> Option<Client> {
         let stream =
             TcpStream::connect((Ipv4Addr::new(127, 0, 0, FIRST + board), self.port)).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Some(Client(BufReader::new(stream)))
     }
 
@@ -267,7 +267,7 @@ fn only_the_post_fails_when_its_instance_dies(web: &Web) {
             let mut client = web.client(number % 2);
             scope.spawn(move || {
                 let begun = std::time::Instant::now();
-                while !is_over.load(Relaxed) && begun.elapsed() < PATIENCE {
+                while !is_over.load(Relaxed) && begun.elapsed() < TIMEOUT {
                     let answer = client.ask("GET /slow", "", "");
                     assert_eq!(answer.0, 200, "{answer:?}");
                 }

@@ -31,7 +31,7 @@ fn hello(board: &Board) -> Value {
 /// Runs a command that may have to fetch images.
 fn run(mut command: Command) -> Value {
     command.args(["-o", "json"]);
-    finish_within(command, "", crate::harness::board::PATIENCE * 2).json()
+    finish_within(command, "", crate::harness::board::TIMEOUT * 2).json()
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
 
     let mut missing = command(&image.replace("hello", "other"));
     missing.args(["-o", "json"]);
-    let told = finish_within(missing, "", crate::harness::board::PATIENCE).failure(1, "image");
+    let told = finish_within(missing, "", crate::harness::board::TIMEOUT).failure(1, "image");
     assert!(told.contains("has no image"), "{told}");
 }
 
@@ -174,7 +174,7 @@ fn docker_builds_the_project_of_the_current_folder() {
         docker.offer_to(command.args(words).current_dir(&folder));
         command
     };
-    let finish = |command| finish_within(command, "", crate::harness::board::PATIENCE * 2);
+    let finish = |command| finish_within(command, "", crate::harness::board::TIMEOUT * 2);
     let mut without = command(&[]);
     without.env("PATH", &folder);
     let told = finish(without).failure(1, "image");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use crate::harness::board::{PATIENCE, Place, hedgerow};
+use crate::harness::board::{Place, TIMEOUT, hedgerow};
 
 /// A running store. It is killed at the end, as by a power cut.
 struct Kv {
@@ -32,7 +32,7 @@ impl Kv {
 
     fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let mut socket = TcpStream::connect(&self.address).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let length = body.len();
         let head = "host: x\r\nconnection: close";
         let request =

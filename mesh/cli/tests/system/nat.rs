@@ -10,7 +10,7 @@ use hedgerow_lab::{Board, Host, Lab, Link, Nat, until};
 
 use crate::harness::machine::report_skip;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PUBLISHED: &str = "127.0.0.1:7000";
 
 fn host(lab: &Lab, nat: Nat, name: &str) -> Host {
@@ -24,7 +24,7 @@ fn found(lab: &Lab) -> Board {
 
 #[track_caller]
 fn wait(board: &Board, what: &str, condition: impl FnMut() -> bool) {
-    assert!(until(what, PATIENCE, condition).is_ok(), "{what}:\n{}", board.log());
+    assert!(until(what, TIMEOUT, condition).is_ok(), "{what}:\n{}", board.log());
 }
 
 #[track_caller]
@@ -42,7 +42,7 @@ fn says(board: &Board, command: &[&str], part: &str) {
 
 fn connect(board: &Board, address: &str) -> Option<TcpStream> {
     let stream = board.host.within(|| Ok(TcpStream::connect(address)?)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     Some(stream)
 }
 
@@ -167,7 +167,7 @@ fn clients_reach_a_service_through_a_relay() {
     let clients: Vec<UdpSocket> = car.host.within(bind).unwrap();
     for batch in clients.chunks(32) {
         let mut waiting: Vec<_> = batch.iter().collect();
-        let answered = until("each new client is answered", PATIENCE / 4, || {
+        let answered = until("each new client is answered", TIMEOUT / 4, || {
             waiting.retain(|client| {
                 client.set_nonblocking(true).unwrap();
                 client.send_to(b"?", PUBLISHED).unwrap();

@@ -10,7 +10,7 @@ use std::process::Command;
 use rustix::process::{Signal, geteuid};
 use serde_json::json;
 
-use crate::harness::board::{Board, PATIENCE, Place, finish, hedgerow, until};
+use crate::harness::board::{Board, Place, TIMEOUT, finish, hedgerow, until};
 use crate::harness::machine::{report_skip, skip};
 
 /// Whether this process may do what the tests need. If not, it says so.
@@ -72,7 +72,7 @@ fn run(board: &Board, text: &str) {
 
 fn http(port: u16, request: &str) -> Option<String> {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    socket.set_read_timeout(Some(PATIENCE)).ok()?;
+    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
     socket.write_all(request.as_bytes()).ok()?;
     let mut answer = String::new();
     socket.read_to_string(&mut answer).ok()?;

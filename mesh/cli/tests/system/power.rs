@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::network::Lan;
 
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 3];
@@ -78,7 +78,7 @@ fn listen(lan: &Lan, place: usize, board: &Board) -> thread::JoinHandle<()> {
         UdpSocket::bind("0.0.0.0:9").unwrap()
     };
     let card = thread::scope(|scope| scope.spawn(bind).join().unwrap());
-    card.set_read_timeout(Some(PATIENCE)).unwrap();
+    card.set_read_timeout(Some(TIMEOUT)).unwrap();
     let agent = Pid::from_child(board.daemon.as_ref().unwrap());
     thread::spawn(move || {
         let mut packet = [0; 200];
@@ -137,7 +137,7 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
 fn is_answered(place: u64) -> bool {
     let mut answer = String::new();
     let _ = TcpStream::connect(format!("192.0.2.{}:8080", place + 1)).and_then(|mut stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut answer)
     });

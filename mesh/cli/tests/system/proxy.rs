@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::harness::machine::skip;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const APPLICATIONS: [&str; 2] = ["blog", "shop"];
 /// What the database holds.
 const WORD: &str = "hawthorn";
@@ -193,7 +193,7 @@ fn dies(board: &mut Board, hub: &Board, way: &Way<'_>) {
     let name = board.name().to_owned();
     let mut lost = services(hub);
     lost.retain(|it| it["active"] == *name);
-    let usual = until("a request", PATIENCE, || way.reads("shop")).unwrap();
+    let usual = until("a request", TIMEOUT, || way.reads("shop")).unwrap();
     let death = Instant::now();
     board.power_off().unwrap();
     let mut times = Vec::new();
@@ -250,7 +250,7 @@ pub(crate) fn mount_cgroups(host: &Host) {
 
 #[track_caller]
 fn wait(hub: &Board, what: &str, condition: impl FnMut() -> bool) {
-    if until(what, PATIENCE, condition).is_err() {
+    if until(what, TIMEOUT, condition).is_err() {
         let logs = ["proxy", "postgres", "shop"]
             .map(|it| hub.command(&["logs", it]).output().unwrap().stdout);
         panic!("{what}: {:#?}\n{}", services(hub), String::from_utf8_lossy(&logs.concat()));

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::containers::Home;
 
 const SHARDS: &str = r#"
@@ -129,7 +129,7 @@ fn a_replica_that_goes_finishes_its_client() {
     };
     until("both serve", || port("echo").is_some() && port("echo.1").is_some());
     let stream = TcpStream::connect(("127.0.0.1", port("echo.1").unwrap())).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut client = BufReader::new(stream);
 
     let mut scale = board.command(&["scale", "echo", "1"]).stdout(Stdio::null()).spawn().unwrap();

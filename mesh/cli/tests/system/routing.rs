@@ -7,7 +7,7 @@ use std::net::{TcpStream, UdpSocket};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 
 /// Answers each connection and each datagram with its ordinal.
 const WEB: &str = r#"
@@ -60,7 +60,7 @@ fn spread(ask: impl FnMut(usize) -> u8) -> [usize; 3] {
 fn connections(board: usize) -> [usize; 3] {
     spread(|_| {
         let (mut stream, mut answer) = (TcpStream::connect((host(board), 28431)).unwrap(), [0]);
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
             .write_all(b"?")
             .and_then(|()| stream.read_exact(&mut answer))
@@ -73,7 +73,7 @@ fn datagrams(board: usize) -> [usize; 3] {
     let clients: Vec<_> = (0..CLIENTS).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
     spread(|number| {
         let (client, mut answer) = (&clients[number], [0]);
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
         client.send_to(b"?", (host(board), 28431)).unwrap();
         client.recv(&mut answer).map_or(0, |_| answer[0])
     })

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::loopback::{FIRST, mesh_of, up};
 use crate::harness::machine::DiskImage;
 
@@ -98,7 +98,7 @@ fn ask(board: usize, port: u16, request: &str) -> String {
     let mut answer = String::new();
     let _ = TcpStream::connect((format!("127.0.0.{}", usize::from(FIRST) + board), port)).and_then(
         |mut stream| {
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             stream.write_all(request.as_bytes())?;
             stream.read_to_string(&mut answer)
         },

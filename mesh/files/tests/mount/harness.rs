@@ -161,7 +161,7 @@ impl Follower {
 
     pub(crate) fn next(&self) -> std::io::Result<Progress> {
         let fds = &mut [PollFd::new(&self.0, PollFlags::IN)];
-        assert_eq!(poll(fds, Some(&PATIENCE.try_into().unwrap())), Ok(1), "no progress came");
+        assert_eq!(poll(fds, Some(&TIMEOUT.try_into().unwrap())), Ok(1), "no progress came");
         let mut packet = [0; wire::PACKET_BYTES_MAX];
         let (length, _) = rustix::net::recv(&self.0, &mut packet, RecvFlags::empty())?;
         Progress::decode(&packet[..length])
@@ -194,7 +194,7 @@ fn remove_pipes(folder: &Path) {
 pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "it did not happen");
+        assert!(began.elapsed() < TIMEOUT, "it did not happen");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -231,6 +231,6 @@ pub(crate) fn open(path: impl AsRef<Path>) -> std::io::Result<fs::File> {
 
 pub(crate) const FIRST: CkptId = CkptId { epoch: 1, seq: 1 };
 const SETTINGS: &str = "HEDGEROW_TEST_FILE_SERVER";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// After this, the connection is aborted, which frees a test that hangs.
 const TEST_TIME: Duration = Duration::from_secs(120);

@@ -10,7 +10,7 @@ use hedgerow_updates::message::{self, Head};
 use libp2p::core::muxing::SubstreamBox;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::board::{Board, PATIENCE};
+use crate::harness::board::{Board, TIMEOUT};
 use crate::harness::raw::{HELLO, Line, encoded, framed, hello};
 
 pub(super) struct Member {
@@ -35,7 +35,7 @@ impl Member {
         hello.record = Signed::seal(&record, &key).unwrap();
         let mut greeting = line.write(HELLO, &framed(&encoded(hello))).await.unwrap();
         greeting.close().await.unwrap();
-        timeout(PATIENCE, line.hear()).await.unwrap().expect("the board answers");
+        timeout(TIMEOUT, line.hear()).await.unwrap().expect("the board answers");
         Self { stream: line.write("/hedgerow/updates/1", &[]).await.unwrap(), _line: line }
     }
 
@@ -44,7 +44,7 @@ impl Member {
         let (start, mut member) = (Instant::now(), Self::join(board, ticket).await);
         let shows = || board.updates().to_string().contains(sign);
         while !shows() {
-            assert!(start.elapsed() < PATIENCE, "no sign of {sign:?}:\n{}", board.log());
+            assert!(start.elapsed() < TIMEOUT, "no sign of {sign:?}:\n{}", board.log());
             // This member answers no probe, so the board drops it after some time.
             if !member.write(bytes).await {
                 member = Self::join(board, ticket).await;
@@ -57,6 +57,6 @@ impl Member {
     /// `false`: the board has closed the stream.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> bool {
         let written = async { self.stream.write_all(bytes).await.and(self.stream.flush().await) };
-        timeout(PATIENCE, written).await.expect("the board reads or closes").is_ok()
+        timeout(TIMEOUT, written).await.expect("the board reads or closes").is_ok()
     }
 }

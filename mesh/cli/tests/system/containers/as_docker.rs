@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::harness::board::{Board, PATIENCE, Place, finish, finish_within};
+use crate::harness::board::{Board, Place, TIMEOUT, finish, finish_within};
 use crate::harness::docker::Docker;
 use crate::harness::machine::skip;
 use crate::harness::network::Lan;
@@ -174,7 +174,7 @@ impl Pair {
             self.docker.compose(&file, &["up", "--detach", "--pull", "never"]);
         } else {
             let run = self.board.command(&["-o", "json", "run", file.to_str().unwrap()]);
-            finish_within(run, "", 4 * PATIENCE).json();
+            finish_within(run, "", 4 * TIMEOUT).json();
         }
     }
 
@@ -187,7 +187,7 @@ impl Pair {
             if logs.matches(words).count() >= containers {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{name} at place {at} lacks `{words}`:\n{logs}");
+            assert!(began.elapsed() < TIMEOUT, "{name} at place {at} lacks `{words}`:\n{logs}");
             // Each look starts a program.
             thread::sleep(Duration::from_millis(500));
         }

@@ -11,7 +11,7 @@ use std::process::{Child, Stdio};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::board::{Board, Ended, PATIENCE, Place, children, finish, lives, until};
+use crate::harness::board::{Board, Ended, Place, TIMEOUT, children, finish, lives, until};
 use crate::harness::demo::{demo, left};
 
 const STAY: [&str; 5] = ["--stay", "--nodes", "3", "--preset", "wan"];
@@ -209,7 +209,7 @@ fn processes_in(folder: &std::path::Path) -> Vec<u32> {
 fn http(url: &str, request: &str, token: &str, body: &str) -> Option<String> {
     let host = url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(host).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = format!(
         "{request} HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {token}\r\n\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::harness::board::{Ended, finish_within};
 
 pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_hedgerow");
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) struct Scene {
     pub(super) hub: Board,
@@ -23,12 +23,12 @@ pub(super) struct Scene {
 
 #[track_caller]
 pub(super) fn wait(what: &str, condition: impl FnMut() -> bool) {
-    println!("{what}: {:?}", until(what, PATIENCE, condition).unwrap());
+    println!("{what}: {:?}", until(what, TIMEOUT, condition).unwrap());
 }
 
 #[track_caller]
 pub(super) fn run(command: Command) -> Ended {
-    finish_within(command, "", PATIENCE)
+    finish_within(command, "", TIMEOUT)
 }
 
 pub(super) fn ticket(board: &Board, words: &[&str]) -> String {

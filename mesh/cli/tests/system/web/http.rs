@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::harness::board::{Board, PATIENCE, until};
+use crate::harness::board::{Board, TIMEOUT, until};
 
 /// A server on loopback, and the token that is sent to it.
 #[derive(Clone)]
@@ -63,7 +63,7 @@ impl Api {
 
     pub(super) fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
@@ -126,7 +126,7 @@ impl Reply {
     pub(super) fn event(&mut self) -> Option<(String, Value)> {
         let (mut name, began) = (String::new(), Instant::now());
         for line in self.body.by_ref().lines().map(Result::unwrap) {
-            assert!(began.elapsed() < PATIENCE, "no event");
+            assert!(began.elapsed() < TIMEOUT, "no event");
             match line.split_once(": ") {
                 Some(("event", value)) => value.clone_into(&mut name),
                 Some(("data", value)) => return Some((name, serde_json::from_str(value).unwrap())),
@@ -145,7 +145,7 @@ impl Reply {
             if event == name && is_wanted(&data) {
                 return data;
             }
-            assert!(began.elapsed() < PATIENCE, "no such event {name}; the last is {event} {data}");
+            assert!(began.elapsed() < TIMEOUT, "no such event {name}; the last is {event} {data}");
         }
     }
 }
