@@ -2,7 +2,6 @@
 
 use hedgerow::proto::id::NodeId;
 
-use crate::TURN;
 use crate::host::{Host, Mesh, until, until_all_up};
 
 /// The master and its term, if this board knows one with three living voters.
@@ -13,7 +12,6 @@ async fn master(host: &Host) -> Option<(NodeId, u64)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_boards_become_voters_and_a_dead_master_is_replaced() {
-    let _turn = TURN.lock().await;
     let mesh = Mesh::new();
     let mut hosts = vec![mesh.found().await];
     for name in ["b", "c", "d", "e"] {

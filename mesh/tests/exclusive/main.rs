@@ -1,11 +1,10 @@
-//! Tests of real nodes that need the computer for themselves: floods, and preset `lan`, which `Mesh::memory` uses.
+//! Tests of real nodes that need a quiet computer: floods, and preset `lan`.
 //!
-//! Cargo runs one test program after the other, and each test here holds [`TURN`].
+//! `.config/nextest.toml` says which of them may run at the same time. With `cargo test`, pass `--test-threads 1`.
 
 #![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
 
 mod authority;
-mod embedders;
 #[allow(dead_code, reason = "`tests/mesh` uses more of it")]
 #[path = "../mesh/host.rs"]
 mod host;
@@ -16,4 +15,3 @@ mod strangers;
 use hedgerow::proto::promises::Preset;
 
 const PRESET: Preset = Preset::LAN;
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

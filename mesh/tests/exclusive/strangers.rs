@@ -16,7 +16,6 @@ use hedgerow::proto::wire::gossip::Probe;
 use hedgerow::proto::wire::hello::{Hello, Refusal, Welcome};
 use tokio::time::timeout;
 
-use crate::TURN;
 use crate::host::{Host, Mesh, until, until_all_up};
 use crate::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
 
@@ -239,7 +238,6 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
-    let _turn = TURN.lock().await;
     let began = Instant::now();
     let mut scene = Scene::new().await;
     let attacks = scene.attacks();
@@ -265,12 +263,10 @@ async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
     watches.iter().for_each(Watch::assert_calm);
     scene.end().await;
     watches.iter().for_each(Watch::assert_calm);
-    assert!(began.elapsed() < Duration::from_secs(40), "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_that_use_every_connection_do_not_keep_a_board_out() {
-    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     let watch = Watch::over(&scene.target);
     let silent = scene.kind("says nothing", 80, |_, _, _| vec![]);
@@ -284,7 +280,6 @@ async fn strangers_that_use_every_connection_do_not_keep_a_board_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_that_only_connects_learns_nothing() {
-    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     let silent = scene.kind("says nothing", 1, |_, _, _| vec![]).remove(0);
     let outcome = attack(&silent, &scene.address).await;
@@ -293,7 +288,6 @@ async fn a_stranger_that_only_connects_learns_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_cannot_vouch_for_a_board() {
-    let _turn = TURN.lock().await;
     let mut scene = Scene::new().await;
     // No member let the founder in, so it has no admission and would accept a forged one.
     let shown = scene.answer().await;

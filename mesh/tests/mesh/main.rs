@@ -7,6 +7,7 @@
 mod admission;
 mod applications;
 mod copies;
+mod embedders;
 mod host;
 mod membership;
 mod meshes;

@@ -254,3 +254,22 @@ async fn an_order_without_an_operators_signature_and_a_repeated_order_change_not
     // but nothing happens.
     assert!(instances(&host).await.is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_waits_for_no_board_that_is_off() {
+    let mesh = Mesh::new();
+    let mut founder = mesh.found().await;
+    let guest = mesh.join("guest", &founder).await;
+    until_all_up(&[&founder, &guest]).await;
+    until("a master is elected", || async { founder.status().await.master.is_some() }).await;
+    let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
+    assert_eq!(give(&founder, run).await, Reply::Done);
+    until("the standby is ready", async || instances(&guest).await.iter().any(|it| it.ready)).await;
+    assert_eq!(starts(&guest, "api").len(), 1, "the guest is the active");
+
+    let standby = founder.node.take().unwrap().id();
+    until("the standby is not up", async || guest.sees(&standby).await != Some("up")).await;
+    let (client, forever) = (guest.client(), Duration::from_secs(86_400));
+    let ended = tokio::time::timeout(hedgerow_testkit::TIMEOUT, client.hand_over(forever)).await;
+    assert!(ended.is_ok(), "the board waits for its standby");
+}

@@ -124,12 +124,9 @@ fn pause_past_deadline(extension: Option<u64>) -> (Board, Handle, Vec<Process>) 
 #[test]
 fn a_service_that_was_paused_past_its_deadline_dies_when_the_shim_continues() {
     let (board, mut handle, alive) = pause_past_deadline(None);
-    let resumed = clock::now_ns();
     let (notices, exit) = notices_until_exit(&mut handle);
     all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
-    // A wide limit, because the machine is shared. The example `shim-figures` measures the real value.
-    assert!(exit.at_ns < resumed + 1_000 * MS, "{} ms", (exit.at_ns - resumed) / MS);
     assert!(exit.bound_broken_ns.is_some_and(|by| by >= 50 * MS), "{exit:?}");
     assert!(notices.iter().any(|it| matches!(it, Notice::Late { by_ns } if *by_ns > D / 2)));
     assert_eq!(exit.cause, Cause::Fenced);

@@ -90,7 +90,6 @@ fn kill(boards: &mut [Board], dead: usize) {
 
 #[test]
 fn three_boards_run_24_services_and_a_death_restarts_only_those_of_the_dead_board() {
-    let _turn = crate::turn();
     let Some(_network) = own_network() else { return };
     let mut boards = Vec::new();
     (0..3).for_each(|_| add_board(&mut boards, &PI_4));
@@ -142,7 +141,6 @@ fn heavy_processes(board: &Board) -> usize {
 
 #[test]
 fn thirteen_boards_run_no_more_heavy_instances_than_their_classes_allow() {
-    let _turn = crate::turn();
     // The mix of the Findex paper has one strong master and twelve workers.
     let classes = [("Hi", 4, 3), ("Med", 2, 6), ("Low", 1, 4)];
     let slots: Vec<(&str, usize)> =

@@ -8,7 +8,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::board::{children, until};
 use crate::harness::containers::Home;
 use crate::memory::BY_HAND;
-use crate::turn;
 
 /// The process that has this data folder and this word on its command line.
 fn process(home: &Path, word: &str) -> Option<u32> {
@@ -41,7 +40,6 @@ impl Home {
 
 #[test]
 fn a_container_outlives_its_criu() {
-    let _turn = turn();
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.types("word=kept");
@@ -53,7 +51,6 @@ fn a_container_outlives_its_criu() {
 
 #[test]
 fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
-    let _turn = turn();
     // Under cgroup v1, the frozen container would outlive this test.
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell(BY_HAND);
@@ -67,7 +64,6 @@ fn a_power_cut_in_a_checkpoint_leaves_the_copy_before() {
 
 #[test]
 fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
-    let _turn = turn();
     // The words are `PROGRAM --home FOLDER …`.
     let mount =
         r#"mkdir -p "$3/services" && mount -t tmpfs -o size=256M none "$3/services" && exec "$@""#;

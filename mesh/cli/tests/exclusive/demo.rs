@@ -3,11 +3,9 @@
 use crate::harness::board::{Place, finish_within, fits};
 use crate::harness::demo::{DEMO_PATIENCE, demo, left};
 use crate::harness::machine::skip;
-use crate::turn;
 
 #[test]
 fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
-    let _turn = turn();
     let place = Place::new();
     let ended = finish_within(demo(&place, &["--seed", "7", "-o", "json"]), "", DEMO_PATIENCE);
     let report = ended.json();
@@ -28,7 +26,6 @@ fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
 
 #[test]
 fn a_container_moves_and_survives_its_board_with_its_memory() {
-    let _turn = turn();
     let place = Place::new();
     let ended = finish_within(
         demo(&place, &["--oci", "--nodes", "3", "--preset", "sd"]),

@@ -19,7 +19,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
-use crate::turn;
 use scene::{Scene, size, withstands};
 
 const FLOOD: &str = "a flood of messages";
@@ -97,7 +96,6 @@ async fn socket_from(scene: &Scene, source: [u8; 4]) -> TcpStream {
 
 #[test]
 fn no_ticket() {
-    let _turn = turn();
     // These strangers say no hello. They fill a control stream, which the target must not read.
     withstands(async |scene| {
         let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
@@ -114,7 +112,6 @@ fn no_ticket() {
 
 #[test]
 fn many_streams() {
-    let _turn = turn();
     // The first streams never finish their negotiation. The others would wait behind them, full and unread.
     withstands(async |scene| {
         let (bytes, mut held) = (vec![0; 200_000], Vec::new());
@@ -132,7 +129,6 @@ fn many_streams() {
 
 #[test]
 fn foreign_ticket() {
-    let _turn = turn();
     let foreign = Ticket::parse(&Board::founder().ticket()).unwrap();
     withstands(async |scene| {
         strangers(scene, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key)))).await
@@ -141,7 +137,6 @@ fn foreign_ticket() {
 
 #[test]
 fn replayed_hello() {
-    let _turn = turn();
     withstands(async |scene| {
         let key = Dice(1).key();
         let recorded = framed(&encoded(hello(&scene.ticket, &key, &key)));
@@ -151,7 +146,6 @@ fn replayed_hello() {
 
 #[test]
 fn garbage() {
-    let _turn = turn();
     withstands(async |scene| {
         for number in 0..size(50, 500) {
             let _ = socket(scene).await.write_all(&Dice(number).bytes(2000)).await;
@@ -164,7 +158,6 @@ fn garbage() {
 
 #[test]
 fn slow_openers() {
-    let _turn = turn();
     withstands(async |scene| {
         for round in 0..size(2, 10) {
             let mut held = Vec::new();
@@ -182,7 +175,6 @@ fn slow_openers() {
 
 #[test]
 fn many_connections() {
-    let _turn = turn();
     withstands(async |scene| {
         let hello = |dice: &mut Dice, key: &Keypair| {
             let forged = hello(&scene.ticket, key, &dice.key());
@@ -194,7 +186,6 @@ fn many_connections() {
 
 #[test]
 fn many_connections_at_once() {
-    let _turn = turn();
     withstands(async |scene| {
         // The boards are running, so they keep the usual limit.
         let files = getrlimit(Resource::Nofile);
@@ -222,7 +213,6 @@ fn many_connections_at_once() {
 
 #[test]
 fn oversized_frames() {
-    let _turn = turn();
     withstands(async |scene| {
         strangers(scene, size(50, 400), |_, _| vec![0xff; 20_000]).await;
         is_banned_for(scene, "allowed", &[0xff; 20_000]).await;
@@ -231,7 +221,6 @@ fn oversized_frames() {
 
 #[test]
 fn flooding_member() {
-    let _turn = turn();
     withstands(async |scene| {
         let probe = encoded(Probe { seq: 1, view: 2 });
         // A board skips the bytes behind the fields that it knows.
@@ -265,7 +254,6 @@ async fn flood_topic(ticket: &Ticket, address: &str) {
 
 #[test]
 fn flooded_topic_on_a_slow_link() {
-    let _turn = turn();
     // On loopback, only a busy computer lets a queue grow. Here the master passes the flood on over a link of the lab.
     let Some(lab) = Lab::or_skip() else { return };
     let program =
@@ -298,7 +286,6 @@ fn flooded_topic_on_a_slow_link() {
 
 #[test]
 fn flooded_topic() {
-    let _turn = turn();
     withstands(async |scene| {
         flood_topic(&scene.ticket, &scene.tcp).await;
         for board in &scene.boards {
@@ -310,7 +297,6 @@ fn flooded_topic() {
 
 #[test]
 fn revoked_board() {
-    let _turn = turn();
     // Unlike the real program, this board ignores its revocation.
     withstands(async |scene| {
         let (key, mut lines) = (Dice(1).key(), Vec::new());

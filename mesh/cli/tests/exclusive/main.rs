@@ -1,8 +1,8 @@
-//! Tests of the whole program that need the computer for themselves: floods, preset `lan`, and CRIU.
+//! Tests of the whole program that need a quiet computer: floods, preset `lan`, and CRIU.
 //!
-//! Cargo runs one test program after the other, and each test here begins with [`turn`].
+//! `.config/nextest.toml` says which of them may run at the same time. With `cargo test`, pass `--test-threads 1`.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "../harness/mod.rs"]
 mod harness;
@@ -10,15 +10,6 @@ mod harness;
 mod capacity;
 mod checkpoints;
 mod demo;
-mod embedded;
 mod limits;
 mod memory;
 mod stop;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Waits until no other test runs. The next test waits until the result is dropped.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}

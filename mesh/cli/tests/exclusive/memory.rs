@@ -6,7 +6,6 @@ use rustix::process::Signal;
 
 use crate::harness::board::until;
 use crate::harness::containers::Home;
-use crate::turn;
 
 /// A shell that shows its variable `word` as a page, and runs the lines that a test puts into a folder of the board.
 const SHELL: &str = r#"
@@ -71,7 +70,6 @@ impl Home {
 
 #[test]
 fn memory_survives_a_planned_move_and_the_death_of_its_board() {
-    let _turn = turn();
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run_shell("");
     home.types("word=moved");
@@ -106,7 +104,6 @@ volumes: { ask: }
 
 #[test]
 fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
-    let _turn = turn();
     let Some(home) = Home::with_cgroup_2("lan", "criu") else { return };
     home.run("compose.yaml", PAIR, &["--keep", "memory", "--drill", "2s"]);
     let words = |board: usize| {
@@ -131,7 +128,6 @@ fn the_containers_of_a_file_keep_their_memory_together_and_pass_a_drill() {
 
 #[test]
 fn memory_survives_a_lost_lease_on_the_same_board() {
-    let _turn = turn();
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("copied", "true");
@@ -154,7 +150,6 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
 
 #[test]
 fn a_failed_restore_takes_the_state_before() {
-    let _turn = turn();
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);
     home.copies("before", "true");
@@ -167,7 +162,6 @@ fn a_failed_restore_takes_the_state_before() {
 
 #[test]
 fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
-    let _turn = turn();
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(r#"replicate = { every = "1h", commit = "standby" }"#);
     // CRIU refuses a removed file of this size.
@@ -183,7 +177,6 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
 
 #[test]
 fn a_container_dies_although_criu_has_left_it_frozen() {
-    let _turn = turn();
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
     if ![FREEZER, "/sys/fs/cgroup/unified"].iter().all(|it| fs::exists(it).unwrap()) {
         return eprintln!("SKIPPED: this computer does not have cgroup v1 beside cgroup v2");

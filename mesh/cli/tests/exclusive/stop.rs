@@ -3,7 +3,6 @@
 use std::fs;
 
 use crate::harness::board::Board;
-use crate::turn;
 
 /// Needs two seconds to save its data when it is asked to end: longer than a lease of this preset.
 const SAVER: &str = r#"
@@ -14,7 +13,6 @@ state = "state"
 
 #[test]
 fn a_service_that_is_stopped_has_time_to_save_its_data() {
-    let _turn = turn();
     let mut board = Board::new();
     board.json(&["init", "home"]);
     let mut command = board.up_command("alone");

@@ -19,3 +19,4 @@ pub(crate) mod raw;
 pub(crate) mod results;
 pub(crate) mod rolling;
 pub(crate) mod site;
+pub(crate) mod writers;

@@ -1,5 +1,4 @@
-//! Tests of the whole program: real processes, real sockets on loopback, a temporary folder for each board.
-//! The tests ask until a condition is true or the time is over. They end every process by its id.
+//! Tests of the whole program that take long, or need root or further packages. See docs/develop/testing.md.
 //!
 //! Several of these tests run at once. So a test uses preset `sd` or `wan`, and ports that the system chooses or a network
 //! namespace of its own. A test that needs the computer for itself belongs into `tests/exclusive`.
@@ -16,7 +15,6 @@ mod api;
 mod attacks;
 mod backup;
 mod balancing;
-mod blackout;
 mod bundle;
 mod clients;
 mod clock;
@@ -31,13 +29,12 @@ mod disk;
 mod diskless;
 mod doctor;
 mod drills;
+mod embedded;
 mod exec;
 mod experiment;
-mod faults;
 mod federation;
 mod firewalls;
 mod floating;
-mod flow;
 mod folders;
 mod forget;
 mod health;
@@ -45,15 +42,12 @@ mod http;
 mod images;
 mod isolation;
 mod jobs;
-mod kv;
 mod lan;
-mod life;
-mod messages;
+mod maintenance;
 mod moves;
 mod nat;
 mod networks;
 mod operators;
-mod output;
 mod owner;
 mod paths;
 mod placement;
@@ -72,9 +66,7 @@ mod routing;
 mod scaling;
 mod scheduled_backup;
 mod secrets;
-mod services;
 mod set_aside;
-mod signing;
 mod snapshots;
 mod stacks;
 mod states;
@@ -83,10 +75,8 @@ mod trials;
 mod tutorial;
 mod unattended;
 mod update;
-mod upkeep;
 mod versions;
 mod web;
 mod web_orders;
 mod without_data;
 mod write_log;
-mod writers;

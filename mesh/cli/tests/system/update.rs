@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::board::{Board, until};
 use crate::harness::machine::skip;
+use crate::harness::writers::Writers;
 use crate::health::file;
 use crate::images::{own_network, save_image_with};
-use crate::writers::Writers;
 
 /// The commits of the releases.
 pub(crate) const RELEASE_0_1: &str = "5f2ce83";

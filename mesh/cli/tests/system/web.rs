@@ -1,7 +1,7 @@
 //! The server of the API on TCP: tokens, guards, TLS, logins, streams and metrics.
 
-mod figures;
 mod http;
+mod metrics;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -12,8 +12,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use self::figures::sample;
 use self::http::{Api, founder, logged, token, up};
+use self::metrics::sample;
 use crate::harness::board::{Board, Ended, finish, fits, mode, until};
 use crate::harness::loopback::add_board;
 use crate::harness::machine::skip;

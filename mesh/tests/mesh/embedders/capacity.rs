@@ -11,7 +11,6 @@ use hedgerow::mesh::{
 };
 use hedgerow::net::outlives_power_cut;
 
-use crate::TURN;
 use crate::host::until;
 
 struct Idle;
@@ -55,7 +54,6 @@ fn board(name: &str, folder: &Folder) -> Builder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_without_room_or_without_a_disk_is_named() {
-    let _turn = TURN.lock().await;
     let (disk, memory) = (std::env::temp_dir(), Path::new("/dev/shm"));
     if !outlives_power_cut(&disk) || !memory.exists() || outlives_power_cut(memory) {
         eprintln!("SKIPPED: this needs a temporary folder on a disk, and /dev/shm as a tmpfs");

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use hedgerow::Mesh;
@@ -11,8 +11,10 @@ use hedgerow::mesh::{
     Active, BoxFuture, Checkpoint, CommitError, Event, Events, Fault, Heard, Hosted, Meshes,
     Observed, Restored, Service, Topic,
 };
+use tracing::Level;
+use tracing::instrument::WithSubscriber as _;
 
-use crate::TURN;
+use super::in_memory;
 use crate::host::until;
 
 /// The instructions of a test for its services, and what they report. Services are restored from bytes, so
@@ -155,9 +157,8 @@ async fn held_past(shared: &Shared, value: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_time() {
-    let _turn = TURN.lock().await;
     let (number, shared) = counter();
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let services = host_on_all(&meshes, number).await;
     held_past(&shared, 3).await;
     let first = runs_on(&meshes).await.unwrap();
@@ -188,9 +189,8 @@ async fn what_was_committed_survives_the_crash_of_its_board_and_one_runs_at_a_ti
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_planned_move_and_a_shutdown_lose_nothing() {
-    let _turn = TURN.lock().await;
     let (number, shared) = counter();
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let services = host_on_all(&meshes, number).await;
     held_past(&shared, 3).await;
     let first = runs_on(&meshes).await.unwrap();
@@ -205,9 +205,12 @@ async fn a_planned_move_and_a_shutdown_lose_nothing() {
         view.is_some_and(|view| view.ready)
     })
     .await;
-    let before = Instant::now();
-    meshes.shutdown(second).await;
-    assert!(before.elapsed() < Duration::from_secs(10), "{:?}", before.elapsed());
+    let warnings = tempfile::NamedTempFile::new().unwrap();
+    let log = tracing_subscriber::fmt().with_max_level(Level::WARN);
+    let log = log.with_writer(warnings.reopen().unwrap()).finish();
+    meshes.shutdown(second).with_subscriber(log).await;
+    // A shutdown warns if a service has not moved before the timeout.
+    assert_eq!(std::fs::read_to_string(warnings.path()).unwrap(), "");
     let value = shared.value.load(Ordering::SeqCst);
     held_past(&shared, value).await;
     assert_eq!(shared.most.load(Ordering::SeqCst), 1);
@@ -215,9 +218,8 @@ async fn a_planned_move_and_a_shutdown_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_error() {
-    let _turn = TURN.lock().await;
     let (number, shared) = counter();
-    let mut meshes = Mesh::memory(1).await.unwrap();
+    let mut meshes = in_memory(1).await;
     host(&meshes[0], number).await;
     until("it counts", || async { shared.value.load(Ordering::SeqCst) > 0 }).await;
     let unprotected =
@@ -244,9 +246,8 @@ async fn a_restarted_board_continues_from_its_state_and_a_panic_counts_as_an_err
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_reports_that_its_program_does_not_host_the_service() {
-    let _turn = TURN.lock().await;
     let (number, shared) = counter();
-    let meshes = Mesh::memory(2).await.unwrap();
+    let meshes = in_memory(2).await;
     let mut events = meshes[1].events();
     // The mesh chooses the master's own board last, so the service is placed on the other one.
     host(&meshes[0], number).await;
@@ -270,9 +271,8 @@ async fn ended(events: &mut Events) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_danger_a_program_outlives_a_service_that_blocks_beyond_its_lease() {
-    let _turn = TURN.lock().await;
     let (number, shared) = counter();
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     host_on_all(&meshes, number).await;
     held_past(&shared, 1).await;
     let first = runs_on(&meshes).await.unwrap();
@@ -292,7 +292,7 @@ async fn blocks_for_ever() {
     let (number, shared) = counter();
     let folder = std::env::temp_dir().join(format!("hedgerow-blocks-{}", std::process::id()));
     let builder = Mesh::builder().name("alone").data_dir(&folder).found("m");
-    let builder = builder.leases(hedgerow::mesh::LeasePreset::Lan);
+    let builder = builder.leases(hedgerow::mesh::LeasePreset::Sd);
     let mesh = builder.listen("/ip4/127.0.0.1/tcp/0").start().await.unwrap();
     host(&mesh, number).await;
     until("it counts", || async { shared.value.load(Ordering::SeqCst) > 0 }).await;
@@ -307,7 +307,6 @@ async fn blocks_for_ever() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_blocks_beyond_its_lease_aborts_its_program() {
     const IS_CHILD: &str = "MESH_TEST_IS_CHILD";
-    let _turn = TURN.lock().await;
     if std::env::var_os(IS_CHILD).is_some() {
         return blocks_for_ever().await;
     }
@@ -330,8 +329,7 @@ async fn ports(mesh: &Mesh) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_back() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let (number, shared) = counter();
     for board in [0, 1] {
         host(&meshes[board], number).await;
@@ -385,8 +383,7 @@ impl Hosted for Herald {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_board_gives_its_service_what_no_state_holds() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     // A board does not hear itself.
     let all = meshes.iter().map(|mesh| mesh.topic::<String>("runs").unwrap().subscribe());
     let mut heard = futures::stream::select_all(all);
@@ -411,24 +408,8 @@ async fn each_board_gives_its_service_what_no_state_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shutdown_waits_for_no_board_that_is_off() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(2).await.unwrap();
-    let (number, shared) = counter();
-    host_on_all(&meshes, number).await;
-    until("something is confirmed", async || shared.held.load(Ordering::SeqCst) > 5).await;
-    let active = runs_on(&meshes).await.unwrap();
-    meshes.crash(1 - active);
-    meshes[active].until(|members| members.up() == 1).await.unwrap();
-    let began = Instant::now();
-    meshes.shutdown(active).await;
-    assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_program_starts_although_the_other_boards_are_off() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let (number, shared) = counter();
     // At first, the founder is the only voter.
     let master = async || meshes[0].status().await.unwrap().master.clone();
@@ -437,7 +418,7 @@ async fn a_program_starts_although_the_other_boards_are_off() {
     meshes.restart(0).await.unwrap();
     let service = host(&meshes[0], number).await;
     // Long enough for a single voter to end its restart silence and to elect itself.
-    let waits = tokio::time::timeout(Duration::from_secs(4), service.declared()).await;
+    let waits = tokio::time::timeout(Duration::from_secs(8), service.declared()).await;
     assert!(waits.is_err(), "one of three boards decides nothing: {waits:?}");
     for board in [1, 2] {
         meshes.restart(board).await.unwrap();
@@ -449,8 +430,7 @@ async fn a_program_starts_although_the_other_boards_are_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_that_was_stopped_stays_so_when_the_site_is_switched_on_again() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let (number, shared) = counter();
     let services = host_on_all(&meshes, number).await;
     until("something is confirmed", async || shared.held.load(Ordering::SeqCst) > 0).await;

@@ -1,23 +1,29 @@
 //! The library in an application: boards in memory, topics, services inside the program.
 
+mod capacity;
 mod context;
 mod hosted;
 mod publish;
-mod room;
 
 use std::time::Duration;
 
 use futures::StreamExt;
 use hedgerow::Mesh;
-use hedgerow::mesh::{Event, Heard, MeshError, Observed, PublishError, Standing, Topic};
+use hedgerow::mesh::{
+    Event, Heard, LeasePreset, MeshError, Meshes, Observed, PublishError, Standing, Topic,
+};
 
-use crate::TURN;
 use crate::host::until;
+
+/// As [`Mesh::memory`], with leases that are long enough for a computer that runs other tests, too.
+async fn in_memory(boards: usize) -> Meshes {
+    let builder = (0..boards).fold(Meshes::builder(boards), |it, board| it.operator(board));
+    builder.leases(LeasePreset::Sd).start().await.unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let id = meshes[2].id();
     let mut events = meshes[0].events();
     let mut its_own = meshes[2].events();
@@ -43,8 +49,7 @@ async fn a_crash_is_noticed_and_a_restarted_board_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_knows_whether_it_is_in_the_mesh() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(2).await.unwrap();
+    let mut meshes = in_memory(2).await;
     meshes[1].joined().await.unwrap();
     (0..2).for_each(|board| meshes.crash(board));
     meshes.restart(1).await.unwrap();
@@ -59,7 +64,6 @@ async fn a_board_knows_whether_it_is_in_the_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
-    let _turn = TURN.lock().await;
     let mesh = crate::host::Mesh::new();
     let founder = mesh.found().await;
     let folder = std::env::temp_dir().join(format!("hedgerow-late-{}", std::process::id()));
@@ -82,8 +86,7 @@ async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_in_memory_survives_the_crash_of_all_its_boards() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(2).await.unwrap();
+    let mut meshes = in_memory(2).await;
     meshes.crash(0);
     meshes.crash(1);
     meshes.restart(1).await.unwrap();
@@ -93,8 +96,7 @@ async fn a_mesh_in_memory_survives_the_crash_of_all_its_boards() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
-    let _turn = TURN.lock().await;
-    let meshes = Mesh::memory(2).await.unwrap();
+    let meshes = in_memory(2).await;
     let topic: Topic<Vec<u32>> = meshes[0].topic("telemetry:board-0:load").unwrap();
     let words: Topic<String> = meshes[0].topic("telemetry:board-0:load").unwrap();
     let mut heard = meshes[1].topic::<Vec<u32>>("telemetry:board-0:load").unwrap().subscribe();
@@ -112,8 +114,7 @@ async fn a_topic_carries_values_and_says_what_it_cannot_carry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_star_in_a_topic_hears_every_board() {
-    let _turn = TURN.lock().await;
-    let meshes = Mesh::memory(3).await.unwrap();
+    let meshes = in_memory(3).await;
     let mut heard = meshes[0].topic::<u32>("telemetry:*:load").unwrap().subscribe();
     for board in [1, 2] {
         meshes[board].topic("telemetry:all").unwrap().publish(&0).await.unwrap();
@@ -126,8 +127,7 @@ async fn a_star_in_a_topic_hears_every_board() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_node_refuses_more_messages() {
-    let _turn = TURN.lock().await;
-    let meshes = Mesh::memory(1).await.unwrap();
+    let meshes = in_memory(1).await;
     let topic: Topic<u32> = meshes[0].topic("t").unwrap();
     // More messages than the queue has room for, from a task that does not yield.
     let full = (0..100_000).map(|i| topic.try_publish(&i)).find_map(Result::err);
@@ -137,7 +137,6 @@ async fn a_busy_node_refuses_more_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_settings_are_reported_before_anything_starts() {
-    let _turn = TURN.lock().await;
     let nameless = Mesh::builder().data_dir(std::env::temp_dir().join("never-made")).start().await;
     assert!(matches!(nameless, Err(MeshError::Name { .. })), "{nameless:?}");
     let homeless = Mesh::builder().name("pi").start().await;

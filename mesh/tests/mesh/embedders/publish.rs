@@ -12,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::time::timeout;
 
-use crate::TURN;
 use crate::host::until;
 
 /// Each board has an address of its own, 127.0.0.N, so that all of them can answer on one port.
@@ -74,7 +73,6 @@ async fn echoes(board: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn datagrams_and_connections_follow_the_service() {
-    let _turn = TURN.lock().await;
     let folder = std::env::temp_dir().join(format!("hedgerow-publish-{}", std::process::id()));
     let folder = Folder(folder);
     let mut boards: Vec<Mesh> = Vec::new();
@@ -83,7 +81,7 @@ async fn datagrams_and_connections_follow_the_service() {
             .name(&format!("board-{number}"))
             .data_dir(folder.0.join(number.to_string()))
             .class(Class::Hi)
-            .leases(LeasePreset::Lan)
+            .leases(LeasePreset::Sd)
             .danger_keep_program_past_lease()
             .listen(&format!("/ip4/127.0.0.{}/tcp/0", FIRST + number));
         let board = match boards.first() {

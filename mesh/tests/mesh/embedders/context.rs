@@ -11,7 +11,7 @@ use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Connection, Fault, Hosted, M
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::TURN;
+use super::in_memory;
 use crate::host::until;
 
 /// The instructions of a test, and what its services report.
@@ -82,8 +82,7 @@ async fn ask(client: &mut TcpStream) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_with_it() {
-    let _turn = TURN.lock().await;
-    let mut meshes = Mesh::memory(3).await.unwrap();
+    let mut meshes = in_memory(3).await;
     let orders: Vec<Arc<Orders>> = meshes.iter().map(|_| Arc::default()).collect();
     for (mesh, orders) in meshes.iter().zip(&orders) {
         let make = {
@@ -130,8 +129,7 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shared_mesh_ends_with_its_board() {
-    let _turn = TURN.lock().await;
-    let meshes = Mesh::memory(1).await.unwrap();
+    let meshes = in_memory(1).await;
     let mut shared = meshes[0].share();
     drop(meshes[0].share());
     assert_eq!(shared.members().up(), 1, "dropping a share does nothing");

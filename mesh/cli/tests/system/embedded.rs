@@ -12,7 +12,6 @@ use tokio::runtime::Runtime;
 
 use crate::harness::board::{Board, Place, until};
 use crate::harness::network::Lan;
-use crate::turn;
 
 struct Clock;
 
@@ -34,7 +33,7 @@ impl Hosted for Clock {
 }
 
 async fn boards() -> Result<Meshes, MeshError> {
-    let meshes = Mesh::memory(3).await?;
+    let meshes = Meshes::builder(3).operator(1).operator(2).leases(LeasePreset::Sd).start().await?;
     for mesh in meshes.iter() {
         mesh.service("clock").port("http", 0).host(Clock).await?;
     }
@@ -43,7 +42,6 @@ async fn boards() -> Result<Meshes, MeshError> {
 
 #[test]
 fn the_commands_work_beside_a_program_that_embeds_a_board() {
-    let _turn = turn();
     let runtime = Runtime::new().unwrap();
     let mut meshes = runtime.block_on(boards()).unwrap();
     let beside = |mesh: &Mesh| Board::at(Path::to_owned(mesh.data_dir()));
@@ -81,13 +79,12 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
 
 #[test]
 fn a_service_in_a_program_has_its_address_while_it_runs() {
-    let _turn = turn();
     let Some(lan) = Lan::new(1) else { return };
     let place = Place::new();
     let home = place.0.clone();
     let has = || lan.shell(0, "ip -o addr").contains(" 192.0.2.50/32 ");
     let board = async {
-        let board = Mesh::builder().name("alone").data_dir(home).leases(LeasePreset::Lan);
+        let board = Mesh::builder().name("alone").data_dir(home).leases(LeasePreset::Sd);
         let mesh = board.found("home").start().await.unwrap();
         let address = "192.0.2.50/24".parse().unwrap();
         let clock = mesh.service("clock").address(address).host(Clock).await.unwrap();

@@ -1,0 +1,39 @@
+//! The main job: a board dies under writes, and its standby continues with all of them.
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use crate::harness::board::until;
+use crate::harness::loopback::mesh_of;
+use crate::harness::writers::Writers;
+
+const KV: &str = r#"
+name = "kv"
+command = ['PROGRAM', "kv", "--data", "state", "--port", "${PORT_HTTP}", "--commit", "standby"]
+state = "state"
+port = [{ name = "http" }]
+replicate = { commit = "standby" }
+"#;
+
+#[test]
+fn the_standby_continues_with_every_acknowledged_write() {
+    let mut boards = mesh_of(3);
+    let file = boards[0].home.join("kv.toml");
+    fs::write(&file, KV.replace("PROGRAM", env!("CARGO_BIN_EXE_hedgerow"))).unwrap();
+    boards[0].json(&["run", file.to_str().unwrap()]);
+    until("the standby is ready", || boards[0].ps()[0]["ready"] == true);
+    let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
+    writers.go_on();
+
+    let before = boards[0].ps()[0].take();
+    let active = (0..3).find(|number| before["active"] == format!("pi-{number}")).unwrap();
+    let dead = boards.remove(active);
+    dead.signal(Signal::KILL);
+    until("the standby runs the service", || {
+        let now = boards[0].ps()[0].take();
+        now["state"] == "running" && now["active"] == before["standby"]
+    });
+    writers.go_on();
+    writers.audit();
+}
