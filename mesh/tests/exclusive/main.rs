@@ -8,6 +8,7 @@ mod authority;
 #[allow(dead_code, reason = "`tests/mesh` uses more of it")]
 #[path = "../mesh/host.rs"]
 mod host;
+#[allow(dead_code, reason = "the tests of the program use more of it")]
 #[path = "../mesh/raw.rs"]
 mod raw;
 mod strangers;

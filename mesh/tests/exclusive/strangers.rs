@@ -14,10 +14,11 @@ use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::Message;
 use hedgerow::proto::wire::gossip::Probe;
 use hedgerow::proto::wire::hello::{Hello, Refusal, Welcome};
+use hedgerow_testkit::Rng;
 use tokio::time::timeout;
 
 use crate::host::{Host, Mesh, until, until_all_up};
-use crate::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
+use crate::raw::{CONTROL, HELLO, Line, encoded, flip_a_bit, framed, hello, random_key};
 
 /// Fewer connections than a node accepts, so that the node judges each stranger by its messages.
 const AT_ONCE: usize = 24;
@@ -118,7 +119,7 @@ struct Scene {
     quic: String,
     good: Ticket,
     foreign: Ticket,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Scene {
@@ -138,7 +139,7 @@ impl Scene {
         let good = mesh.ticket(0, &[]).await;
         let foreign = Mesh::new().ticket(0, &[]).await;
         let (address, quic) = (find("/tcp/"), find("quic"));
-        Self { mesh, target, other, address, quic, good, foreign, dice: Dice(7) }
+        Self { mesh, target, other, address, quic, good, foreign, rng: Rng::new(7) }
     }
 
     /// Attacks of one kind. `make` gets random numbers, the stranger's key and its valid `hello`.
@@ -146,12 +147,12 @@ impl Scene {
         &mut self,
         what: &'static str,
         count: usize,
-        mut make: impl FnMut(&mut Dice, &Keypair, Vec<u8>) -> Vec<(&'static str, Vec<u8>)>,
+        mut make: impl FnMut(&mut Rng, &Keypair, Vec<u8>) -> Vec<(&'static str, Vec<u8>)>,
     ) -> Vec<Attack> {
         let one = |_| {
-            let key = self.dice.key();
+            let key = random_key(&mut self.rng);
             let valid = encoded(hello(&self.good, &key, &key));
-            let writes = make(&mut self.dice, &key, valid);
+            let writes = make(&mut self.rng, &key, valid);
             Attack { what, key, writes }
         };
         (0..count).map(one).collect()
@@ -159,7 +160,7 @@ impl Scene {
 
     fn attacks(&mut self) -> Vec<Attack> {
         let probe = || framed(&encoded(Probe { seq: 1, view: 2 }));
-        let victim = self.dice.key();
+        let victim = random_key(&mut self.rng);
         let (good, foreign) = (self.good.clone(), self.foreign.clone());
         let stolen = encoded(hello(&good, &victim, &victim));
         // The slow attacks come first and run beside the others: the node closes them after ten seconds. The
@@ -171,32 +172,33 @@ impl Scene {
         all.extend(
             self.kind("control before hello", 8, |_, _, _| vec![(CONTROL, probe().repeat(9))]),
         );
-        all.extend(self.kind("random frame", 6, |dice, _, _| {
-            let length = dice.below(700);
-            vec![(HELLO, framed(&dice.bytes(length)))]
+        all.extend(self.kind("random frame", 6, |rng, _, _| {
+            let length = rng.below(700) as usize;
+            vec![(HELLO, framed(&rng.bytes(length)))]
         }));
-        all.extend(self.kind("random hello", 74, |dice, _, valid| {
-            let noise = dice.bytes(valid.len() - 2);
+        all.extend(self.kind("random hello", 74, |rng, _, valid| {
+            let noise = rng.bytes(valid.len() - 2);
             vec![(HELLO, framed(&[&valid[..2], &noise].concat()))]
         }));
         // A `hello` without its last two bytes reads as one of an older version, without an admission. It
         // gets no answer.
-        all.extend(self.kind("truncated", 44, |dice, _, valid| {
-            vec![(HELLO, framed(&valid[..2 + dice.below(valid.len() - 4)]))]
+        all.extend(self.kind("truncated", 44, |rng, _, valid| {
+            vec![(HELLO, framed(&valid[..2 + rng.below(valid.len() as u64 - 4) as usize]))]
         }));
-        all.extend(self.kind("one bit flipped", 80, |dice, _, valid| {
-            vec![(HELLO, framed(&dice.flipped(&valid)))]
+        all.extend(self.kind("one bit flipped", 80, |rng, _, valid| {
+            vec![(HELLO, framed(&flip_a_bit(rng, &valid)))]
         }));
-        all.extend(self.kind("oversize", 16, |dice, _, _| {
-            let length = [8193, 262_145, 0x8000_0000, u32::MAX][dice.below(4)].to_le_bytes();
-            vec![(HELLO, [length.to_vec(), dice.bytes(20_000)].concat())]
+        all.extend(self.kind("oversize", 16, |rng, _, _| {
+            let length =
+                [8193, 262_145, 0x8000_0000, u32::MAX][rng.below(4) as usize].to_le_bytes();
+            vec![(HELLO, [length.to_vec(), rng.bytes(20_000)].concat())]
         }));
-        all.extend(self.kind("signed by another key", 16, |dice, key, _| {
-            vec![(HELLO, framed(&encoded(hello(&good, key, &dice.key()))))]
+        all.extend(self.kind("signed by another key", 16, |rng, key, _| {
+            vec![(HELLO, framed(&encoded(hello(&good, key, &random_key(rng)))))]
         }));
-        all.extend(self.kind("another's credential", 8, |dice, key, _| {
+        all.extend(self.kind("another's credential", 8, |rng, key, _| {
             let mut mixed = hello(&good, key, key);
-            mixed.credential = good.bind_node(&dice.key().public());
+            mixed.credential = good.bind_node(&random_key(rng).public());
             vec![(HELLO, framed(&encoded(mixed)))]
         }));
         all.extend(self.kind("replayed", 16, |_, _, _| vec![(HELLO, framed(&stolen))]));
@@ -292,7 +294,7 @@ async fn a_stranger_cannot_vouch_for_a_board() {
     // No member let the founder in, so it has no admission and would accept a forged one.
     let shown = scene.answer().await;
     assert!(shown.admission.is_none());
-    let liar = scene.dice.key();
+    let liar = random_key(&mut scene.rng);
     let word = Admission {
         node: scene.target.id(),
         ticket: shown.credential.ticket.digest(),

@@ -168,7 +168,7 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
     // The ticket expires. Clocks count whole seconds.
     sleep(Duration::from_secs(3)).await;
     meshes.cut(&[0]);
-    let folder = tempfile::tempdir().unwrap();
+    let folder = hedgerow_testkit::temp_dir();
     let address = format!("/memory/{}", u64::from(std::process::id()) * 2);
     let late = Mesh::builder().name("late").data_dir(folder.path()).listen(&address);
     let mut late = late.ticket(ticket).start().await.unwrap();

@@ -66,7 +66,8 @@ async fn a_board_knows_whether_it_is_in_the_mesh() {
 async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
     let mesh = crate::host::Mesh::new();
     let founder = mesh.found().await;
-    let folder = std::env::temp_dir().join(format!("hedgerow-late-{}", std::process::id()));
+    let folder =
+        hedgerow_testkit::temp_root().join(format!("hedgerow-late-{}", std::process::id()));
     let late = Mesh::builder()
         .name("late")
         .data_dir(&folder)
@@ -137,7 +138,8 @@ async fn a_busy_node_refuses_more_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_settings_are_reported_before_anything_starts() {
-    let nameless = Mesh::builder().data_dir(std::env::temp_dir().join("never-made")).start().await;
+    let nameless =
+        Mesh::builder().data_dir(hedgerow_testkit::temp_root().join("never-made")).start().await;
     assert!(matches!(nameless, Err(MeshError::Name { .. })), "{nameless:?}");
     let homeless = Mesh::builder().name("pi").start().await;
     assert!(matches!(homeless, Err(MeshError::NoDataDir)), "{homeless:?}");

@@ -12,9 +12,7 @@ use hedgerow::proto::id::{Keypair, NodeId};
 use hedgerow::proto::io::{Command, Event, NodeView, Reply, StatusView};
 use hedgerow::proto::record::Name;
 use hedgerow::proto::ticket::{Bootstrap, Role, Ticket, TicketRequest};
-
-/// More time than any step needs on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(40);
+use hedgerow_testkit::TIMEOUT;
 
 /// A board. Its folder outlives its node, so the board can be started again.
 pub(crate) struct Host {
@@ -75,7 +73,7 @@ impl Mesh {
 impl Host {
     pub(crate) fn new(name: &str) -> Self {
         let folder = format!("hedgerow-test-{}-{}", std::process::id(), unique());
-        Self { home: std::env::temp_dir().join(folder), name: name.to_owned(), node: None }
+        Self { home: hedgerow_testkit::temp_root().join(folder), name: name.to_owned(), node: None }
     }
 
     pub(crate) fn settings(&self, ticket: Option<Ticket>) -> Settings {

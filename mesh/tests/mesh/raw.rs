@@ -17,6 +17,7 @@ use hedgerow::proto::signed::Signed;
 use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::hello::Hello;
 use hedgerow::proto::wire::{self, Message, WIRE_VERSION, WIRE_VERSION_MIN};
+use hedgerow_testkit::Rng;
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt, SubstreamBox};
 use libp2p::core::transport::{DialOpts, PortUse};
 use libp2p::core::upgrade::Version;
@@ -116,40 +117,21 @@ pub(crate) fn encoded(message: impl Into<Message>) -> Vec<u8> {
     wire::encode(&message.into()).expect("a short message")
 }
 
-/// Random numbers that are the same in every run (splitmix64).
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) fn random_key(rng: &mut Rng) -> Keypair {
+    Keypair::from_seed(&rng.bytes(32).try_into().unwrap())
+}
 
-impl Dice {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
+pub(crate) fn key_of(seed: u64) -> Keypair {
+    random_key(&mut Rng::new(seed))
+}
 
-    pub(crate) fn below(&mut self, limit: usize) -> usize {
-        (self.next() % limit as u64) as usize
-    }
-
-    pub(crate) fn bytes(&mut self, count: usize) -> Vec<u8> {
-        (0..count).map(|_| self.next() as u8).collect()
-    }
-
-    pub(crate) fn key(&mut self) -> Keypair {
-        let mut seed = [0; 32];
-        seed.copy_from_slice(&self.bytes(32));
-        Keypair::from_seed(&seed)
-    }
-
-    /// `frame` with one bit changed, but not in the range of wire versions of a `hello`. No signature covers
-    /// that range, and a wider range is valid, too.
-    pub(crate) fn flipped(&mut self, frame: &[u8]) -> Vec<u8> {
-        let mut flipped = frame.to_vec();
-        let at = 4 + self.below(frame.len() - 4);
-        flipped[at] ^= 1 << self.below(8);
-        flipped
-    }
+/// `frame` with one bit changed, but not in the range of wire versions of a `hello`. No signature covers
+/// that range, and a wider range is valid, too.
+pub(crate) fn flip_a_bit(rng: &mut Rng, frame: &[u8]) -> Vec<u8> {
+    let mut flipped = frame.to_vec();
+    let at = 4 + rng.below(frame.len() as u64 - 4) as usize;
+    flipped[at] ^= 1 << rng.below(8);
+    flipped
 }
 
 /// Drives the connection until the node closes it or the [`Line`] is dropped.

@@ -119,7 +119,7 @@ fn a_service_sees_only_its_own_part_of_the_data_folder() {
     }
     let (reached, containment) = reached(true, true);
     if !containment.own_proc {
-        eprintln!("SKIPPED: this system allows no namespaces; nothing was tested");
+        hedgerow_testkit::skip("this system allows no namespaces");
         return;
     }
     assert_eq!(containment.data_hidden, Some(true));
@@ -178,11 +178,13 @@ fn refused(call: i64) -> Vec<SeccompRule> {
 #[test]
 fn the_same_holds_if_the_agent_is_not_root() {
     if !geteuid().is_root() {
-        eprintln!("SKIPPED: only root can become another user; the other tests ran as this user");
+        hedgerow_testkit::skip(
+            "only root can become another user; the other tests ran as this user",
+        );
         return;
     }
     // Other users may be unable to enter the folder of the build.
-    let folder = std::env::temp_dir().join(format!("hr-user-{}", std::process::id()));
+    let folder = hedgerow_testkit::temp_root().join(format!("hr-user-{}", std::process::id()));
     fs::create_dir(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o755)).unwrap();
     let copy = |program: &Path, name: &str| {
@@ -190,8 +192,9 @@ fn the_same_holds_if_the_agent_is_not_root() {
         folder.join(name)
     };
     let ended = Command::new(copy(&std::env::current_exe().unwrap(), "tests"))
-        .args(["reach::", "--nocapture"])
+        .args(["reach::", "--nocapture", "--skip", "the_same_holds"])
         .env(PROGRAM, copy(&program(), "hedgerow-shim"))
+        .env_remove("HEDGEROW_ALLOWED_SKIPS")
         .current_dir("/")
         .uid(SOMEBODY)
         .gid(SOMEBODY)
@@ -199,7 +202,7 @@ fn the_same_holds_if_the_agent_is_not_root() {
     fs::remove_dir_all(&folder).unwrap();
     let ended = ended.unwrap();
     let said = String::from_utf8_lossy(&ended.stderr);
-    // What was skipped is said here, too.
-    eprintln!("{said}");
-    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stdout));
+    assert!(ended.status.success(), "{}{said}", String::from_utf8_lossy(&ended.stdout));
+    // The other user may be unable to read the list of allowed skips.
+    said.lines().filter_map(|line| line.strip_prefix("SKIPPED: ")).for_each(hedgerow_testkit::skip);
 }

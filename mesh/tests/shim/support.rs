@@ -34,7 +34,8 @@ impl Board {
     pub(crate) fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("hr-{}-{count}", std::process::id()));
+        let folder =
+            hedgerow_testkit::temp_root().join(format!("hr-{}-{count}", std::process::id()));
         Self::at(&folder)
     }
 

@@ -12,24 +12,27 @@ use hedgerow::proto::ticket::Ticket;
 use hedgerow::proto::wire::Message;
 use hedgerow::proto::wire::gossip::{Probe, Publication};
 use hedgerow_lab::{Lab, Link, Nat};
+use hedgerow_testkit::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::board::{Board, TIMEOUT, until};
-use crate::harness::raw::{CONTROL, Dice, HELLO, Line, encoded, framed, hello};
+use crate::harness::raw::{
+    CONTROL, HELLO, Line, encoded, flip_a_bit, framed, hello, key_of, random_key,
+};
 use scene::{Scene, size, withstands};
 
 const FLOOD: &str = "a flood of messages";
 
 /// Strangers with new keys send these bytes as their hello, over TCP and QUIC. None may get in.
-async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Dice, &Keypair) -> Vec<u8>) {
+async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Rng, &Keypair) -> Vec<u8>) {
     let one = async |number: usize| {
-        let mut dice = Dice((number as u64) << 32);
-        let key = dice.key();
+        let mut rng = Rng::new((number as u64) << 32);
+        let key = random_key(&mut rng);
         let Ok(mut line) = Line::dial(&key, scene.address(number)).await else { return false };
-        let _open = line.write(HELLO, &bytes(&mut dice, &key)).await;
+        let _open = line.write(HELLO, &bytes(&mut rng, &key)).await;
         while let Some(message) = timeout(TIMEOUT, line.hear()).await.unwrap() {
             assert!(matches!(message, Message::Refused(_)), "{message:?}");
         }
@@ -60,7 +63,7 @@ async fn is_closed(mut line: Line) {
 /// A member repeats these bytes until the target bans it.
 async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
     for number in 0..2 {
-        let key = Dice((number + bytes.len()) as u64).key();
+        let key = key_of((number + bytes.len()) as u64);
         let line = member(&scene.ticket, &key, scene.address(number)).await.unwrap();
         let mut control = line.write(CONTROL, &[]).await.unwrap();
         let mut sent = 0;
@@ -69,12 +72,8 @@ async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
                 sent += bytes.len();
             }
         };
-        if timeout(Duration::from_secs(20), flood).await.is_err() {
-            // A member may send 96 MiB in this time, and buffers hold some more.
-            assert!(why == FLOOD && sent < 110 << 20, "no ban after {sent} bytes");
-            eprintln!("SKIPPED: this computer is too busy to exceed the rate; no ban was tested");
-            continue;
-        }
+        let is_closed_by_target = timeout(TIMEOUT, flood).await.is_ok();
+        assert!(is_closed_by_target, "no ban after {sent} bytes");
         is_closed(line).await;
         assert!(member(&scene.ticket, &key, scene.address(number + 1)).await.is_none());
         let events = scene.boards[0].text(&["events"]).prose();
@@ -101,7 +100,7 @@ fn no_ticket() {
         let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
         let mut lines = Vec::new();
         for number in 0..size(40, 200) {
-            let line = Line::dial(&Dice(number as u64).key(), scene.address(number)).await.unwrap();
+            let line = Line::dial(&key_of(number as u64), scene.address(number)).await.unwrap();
             let mut control = line.write(CONTROL, &[]).await.unwrap();
             let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
             lines.push((line, control));
@@ -116,7 +115,7 @@ fn many_streams() {
     withstands(async |scene| {
         let (bytes, mut held) = (vec![0; 200_000], Vec::new());
         for number in 0..size(8, 64) {
-            let line = Line::dial(&Dice(number as u64).key(), scene.address(number)).await.unwrap();
+            let line = Line::dial(&key_of(number as u64), scene.address(number)).await.unwrap();
             let mut streams = Vec::new();
             for at in 0..32 {
                 let opened = line.write("/unknown", if at < 16 { &[] } else { &bytes });
@@ -138,7 +137,7 @@ fn foreign_ticket() {
 #[test]
 fn replayed_hello() {
     withstands(async |scene| {
-        let key = Dice(1).key();
+        let key = key_of(1);
         let recorded = framed(&encoded(hello(&scene.ticket, &key, &key)));
         strangers(scene, size(50, 500), |_, _| recorded.clone()).await;
     });
@@ -148,9 +147,9 @@ fn replayed_hello() {
 fn garbage() {
     withstands(async |scene| {
         for number in 0..size(50, 500) {
-            let _ = socket(scene).await.write_all(&Dice(number).bytes(2000)).await;
+            let _ = socket(scene).await.write_all(&Rng::new(number).bytes(2000)).await;
         }
-        strangers(scene, size(50, 400), |dice, _| framed(&[vec![1, 0], dice.bytes(600)].concat()))
+        strangers(scene, size(50, 400), |rng, _| framed(&[vec![1, 0], rng.bytes(600)].concat()))
             .await;
         is_banned_for(scene, "cannot be read", &framed(&[0])).await;
     });
@@ -167,7 +166,7 @@ fn slow_openers() {
                 held.push(socket);
             }
             sleep(Duration::from_millis(size(200, 2000))).await;
-            let newcomer = member(&scene.ticket, &Dice(1).key(), scene.address(round)).await;
+            let newcomer = member(&scene.ticket, &key_of(1), scene.address(round)).await;
             assert!(newcomer.is_some(), "the first attempt of a board must succeed");
         }
     });
@@ -176,9 +175,9 @@ fn slow_openers() {
 #[test]
 fn many_connections() {
     withstands(async |scene| {
-        let hello = |dice: &mut Dice, key: &Keypair| {
-            let forged = hello(&scene.ticket, key, &dice.key());
-            framed(&dice.flipped(&encoded(forged)))
+        let hello = |rng: &mut Rng, key: &Keypair| {
+            let forged = hello(&scene.ticket, key, &random_key(rng));
+            framed(&flip_a_bit(rng, &encoded(forged)))
         };
         strangers(scene, size(100, 10_000), hello).await;
     });
@@ -205,7 +204,7 @@ fn many_connections_at_once() {
         print!("{} connected, ", held.len());
         // Each source has at most one handshake, so no handshake makes room before it is one second old.
         sleep(Duration::from_millis(1500)).await;
-        let newcomer = member(&scene.ticket, &Dice(1).key(), &scene.tcp).await;
+        let newcomer = member(&scene.ticket, &key_of(1), &scene.tcp).await;
         assert!(newcomer.is_some(), "the first attempt of a board must succeed");
         setrlimit(Resource::Nofile, files).unwrap();
     });
@@ -233,7 +232,7 @@ fn flooding_member() {
 
 /// A member publishes as fast as the board at this address reads.
 async fn flood_topic(ticket: &Ticket, address: &str) {
-    let (key, start) = (Dice(1).key(), Instant::now());
+    let (key, start) = (key_of(1), Instant::now());
     let mut frames = (0..).map(|seq| {
         // Large messages fill the buffers, and small ones cost the most work.
         let length = if start.elapsed().as_secs() % 20 < 12 { 4000 } else { 10 };
@@ -299,7 +298,7 @@ fn flooded_topic() {
 fn revoked_board() {
     // Unlike the real program, this board ignores its revocation.
     withstands(async |scene| {
-        let (key, mut lines) = (Dice(1).key(), Vec::new());
+        let (key, mut lines) = (key_of(1), Vec::new());
         for (board, part) in scene.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
             let address = scene::address(board, part);
             lines.push((member(&scene.ticket, &key, &address).await.unwrap(), address));

@@ -179,7 +179,7 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
 fn a_container_dies_although_criu_has_left_it_frozen() {
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
     if ![FREEZER, "/sys/fs/cgroup/unified"].iter().all(|it| fs::exists(it).unwrap()) {
-        return eprintln!("SKIPPED: this computer does not have cgroup v1 beside cgroup v2");
+        return hedgerow_testkit::skip("this computer does not have cgroup v1 beside cgroup v2");
     }
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(BY_HAND);

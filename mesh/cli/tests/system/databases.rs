@@ -56,11 +56,8 @@ fn they_survive_on_boards_with_snapshots_too() {
     let found = Board::new().json(&["doctor"]);
     let found = found.as_array().unwrap().iter().find(|found| found["check"] == "snapshots");
     let text = found.unwrap()["text"].as_str().unwrap();
-    if text.contains("btrfs-progs") {
-        return skip(text);
-    }
     if !text.contains("this board can") {
-        eprintln!("SKIPPED: {text}");
+        skip(text);
     } else if is_able() {
         survives("snapshots", &["mmap"]);
     }

@@ -198,7 +198,7 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
 #[test]
 fn a_hook_that_hangs_or_fails_is_told_and_another_board_cycles_a_stopped_one_once() {
     let Some(lan) = Lan::new(4) else { return };
-    let place = tempfile::tempdir().unwrap();
+    let place = hedgerow_testkit::temp_dir();
     let folder = place.path().display();
     // Whichever board is asked first hangs.
     let cycler = format!(

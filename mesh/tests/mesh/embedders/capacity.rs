@@ -54,9 +54,9 @@ fn board(name: &str, folder: &Folder) -> Builder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_board_without_room_or_without_a_disk_is_named() {
-    let (disk, memory) = (std::env::temp_dir(), Path::new("/dev/shm"));
+    let (disk, memory) = (hedgerow_testkit::temp_root(), Path::new("/dev/shm"));
     if !outlives_power_cut(&disk) || !memory.exists() || outlives_power_cut(memory) {
-        eprintln!("SKIPPED: this needs a temporary folder on a disk, and /dev/shm as a tmpfs");
+        hedgerow_testkit::skip("this needs a temporary folder on a disk, and /dev/shm as a tmpfs");
         return;
     }
     let (on_disk, in_memory) = (Folder::new(&disk), Folder::new(memory));

@@ -290,7 +290,8 @@ async fn with_danger_a_program_outlives_a_service_that_blocks_beyond_its_lease()
 /// The program that gets aborted.
 async fn blocks_for_ever() {
     let (number, shared) = counter();
-    let folder = std::env::temp_dir().join(format!("hedgerow-blocks-{}", std::process::id()));
+    let folder =
+        hedgerow_testkit::temp_root().join(format!("hedgerow-blocks-{}", std::process::id()));
     let builder = Mesh::builder().name("alone").data_dir(&folder).found("m");
     let builder = builder.leases(hedgerow::mesh::LeasePreset::Sd);
     let mesh = builder.listen("/ip4/127.0.0.1/tcp/0").start().await.unwrap();

@@ -73,7 +73,8 @@ async fn echoes(board: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn datagrams_and_connections_follow_the_service() {
-    let folder = std::env::temp_dir().join(format!("hedgerow-publish-{}", std::process::id()));
+    let folder =
+        hedgerow_testkit::temp_root().join(format!("hedgerow-publish-{}", std::process::id()));
     let folder = Folder(folder);
     let mut boards: Vec<Mesh> = Vec::new();
     for number in 0..3 {

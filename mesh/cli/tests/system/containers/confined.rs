@@ -38,7 +38,7 @@ fn a_container_has_the_system_calls_and_the_masks_of_docker_unless_its_file_says
 fn a_frozen_container_dies_on_a_board_with_only_cgroup_v1() {
     const FREEZER: &str = "/sys/fs/cgroup/freezer";
     if !fs::exists(FREEZER).unwrap() {
-        return eprintln!("SKIPPED: this computer does not have cgroup v1");
+        return hedgerow_testkit::skip("this computer does not have cgroup v1");
     }
     let Some(shells) = Shells::new(1, "umount -a -l -t cgroup2") else { return };
     shells.try_run("cold", &[("cold", "", "")], &[]).json();

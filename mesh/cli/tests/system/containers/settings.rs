@@ -59,7 +59,9 @@ fn a_container_has_the_rights_and_limits_of_its_file_on_each_board() {
             if warned {
                 // Version 1 asks nothing of the group in which the test runs.
                 assert!(!fs::exists(format!("/sys/fs/cgroup/{controller}")).unwrap(), "{log}");
-                eprintln!("SKIPPED: the {controller} limit cannot be enforced on this computer");
+                hedgerow_testkit::skip(&format!(
+                    "the {controller} limit cannot be enforced on this computer"
+                ));
             }
         }
     };
