@@ -1,6 +1,6 @@
 //! The examples do what their first comments say.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};

@@ -2,7 +2,7 @@
 //!
 //! `.config/nextest.toml` says which of them may run at the same time. With `cargo test`, pass `--test-threads 1`.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod authority;
 #[allow(dead_code, reason = "`tests/mesh` uses more of it")]

@@ -111,7 +111,7 @@ impl Watch {
 }
 
 /// Two members, and the data that strangers need to attack the first one.
-struct Scene {
+struct Fixture {
     mesh: Mesh,
     target: Host,
     other: Host,
@@ -122,7 +122,7 @@ struct Scene {
     rng: Rng,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         let mesh = Mesh::new();
         let mut target = Host::new("target");
@@ -241,11 +241,11 @@ impl Scene {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
     let began = Instant::now();
-    let mut scene = Scene::new().await;
-    let attacks = scene.attacks();
+    let mut fixture = Fixture::new().await;
+    let attacks = fixture.attacks();
     assert!(attacks.len() >= 300, "{}", attacks.len());
-    let watches = [Watch::over(&scene.target), Watch::over(&scene.other)];
-    let (tcp, quic) = (&scene.address, &scene.quic);
+    let watches = [Watch::over(&fixture.target), Watch::over(&fixture.other)];
+    let (tcp, quic) = (&fixture.address, &fixture.quic);
     let outcomes: Vec<(&Attack, Outcome)> = stream::iter(attacks.iter().enumerate())
         .map(|(at, one)| async move {
             let address = if at.is_multiple_of(4) { quic } else { tcp };
@@ -263,47 +263,47 @@ async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
     println!("{} strangers in {:?}; not told why: {silently:?}", outcomes.len(), began.elapsed());
     assert_eq!(watches[0].count("admitted"), 0);
     watches.iter().for_each(Watch::assert_calm);
-    scene.end().await;
+    fixture.end().await;
     watches.iter().for_each(Watch::assert_calm);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_that_use_every_connection_do_not_keep_a_board_out() {
-    let mut scene = Scene::new().await;
-    let watch = Watch::over(&scene.target);
-    let silent = scene.kind("says nothing", 80, |_, _, _| vec![]);
+    let mut fixture = Fixture::new().await;
+    let watch = Watch::over(&fixture.target);
+    let silent = fixture.kind("says nothing", 80, |_, _, _| vec![]);
     let mut held = Vec::new();
     for one in &silent {
-        held.push(Line::dial(&one.key, &scene.address).await.unwrap());
+        held.push(Line::dial(&one.key, &fixture.address).await.unwrap());
     }
-    scene.end().await;
+    fixture.end().await;
     watch.assert_calm();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_that_only_connects_learns_nothing() {
-    let mut scene = Scene::new().await;
-    let silent = scene.kind("says nothing", 1, |_, _, _| vec![]).remove(0);
-    let outcome = attack(&silent, &scene.address).await;
+    let mut fixture = Fixture::new().await;
+    let silent = fixture.kind("says nothing", 1, |_, _, _| vec![]).remove(0);
+    let outcome = attack(&silent, &fixture.address).await;
     assert!(outcome.closed && outcome.hello.is_none(), "{outcome:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_cannot_vouch_for_a_board() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Fixture::new().await;
     // No member let the founder in, so it has no admission and would accept a forged one.
-    let shown = scene.answer().await;
+    let shown = fixture.answer().await;
     assert!(shown.admission.is_none());
-    let liar = random_key(&mut scene.rng);
+    let liar = random_key(&mut fixture.rng);
     let word = Admission {
-        node: scene.target.id(),
+        node: fixture.target.id(),
         ticket: shown.credential.ticket.digest(),
         by: liar.public(),
         at: 1_700_000_000,
     };
     let welcome = Welcome { admission: Signed::seal(&word, &liar).unwrap() };
     let writes = vec![(HELLO, framed(&encoded(welcome)))];
-    attack(&Attack { what: "vouches", key: liar, writes }, &scene.address).await;
-    let shown = scene.answer().await;
+    attack(&Attack { what: "vouches", key: liar, writes }, &fixture.address).await;
+    let shown = fixture.answer().await;
     assert!(shown.admission.is_none(), "the founder must not keep an admission by a stranger");
 }

@@ -27,7 +27,7 @@ async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_exp
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_and_told_why() {
+async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_with_the_reason() {
     let mesh = Mesh::new();
     let founder = mesh.found().await;
     let other = Mesh::new();
@@ -50,9 +50,8 @@ async fn an_expired_a_foreign_and_a_revoked_ticket_are_refused_and_told_why() {
         until("the guest is told why", || async {
             // Both sides notice a foreign mesh, and either may report it first.
             guest.past().iter().any(|event| match event {
-                Event::RefusedBy { reason: told, .. } | Event::Refused { reason: told, .. } => {
-                    *told == reason
-                }
+                Event::RefusedBy { reason: message, .. }
+                | Event::Refused { reason: message, .. } => *message == reason,
                 _ => false,
             })
         })

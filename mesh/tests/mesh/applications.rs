@@ -52,11 +52,11 @@ async fn next_in(
 
 /// Greets each client, and never answers. Its connections outlive it and stay silent, as those of a board without power.
 #[derive(Clone, Default)]
-struct Mute {
+struct Silent {
     clients: Arc<AtomicU32>,
 }
 
-impl Hosted for Mute {
+impl Hosted for Silent {
     fn checkpoint(&self, _: &mut Checkpoint) -> Result<(), Fault> {
         Ok(())
     }
@@ -111,7 +111,7 @@ async fn a_restarted_board_of_a_large_mesh_also_counts_boards_without_a_connecti
 fn futures_can_move_between_threads(mut mesh: Mesh, service: &hedgerow::Service) {
     fn send(_: impl Send) {}
     send((Mesh::memory(1), Mesh::builder().start(), mesh.joined(), mesh.until(|_| true)));
-    send((mesh.client("").connect(), mesh.service("").host(Mute::default())));
+    send((mesh.client("").connect(), mesh.service("").host(Silent::default())));
     send((service.declared(), service.stop()));
     send(mesh.stopped());
 }
@@ -121,7 +121,7 @@ async fn a_partition_moves_a_service_and_ends_the_streams_of_its_epoch() {
     let labelled = boards(3).label(1, "app", "yes").label(2, "app", "yes");
     let mut meshes = labelled.start().await.unwrap();
     let mut changes = meshes[0].service_changes();
-    let (mute, mut services) = (Mute::default(), Vec::new());
+    let (mute, mut services) = (Silent::default(), Vec::new());
     for mesh in meshes.iter() {
         let service = mesh.service("mute").port("tcp", 0).only_where("app", "yes");
         let (first, mute) = (mute.clone(), mute.clone());
@@ -174,7 +174,7 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
     let mut late = late.ticket(ticket).start().await.unwrap();
     let mut events = late.events();
     let host = async |mesh: &Mesh| {
-        mesh.service("mute").host_with(Mute::default(), |_, _| Ok(Mute::default())).await
+        mesh.service("mute").host_with(Silent::default(), |_, _| Ok(Silent::default())).await
     };
     let service = host(&late).await.expect("no board has answered yet");
     meshes.heal();
@@ -195,9 +195,9 @@ async fn an_expired_ticket_ends_all_waiting_with_advice_for_programs() {
             break happened.text;
         }
     };
-    for said in [errors[0].to_string(), logged, late.status().await.unwrap().view_why.clone()] {
-        assert!(said.contains("expired") && said.contains("`Mesh::invite`"), "{said}");
-        assert!(!said.contains("`hedgerow"), "{said}");
+    for output in [errors[0].to_string(), logged, late.status().await.unwrap().view_why.clone()] {
+        assert!(output.contains("expired") && output.contains("`Mesh::invite`"), "{output}");
+        assert!(!output.contains("`hedgerow"), "{output}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The way of a service's state from its board to the disk of the standby.
+//! The transfer of a service's state from its board to the disk of the standby.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;

@@ -63,7 +63,7 @@ async fn a_board_knows_whether_it_is_in_the_mesh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_with_an_old_ticket_is_told_why_it_is_not_in_the_mesh() {
+async fn a_board_with_an_old_ticket_learns_why_it_is_not_in_the_mesh() {
     let mesh = crate::host::Mesh::new();
     let founder = mesh.found().await;
     let folder =
@@ -130,7 +130,7 @@ async fn a_star_in_a_topic_hears_every_board() {
 async fn a_busy_node_refuses_more_messages() {
     let meshes = in_memory(1).await;
     let topic: Topic<u32> = meshes[0].topic("t").unwrap();
-    // More messages than the queue has room for, from a task that does not yield.
+    // More messages than the queue can hold, from a task that does not yield.
     let full = (0..100_000).map(|i| topic.try_publish(&i)).find_map(Result::err);
     assert!(matches!(full, Some(PublishError::Full)), "{full:?}");
     topic.publish(&0).await.unwrap();

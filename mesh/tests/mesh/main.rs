@@ -2,7 +2,7 @@
 //!
 //! Several of these tests run at once. A test that needs the computer for itself belongs into `tests/exclusive`.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod admission;
 mod applications;

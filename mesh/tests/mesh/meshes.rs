@@ -36,7 +36,7 @@ async fn join(mesh: &Mesh, name: &str, first: Vec<Bootstrap>) -> Host {
 }
 
 /// Whether `host` was told that it and `other` belong to different meshes. Either side may report it first.
-fn told(host: &Host, other: &Host) -> bool {
+fn knows_of_foreign_mesh(host: &Host, other: &Host) -> bool {
     host.past().iter().any(|event| match event {
         Event::Refused { node, reason } | Event::RefusedBy { node, reason, .. } => {
             (*node, *reason) == (other.id(), Refusal::ForeignMesh)
@@ -49,7 +49,7 @@ async fn refused(pairs: &[(&Host, &Host)]) {
     for (a, b) in pairs {
         for (host, other) in [(a, b), (b, a)] {
             let what = format!("{} is told about {}", host.name, other.name);
-            until(&what, || async { told(host, other) }).await;
+            until(&what, || async { knows_of_foreign_mesh(host, other) }).await;
         }
     }
 }
@@ -64,7 +64,7 @@ async fn known(host: &Host) -> BTreeSet<NodeId> {
     listed.chain(past).collect()
 }
 
-async fn apart(meshes: &[[&Host; 3]]) {
+async fn assert_separate(meshes: &[[&Host; 3]]) {
     for mesh in meshes {
         let own: BTreeSet<NodeId> = mesh.iter().map(|host| host.id()).collect();
         for host in mesh {
@@ -74,7 +74,7 @@ async fn apart(meshes: &[[&Host; 3]]) {
 }
 
 /// Publishes a message on `from`. Only its own mesh may get it.
-async fn speak(from: &Host, text: &str, own: &[&Host], foreign: &[&Host]) {
+async fn publish_and_check(from: &Host, text: &str, own: &[&Host], foreign: &[&Host]) {
     let heard = |host: &Host| {
         let mine = |event: &Event| matches!(event, Event::Topic { body, .. } if **body == *text.as_bytes());
         host.past().iter().any(mine)
@@ -112,13 +112,13 @@ async fn two_meshes_with_each_others_addresses_never_mix_and_report_it() {
     until_all_up(&[&a1, &a2, &a3]).await;
     until_all_up(&[&b1, &b2, &b3]).await;
     refused(&[(&b2, &a1), (&a2, &b1), (&a2, &b2), (&b3, &a2), (&b3, &a3)]).await;
-    apart(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
+    assert_separate(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
 
     // After a restart it asks all its first contacts again.
     a2.node.take().unwrap().shutdown().await.unwrap();
     a2.start(None).await;
     until_all_up(&[&a1, &a2, &a3]).await;
-    speak(&a2, "of a", &[&a1, &a3], &[&b1, &b2, &b3]).await;
-    speak(&b3, "of b", &[&b1, &b2], &[&a1, &a2, &a3]).await;
-    apart(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
+    publish_and_check(&a2, "of a", &[&a1, &a3], &[&b1, &b2, &b3]).await;
+    publish_and_check(&b3, "of b", &[&b1, &b2], &[&a1, &a2, &a3]).await;
+    assert_separate(&[[&a1, &a2, &a3], [&b1, &b2, &b3]]).await;
 }

@@ -56,8 +56,8 @@ impl Line {
         let dialled = both.dial(address, options).map_err(io::Error::other)?;
         let muxer = timeout(DIAL, dialled).await?.map_err(io::Error::other)?;
         let (opens, wanted) = mpsc::channel(1);
-        let (tell, heard) = mpsc::unbounded_channel();
-        tokio::spawn(drive(muxer, wanted, tell));
+        let (send_json, heard) = mpsc::unbounded_channel();
+        tokio::spawn(drive(muxer, wanted, send_json));
         Ok(Self { opens, heard })
     }
 
@@ -163,7 +163,7 @@ async fn drive(
             };
             let answer = waiting.take().expect("set above");
             // An error means that the caller has gone.
-            let _told_or_gone = answer.send(stream);
+            let _sent_or_gone = answer.send(stream);
             // Poll again: Yamux sends the bytes of a new stream only at the next poll.
         }
     })

@@ -198,7 +198,7 @@ async fn orders_wait_while_another_board_becomes_master() {
         if now != master {
             break;
         }
-        // Each order changes the table, and the master gives way only while the table does not change.
+        // Each order changes the table, and the master steps down only while the table does not change.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }
@@ -219,7 +219,7 @@ async fn a_service_that_runs_with_an_older_specification_is_restarted() {
     what.spec = Digest16::of(b"an older one").to_string();
     what.save(&files).unwrap();
     host.start(None).await;
-    until("it is started anew", || async { starts(&host, "stays").len() == 2 }).await;
+    until("it is started again", || async { starts(&host, "stays").len() == 2 }).await;
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
     assert!(!host.past().iter().any(|event| matches!(event, Event::Adopted { .. })));
 }

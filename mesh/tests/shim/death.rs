@@ -95,11 +95,11 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
         .spawn()
         .unwrap();
     let out = BufReader::new(agent.stdout.take().unwrap());
-    let said = out
+    let output = out
         .lines()
         .map_while(Result::ok)
         .find_map(|line| line.strip_prefix("pid ").map(str::to_owned));
-    let pid: u32 = said.unwrap().parse().unwrap();
+    let pid: u32 = output.unwrap().parse().unwrap();
     assert_eq!(board.hear(), "up");
     agent.kill().unwrap();
     agent.wait().unwrap();

@@ -17,7 +17,7 @@ fn raw(handle: &Handle) -> UnixStream {
     stream
 }
 
-fn tell(stream: &mut UnixStream, json: &str) {
+fn send_json(stream: &mut UnixStream, json: &str) {
     stream.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
     stream.write_all(json.as_bytes()).unwrap();
 }
@@ -41,7 +41,7 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
     let mut handle = board.start("exec sleep 1000");
 
     let mut rude = raw(&handle);
-    tell(&mut rude, r#"{"id":4,"request":{"do":"kill"}}"#);
+    send_json(&mut rude, r#"{"id":4,"request":{"do":"kill"}}"#);
     assert_eq!(
         hear(&mut rude),
         r#"{"reply":{"id":4,"reply":{"is":"refused","why":"hello_first"}}}"#
@@ -49,7 +49,7 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
     assert!(hung_up(&mut rude));
 
     let mut ancient = raw(&handle);
-    tell(&mut ancient, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
+    send_json(&mut ancient, r#"{"id":1,"request":{"do":"hello","version":0}}"#);
     assert!(hear(&mut ancient).contains(r#""why":"version","oldest":1,"newest":1"#));
     assert!(hung_up(&mut ancient));
 
@@ -59,14 +59,14 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
     assert!(hung_up(&mut bomb));
 
     let mut newer = raw(&handle);
-    tell(&mut newer, r#"{"id":1,"request":{"do":"hello","version":9}}"#);
+    send_json(&mut newer, r#"{"id":1,"request":{"do":"hello","version":9}}"#);
     assert_eq!(hear(&mut newer), r#"{"reply":{"id":1,"reply":{"is":"welcome","version":1}}}"#);
-    tell(&mut newer, r#"{"id":2,"request":{"do":"levitate"}}"#);
+    send_json(&mut newer, r#"{"id":2,"request":{"do":"levitate"}}"#);
     assert!(
         hear(&mut newer)
             .starts_with(r#"{"reply":{"id":2,"reply":{"is":"refused","why":"malformed""#)
     );
-    tell(&mut newer, r#"{"id":3,"request":{"do":"status"}}"#);
+    send_json(&mut newer, r#"{"id":3,"request":{"do":"status"}}"#);
     assert!(hear(&mut newer).contains(r#""phase":"running""#), "the shim still answers this agent");
 
     assert!(handle.status().is_ok());

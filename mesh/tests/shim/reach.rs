@@ -76,8 +76,8 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     let log = fs::read_to_string(handle.files().log()).unwrap_or_default();
     assert_eq!(exit.how, How::Code(0), "{log}");
-    let said = fs::read_to_string(home.join("services/svc/state/reached")).unwrap();
-    (said.lines().map(str::to_owned).collect(), containment)
+    let printed = fs::read_to_string(home.join("services/svc/state/reached")).unwrap();
+    (printed.lines().map(str::to_owned).collect(), containment)
 }
 
 /// The service of these tests. It is the first test below, in a second process.
@@ -201,8 +201,11 @@ fn the_same_holds_if_the_agent_is_not_root() {
         .output();
     fs::remove_dir_all(&folder).unwrap();
     let ended = ended.unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{}{said}", String::from_utf8_lossy(&ended.stdout));
+    let printed = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success(), "{}{printed}", String::from_utf8_lossy(&ended.stdout));
     // The other user may be unable to read the list of allowed skips.
-    said.lines().filter_map(|line| line.strip_prefix("SKIPPED: ")).for_each(hedgerow_testkit::skip);
+    printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("SKIPPED: "))
+        .for_each(hedgerow_testkit::skip);
 }

@@ -78,12 +78,12 @@ fn held_init(board: &Board) -> (Child, UnixStream) {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    tell(&ours, r#"{"Prepare":null}"#);
+    send_json(&ours, r#"{"Prepare":null}"#);
     assert!(hear(&ours).starts_with("{\"Held\""));
     (init, ours)
 }
 
-fn tell(mut gate: &UnixStream, json: &str) {
+fn send_json(mut gate: &UnixStream, json: &str) {
     gate.write_all(&(json.len() as u32).to_le_bytes()).unwrap();
     gate.write_all(json.as_bytes()).unwrap();
 }
@@ -124,13 +124,13 @@ fn a_process_that_waits_for_its_start_has_executed_nothing_of_the_service() {
     assert!(!board.state("ran").exists());
 
     let (mut init, gate) = held_init(&board);
-    tell(&gate, &release(&board, clock::now_ns() - 1));
+    send_json(&gate, &release(&board, clock::now_ns() - 1));
     assert!(hear(&gate).starts_with("{\"TooLate\""));
     init.wait().unwrap();
     assert!(!board.state("ran").exists());
 
     let (mut init, gate) = held_init(&board);
-    tell(&gate, &release(&board, u64::MAX));
+    send_json(&gate, &release(&board, u64::MAX));
     assert_eq!(hear(&gate), "\"Running\"");
     assert_eq!(hear(&gate), "{\"Code\":0}");
     init.wait().unwrap();
@@ -215,14 +215,14 @@ fn inside_a_namespace_proc_shows_the_namespace() {
     let board = Board::new();
     let probe = board.runtime.probe().unwrap();
     let mut handle = board.start("say $$ $(ls -d /proc/[0-9]* | wc -l); exec sleep 1000");
-    let said = board.hear();
+    let output = board.hear();
     let containment = handle.status().unwrap().containment.clone();
     assert_eq!(containment.own_proc, probe.own_proc);
     assert_eq!(containment.pid_namespace, probe.pid_namespace);
     if containment.own_proc {
-        let (pid, count) = said.split_once(' ').unwrap();
+        let (pid, count) = output.split_once(' ').unwrap();
         assert_eq!(pid, "2");
-        assert!(count.parse::<u32>().unwrap() < 10, "{said}");
+        assert!(count.parse::<u32>().unwrap() < 10, "{output}");
     }
 }
 

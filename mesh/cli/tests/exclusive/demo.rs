@@ -17,10 +17,10 @@ fn every_step_holds_with_five_boards_and_no_acknowledged_write_is_lost() {
         assert!(steps.contains(&step), "{step}: {report:#}");
     }
     assert_eq!(steps[steps.len() - 4..], ["kept", "remove", "leave", "no-false-death"]);
-    let figures = &report["figures"];
-    assert_eq!(figures["lost"], 0, "{report:#}");
-    assert!(figures["takeover"]["first_answer_ms"].as_u64().unwrap() > 1_000, "{report:#}");
-    assert!(figures["copies"]["full_bytes"].as_u64().unwrap() > 1 << 20, "{report:#}");
+    let metrics = &report["figures"];
+    assert_eq!(metrics["lost"], 0, "{report:#}");
+    assert!(metrics["takeover"]["first_answer_ms"].as_u64().unwrap() > 1_000, "{report:#}");
+    assert!(metrics["copies"]["full_bytes"].as_u64().unwrap() > 1 << 20, "{report:#}");
     assert_eq!(left(&place), 0);
 }
 

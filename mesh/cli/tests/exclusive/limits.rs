@@ -1,6 +1,6 @@
 //! Strangers and misbehaving members. Each one meets a mesh of its own on loopback, or in the lab.
 
-mod scene;
+mod fixture;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -22,16 +22,16 @@ use crate::harness::board::{Board, TIMEOUT, until};
 use crate::harness::raw::{
     CONTROL, HELLO, Line, encoded, flip_a_bit, framed, hello, key_of, random_key,
 };
-use scene::{Scene, size, withstands};
+use fixture::{Fixture, size, withstands};
 
 const FLOOD: &str = "a flood of messages";
 
 /// Strangers with new keys send these bytes as their hello, over TCP and QUIC. None may get in.
-async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Rng, &Keypair) -> Vec<u8>) {
+async fn strangers(fixture: &Fixture, count: usize, bytes: impl Fn(&mut Rng, &Keypair) -> Vec<u8>) {
     let one = async |number: usize| {
         let mut rng = Rng::new((number as u64) << 32);
         let key = random_key(&mut rng);
-        let Ok(mut line) = Line::dial(&key, scene.address(number)).await else { return false };
+        let Ok(mut line) = Line::dial(&key, fixture.address(number)).await else { return false };
         let _open = line.write(HELLO, &bytes(&mut rng, &key)).await;
         while let Some(message) = timeout(TIMEOUT, line.hear()).await.unwrap() {
             assert!(matches!(message, Message::Refused(_)), "{message:?}");
@@ -42,7 +42,7 @@ async fn strangers(scene: &Scene, count: usize, bytes: impl Fn(&mut Rng, &Keypai
     let connected = connected.iter().filter(|it| **it).count();
     print!("{connected} of {count} connected, ");
     assert!(connected >= count.min(500) / 2);
-    assert_eq!(scene.boards[0].json(&["nodes"]).as_array().unwrap().len(), 3);
+    assert_eq!(fixture.boards[0].json(&["nodes"]).as_array().unwrap().len(), 3);
 }
 
 /// Says a valid hello. None if the board does not admit this key.
@@ -61,10 +61,10 @@ async fn is_closed(mut line: Line) {
 }
 
 /// A member repeats these bytes until the target bans it.
-async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
+async fn is_banned_for(fixture: &Fixture, why: &str, bytes: &[u8]) {
     for number in 0..2 {
         let key = key_of((number + bytes.len()) as u64);
-        let line = member(&scene.ticket, &key, scene.address(number)).await.unwrap();
+        let line = member(&fixture.ticket, &key, fixture.address(number)).await.unwrap();
         let mut control = line.write(CONTROL, &[]).await.unwrap();
         let mut sent = 0;
         let flood = async {
@@ -75,19 +75,19 @@ async fn is_banned_for(scene: &Scene, why: &str, bytes: &[u8]) {
         let is_closed_by_target = timeout(TIMEOUT, flood).await.is_ok();
         assert!(is_closed_by_target, "no ban after {sent} bytes");
         is_closed(line).await;
-        assert!(member(&scene.ticket, &key, scene.address(number + 1)).await.is_none());
-        let events = scene.boards[0].text(&["events"]).prose();
+        assert!(member(&fixture.ticket, &key, fixture.address(number + 1)).await.is_none());
+        let events = fixture.boards[0].text(&["events"]).prose();
         assert!(events.contains(&format!("{why}; banned for 60 s")), "{events}");
     }
 }
 
 /// A TCP connection to the target, from another address of loopback than that of the boards.
-async fn socket(scene: &Scene) -> TcpStream {
-    socket_from(scene, [127, 0, 0, 2]).await
+async fn socket(fixture: &Fixture) -> TcpStream {
+    socket_from(fixture, [127, 0, 0, 2]).await
 }
 
-async fn socket_from(scene: &Scene, source: [u8; 4]) -> TcpStream {
-    let port = scene.tcp.rsplit('/').next().unwrap().parse().unwrap();
+async fn socket_from(fixture: &Fixture, source: [u8; 4]) -> TcpStream {
+    let port = fixture.tcp.rsplit('/').next().unwrap().parse().unwrap();
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from((source, 0))).unwrap();
     socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.unwrap()
@@ -96,11 +96,11 @@ async fn socket_from(scene: &Scene, source: [u8; 4]) -> TcpStream {
 #[test]
 fn no_ticket() {
     // These strangers say no hello. They fill a control stream, which the target must not read.
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let probes = framed(&encoded(Probe { seq: 1, view: 2 })).repeat(100_000);
         let mut lines = Vec::new();
         for number in 0..size(40, 200) {
-            let line = Line::dial(&key_of(number as u64), scene.address(number)).await.unwrap();
+            let line = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
             let mut control = line.write(CONTROL, &[]).await.unwrap();
             let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
             lines.push((line, control));
@@ -112,10 +112,10 @@ fn no_ticket() {
 #[test]
 fn many_streams() {
     // The first streams never finish their negotiation. The others would wait behind them, full and unread.
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let (bytes, mut held) = (vec![0; 200_000], Vec::new());
         for number in 0..size(8, 64) {
-            let line = Line::dial(&key_of(number as u64), scene.address(number)).await.unwrap();
+            let line = Line::dial(&key_of(number as u64), fixture.address(number)).await.unwrap();
             let mut streams = Vec::new();
             for at in 0..32 {
                 let opened = line.write("/unknown", if at < 16 { &[] } else { &bytes });
@@ -129,44 +129,45 @@ fn many_streams() {
 #[test]
 fn foreign_ticket() {
     let foreign = Ticket::parse(&Board::founder().ticket()).unwrap();
-    withstands(async |scene| {
-        strangers(scene, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key)))).await
+    withstands(async |fixture| {
+        strangers(fixture, size(50, 500), |_, key| framed(&encoded(hello(&foreign, key, key))))
+            .await
     });
 }
 
 #[test]
 fn replayed_hello() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let key = key_of(1);
-        let recorded = framed(&encoded(hello(&scene.ticket, &key, &key)));
-        strangers(scene, size(50, 500), |_, _| recorded.clone()).await;
+        let recorded = framed(&encoded(hello(&fixture.ticket, &key, &key)));
+        strangers(fixture, size(50, 500), |_, _| recorded.clone()).await;
     });
 }
 
 #[test]
 fn garbage() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         for number in 0..size(50, 500) {
-            let _ = socket(scene).await.write_all(&Rng::new(number).bytes(2000)).await;
+            let _ = socket(fixture).await.write_all(&Rng::new(number).bytes(2000)).await;
         }
-        strangers(scene, size(50, 400), |rng, _| framed(&[vec![1, 0], rng.bytes(600)].concat()))
+        strangers(fixture, size(50, 400), |rng, _| framed(&[vec![1, 0], rng.bytes(600)].concat()))
             .await;
-        is_banned_for(scene, "cannot be read", &framed(&[0])).await;
+        is_banned_for(fixture, "cannot be read", &framed(&[0])).await;
     });
 }
 
 #[test]
 fn slow_openers() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         for round in 0..size(2, 10) {
             let mut held = Vec::new();
             for _ in 0..100 {
-                let mut socket = socket(scene).await;
+                let mut socket = socket(fixture).await;
                 let _ = socket.write_all(b"\x13/multi").await;
                 held.push(socket);
             }
             sleep(Duration::from_millis(size(200, 2000))).await;
-            let newcomer = member(&scene.ticket, &key_of(1), scene.address(round)).await;
+            let newcomer = member(&fixture.ticket, &key_of(1), fixture.address(round)).await;
             assert!(newcomer.is_some(), "the first attempt of a board must succeed");
         }
     });
@@ -174,18 +175,18 @@ fn slow_openers() {
 
 #[test]
 fn many_connections() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let hello = |rng: &mut Rng, key: &Keypair| {
-            let forged = hello(&scene.ticket, key, &random_key(rng));
+            let forged = hello(&fixture.ticket, key, &random_key(rng));
             framed(&flip_a_bit(rng, &encoded(forged)))
         };
-        strangers(scene, size(100, 10_000), hello).await;
+        strangers(fixture, size(100, 10_000), hello).await;
     });
 }
 
 #[test]
 fn many_connections_at_once() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         // The boards are running, so they keep the usual limit.
         let files = getrlimit(Resource::Nofile);
         setrlimit(
@@ -196,15 +197,16 @@ fn many_connections_at_once() {
         let held = stream::iter(0..size(300, 10_000)).map(async |number: u32| {
             // Many sources, so that the limit for one source does not do all the work.
             let mut socket =
-                socket_from(scene, [127, 1, (number / 250) as u8, 1 + (number % 250) as u8]).await;
+                socket_from(fixture, [127, 1, (number / 250) as u8, 1 + (number % 250) as u8])
+                    .await;
             let _ = socket.write_all(b"\x13/multi").await;
             socket
         });
         let held: Vec<TcpStream> = held.buffer_unordered(24).collect().await;
         print!("{} connected, ", held.len());
-        // Each source has at most one handshake, so no handshake makes room before it is one second old.
+        // Each source has at most one handshake, so no handshake is evicted before it is one second old.
         sleep(Duration::from_millis(1500)).await;
-        let newcomer = member(&scene.ticket, &key_of(1), &scene.tcp).await;
+        let newcomer = member(&fixture.ticket, &key_of(1), &fixture.tcp).await;
         assert!(newcomer.is_some(), "the first attempt of a board must succeed");
         setrlimit(Resource::Nofile, files).unwrap();
     });
@@ -212,20 +214,20 @@ fn many_connections_at_once() {
 
 #[test]
 fn oversized_frames() {
-    withstands(async |scene| {
-        strangers(scene, size(50, 400), |_, _| vec![0xff; 20_000]).await;
-        is_banned_for(scene, "allowed", &[0xff; 20_000]).await;
+    withstands(async |fixture| {
+        strangers(fixture, size(50, 400), |_, _| vec![0xff; 20_000]).await;
+        is_banned_for(fixture, "allowed", &[0xff; 20_000]).await;
     });
 }
 
 #[test]
 fn flooding_member() {
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let probe = encoded(Probe { seq: 1, view: 2 });
         // A board skips the bytes behind the fields that it knows.
         for padding in size(vec![250_000], vec![0, 250_000]) {
             let frame = framed(&[probe.clone(), vec![0; padding]].concat());
-            is_banned_for(scene, FLOOD, &frame.repeat(16)).await;
+            is_banned_for(fixture, FLOOD, &frame.repeat(16)).await;
         }
     });
 }
@@ -285,9 +287,9 @@ fn flooded_topic_on_a_slow_link() {
 
 #[test]
 fn flooded_topic() {
-    withstands(async |scene| {
-        flood_topic(&scene.ticket, &scene.tcp).await;
-        for board in &scene.boards {
+    withstands(async |fixture| {
+        flood_topic(&fixture.ticket, &fixture.tcp).await;
+        for board in &fixture.boards {
             let events = board.text(&["events", "-o", "json"]).out;
             assert!(events.contains("noise") && !events.contains("banned"), "{}", board.log());
         }
@@ -297,19 +299,19 @@ fn flooded_topic() {
 #[test]
 fn revoked_board() {
     // Unlike the real program, this board ignores its revocation.
-    withstands(async |scene| {
+    withstands(async |fixture| {
         let (key, mut lines) = (key_of(1), Vec::new());
-        for (board, part) in scene.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
-            let address = scene::address(board, part);
-            lines.push((member(&scene.ticket, &key, &address).await.unwrap(), address));
+        for (board, part) in fixture.boards.iter().zip(["/tcp/", "/quic", "/tcp/"]) {
+            let address = fixture::address(board, part);
+            lines.push((member(&fixture.ticket, &key, &address).await.unwrap(), address));
         }
         let start = Instant::now();
-        scene.boards[0].json(&["ticket", "revoke", "--node", "stranger"]);
+        fixture.boards[0].json(&["ticket", "revoke", "--node", "stranger"]);
         let (lines, addresses): (Vec<_>, Vec<_>) = lines.into_iter().unzip();
         futures::future::join_all(lines.into_iter().map(is_closed)).await;
         print!("all connections cut after {:.0?}, ", start.elapsed());
         for address in addresses.iter().cycle().take(size(9, 300)) {
-            assert!(member(&scene.ticket, &key, address).await.is_none());
+            assert!(member(&fixture.ticket, &key, address).await.is_none());
         }
     });
 }

@@ -67,8 +67,8 @@ impl Writers {
     /// The start time of the process that serves. The process id would not tell two processes apart: it is the
     /// same in each PID namespace.
     pub(crate) fn service_started(&self) -> u64 {
-        let told = Client::new(self.boards.clone()).get("/epoch").1;
-        serde_json::from_str::<Value>(&told).unwrap()["started_ms"].as_u64().unwrap()
+        let message = Client::new(self.boards.clone()).get("/epoch").1;
+        serde_json::from_str::<Value>(&message).unwrap()["started_ms"].as_u64().unwrap()
     }
 
     /// Stops the clients, and reads back every write that was acknowledged.

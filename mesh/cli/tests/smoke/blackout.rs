@@ -30,9 +30,9 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let waits = guest.status().unwrap()["waits_for"].to_string();
     assert!(waits.contains("founder, the only voter"), "{waits}");
     for words in [&["ps"][..], &["status"], &["why", "a"]] {
-        let told = guest.text(words);
-        assert!(told.out.contains("unknown"), "{told:?}");
-        fits(&told.out);
+        let message = guest.text(words);
+        assert!(message.out.contains("unknown"), "{message:?}");
+        fits(&message.out);
     }
     guest.ask(&["resolve", "a"]).failure(1, "not-serving");
 }

@@ -50,11 +50,11 @@ fn without_a_daemon_every_command_that_needs_one_says_so() {
 }
 
 #[test]
-fn a_broken_configuration_is_told_with_file_line_and_column() {
+fn a_broken_configuration_is_reported_with_file_line_and_column() {
     let board = Board::new();
     board.json(&["init", "home"]);
     let file = board.home.join("hedgerow.toml");
-    for (text, told) in [
+    for (text, report) in [
         ("mdns = true\nnmae = \"x\"\n", ":2:1: unknown field `nmae`"),
         ("listen = [\n  7]\n", ":2:3: invalid type: integer `7`, expected a string in `listen"),
         ("name = \"a b\"\n", ":1:8: ' ' cannot be part of a name"),
@@ -62,7 +62,7 @@ fn a_broken_configuration_is_told_with_file_line_and_column() {
     ] {
         fs::write(&file, text).unwrap();
         let message = finish(board.up_command("x"), "").failure(6, "config");
-        let whole = format!("{}{told}", file.display());
+        let whole = format!("{}{report}", file.display());
         assert!(message.starts_with(&whole), "{message} / {whole}");
     }
     let mut command = board.up_command("x");
@@ -95,7 +95,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
 }
 
 #[test]
-fn a_port_in_use_and_a_wrong_address_are_told() {
+fn a_port_in_use_and_a_wrong_address_are_reported() {
     let board = Board::new();
     board.json(&["init", "home"]);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -109,7 +109,7 @@ fn a_port_in_use_and_a_wrong_address_are_told() {
 }
 
 #[test]
-fn a_data_folder_that_cannot_be_used_is_told() {
+fn a_data_folder_that_cannot_be_used_is_reported() {
     // A file in place of the folder. Permissions would test nothing, since root may write to any folder.
     let place = Place::new();
     let file = place.0.join("file");
@@ -174,9 +174,9 @@ fn the_name_of_a_mesh_in_a_ticket_cannot_control_the_terminal() {
     };
     let board = Board::new();
     board.joins(&ticket(1, "a\u{1b}]0;b\u{7}\u{9b}2J\u{202e}c"));
-    let told = board.text(&["join", &ticket(2, "home")]);
-    assert_eq!(told.code, Some(5), "{told:?}");
-    assert!(told.err.replace('\n', " ").contains("a]0;b2Jc"), "{told:?}");
+    let report = board.text(&["join", &ticket(2, "home")]);
+    assert_eq!(report.code, Some(5), "{report:?}");
+    assert!(report.err.replace('\n', " ").contains("a]0;b2Jc"), "{report:?}");
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_d
         guest.daemon = Some(command.spawn().unwrap());
         until("the guest is told why", || {
             guest.status().is_some_and(|status| {
-                let said = status["view_why"].as_str().unwrap();
-                status["view"] == "joining" && said.contains(why) && said.contains("ticket new")
+                let output = status["view_why"].as_str().unwrap();
+                status["view"] == "joining" && output.contains(why) && output.contains("ticket new")
             })
         });
         let text = guest.text(&["status"]).out;

@@ -55,8 +55,8 @@ fn a_mesh_of_two_from_init_to_leave() {
     guest.joins(revoked["ticket"].as_str().unwrap());
     guest.up("barn-3");
     until("the guest is told", || {
-        let said = guest.status().unwrap()["view_why"].as_str().unwrap().to_owned();
-        said.contains("the ticket was revoked")
+        let output = guest.status().unwrap()["view_why"].as_str().unwrap().to_owned();
+        output.contains("the ticket was revoked")
     });
     guest.signal(rustix::process::Signal::TERM);
     guest.ends();
@@ -126,7 +126,7 @@ fn tickets_are_made_listed_and_revoked() {
 }
 
 #[test]
-fn a_revoked_board_is_told_and_shown_as_revoked() {
+fn a_revoked_board_is_notified_and_shown_as_revoked() {
     let founder = Board::founder();
     let mut guest = Board::guest(&founder, "guest");
     let id = guest.id();

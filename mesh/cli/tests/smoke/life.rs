@@ -105,8 +105,8 @@ fn a_recording_can_be_replayed_call_by_call() {
 
     let mut again = guest.up_command("guest");
     again.arg("--record").arg(&file);
-    let told = crate::harness::board::finish(again, "").failure(7, "recording");
-    assert!(told.contains("does not exist yet"), "{told}");
+    let message = crate::harness::board::finish(again, "").failure(7, "recording");
+    assert!(message.contains("does not exist yet"), "{message}");
     assert_eq!(crate::harness::board::mode(&file), 0o600, "a recording contains the private key");
 }
 

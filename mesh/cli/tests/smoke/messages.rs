@@ -21,7 +21,7 @@ fn why(board: &Board, name: &str, script: &str) -> String {
         why = it.unwrap_or_else(|| panic!("{ran:?}"))["why"].as_str().unwrap().to_owned();
         why.contains("starts it again")
     });
-    // A small board has room for one service.
+    // A small board has capacity for one service.
     board.json(&["rm", name]);
     why
 }
@@ -30,15 +30,15 @@ fn why(board: &Board, name: &str, script: &str) -> String {
 fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     let place = Place::new();
     let mut board = Board::at(place.0.join("My Disk (1)").join("it's  here"));
-    let said = board.text(&["init", "home"]).out;
-    let printed = said.lines().find(|line| line.trim_end().ends_with(" up")).unwrap().trim();
+    let output = board.text(&["init", "home"]).out;
+    let printed = output.lines().find(|line| line.trim_end().ends_with(" up")).unwrap().trim();
     // A shell reads the words back.
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("hedgerow() {{ printf '%s\\n' \"$@\"; }}; {printed}")]);
     let words = finish(shell, "").out;
     assert_eq!(words, format!("--home\n{}\nup\n", board.home.display()));
-    let told = board.text(&["status"]).err;
-    assert!(told.contains(printed), "{told}");
+    let message = board.text(&["status"]).err;
+    assert!(message.contains(printed), "{message}");
     for (words, tip) in [
         (&["up", "-d"][..], "`hedgerow run`"),
         (&["compose", "up"], "`hedgerow run`"),
@@ -60,6 +60,6 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
 
     let file = board.home.join("latin.toml");
     fs::write(&file, b"name = \"a\"\nabout = \"K\xfcche\"\ncommand = [\"true\"]\n").unwrap();
-    let told = board.ask(&["run", file.to_str().unwrap()]).failure(6, "encoding");
-    assert!(told.contains("latin.toml:2: ") && told.contains("iconv"), "{told}");
+    let message = board.ask(&["run", file.to_str().unwrap()]).failure(6, "encoding");
+    assert!(message.contains("latin.toml:2: ") && message.contains("iconv"), "{message}");
 }

@@ -28,18 +28,18 @@ fn names_are_whole_and_files_get_plain_answers() {
 
     let ended = run("all.toml", &format!("name = 'all'\neverywhere = true\n{idle}"));
     assert_eq!(ended.code, Some(0), "{ended:?}");
-    let told = ended.err.replace("\n  ", " ");
-    assert!(told.contains("`env` and the command go unencrypted"), "{ended:?}");
+    let message = ended.err.replace("\n  ", " ");
+    assert!(message.contains("`env` and the command go unencrypted"), "{ended:?}");
     assert!(ended.err.lines().all(|line| line.chars().count() <= 80), "{ended:?}");
 
-    for (file, text, told) in [
+    for (file, text, message) in [
         ("a.yaml", r#"services: {a: {image: ./none.tar, "\e[2J\x9b": 1}}"#, "`[2J` is unknown"),
         ("a.toml", r#""\u001b[2J\u009b" = 1"#, "[2J"),
         ("b.toml", &"# a comment\n".repeat(100_000), "it has more than 256 KiB"),
     ] {
         let Ended { code, err, .. } = run(file, text);
         let words = err.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(code != Some(0) && words.contains(told), "{err:?}");
+        assert!(code != Some(0) && words.contains(message), "{err:?}");
         assert!(!err.contains(['\u{1b}', '\u{9b}']), "{err:?}");
     }
 

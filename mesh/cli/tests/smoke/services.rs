@@ -21,14 +21,14 @@ fn file(board: &Board, text: &str) -> String {
     path.display().to_string()
 }
 
-fn reigns(board: &Board) -> bool {
+fn has_master(board: &Board) -> bool {
     board.status().is_some_and(|status| status["master"]["reigns"] == true)
 }
 
 #[test]
 fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     let founder = Board::founder();
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     assert!(founder.text(&["ps"]).out.starts_with("Nothing runs yet"));
     let ran = founder.text(&["run", &file(&founder, TALKS)]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
@@ -53,9 +53,9 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
     founder.ask(&["resolve", "talks", "--port", "x"]).failure(4, "no-such-port");
     founder.ask(&["resolve", "nobody"]).failure(4, "not-found");
 
-    let said = format!("hello from talks on {port}");
-    until("its output is in the log", || founder.text(&["logs", "talks"]).out.contains(&said));
-    assert!(founder.json(&["logs", "talks"])["lines"][0].as_str().unwrap().ends_with(&said));
+    let output = format!("hello from talks on {port}");
+    until("its output is in the log", || founder.text(&["logs", "talks"]).out.contains(&output));
+    assert!(founder.json(&["logs", "talks"])["lines"][0].as_str().unwrap().ends_with(&output));
     founder.ask(&["logs", "nobody"]).failure(4, "not-found");
 
     assert_eq!(founder.json(&["stop", "talks"])["done"], "stopped");
@@ -68,7 +68,7 @@ fn a_service_is_run_listed_resolved_read_stopped_and_removed() {
 #[test]
 fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     let founder = Board::founder();
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     let port = |ran: &Value| ran["endpoints"][0].as_str().unwrap().to_owned();
     // This service needs some time to end.
     let slow = TALKS.replace("while :;", "trap 'sleep 1.5; exit 0' TERM; while :;");
@@ -89,8 +89,8 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     founder.json(&["rm", "brief"]);
 
     let missing = "name = \"bad\"\ncommand = [\"./nowhere\"]";
-    let told = founder.ask(&["run", &file(&founder, missing)]).failure(1, "not-running");
-    assert!(told.contains("hedgerow"), "{told}");
+    let message = founder.ask(&["run", &file(&founder, missing)]).failure(1, "not-running");
+    assert!(message.contains("hedgerow"), "{message}");
     let bad = founder.ps().as_array().unwrap().clone();
     let why = bad.iter().find(|it| it["instance"] == "bad").unwrap()["why"].to_string();
     assert!(why.contains("./nowhere (looked up in ") && why.contains("services/bad)"), "{why}");
@@ -99,15 +99,15 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
 #[test]
 fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
     let founder = Board::founder();
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
     // The service itself does not notice that another process uses its port.
     let fixed =
         TALKS.replace("{ name = \"http\" }", &format!("{{ name = \"http\", port = {port} }}"));
     founder.ask(&["run", &file(&founder, &fixed)]).failure(1, "not-running");
-    let told = founder.ps()[0]["why"].to_string();
-    assert!(told.contains(&port.to_string()) && told.contains("in use"), "{told}");
+    let message = founder.ps()[0]["why"].to_string();
+    assert!(message.contains(&port.to_string()) && message.contains("in use"), "{message}");
     founder.ask(&["resolve", "talks", "--port", "http"]).failure(1, "not-serving");
     drop(other);
     until("it runs once the port is free", || founder.ps()[0]["state"] == "running");
@@ -116,8 +116,8 @@ fn a_service_whose_port_is_in_use_does_not_run_and_is_not_resolved() {
 #[test]
 fn init_accepts_flags_for_a_board_only_with_up() {
     let board = Board::new();
-    let told = board.ask(&["init", "home", "--name", "pi-1"]).failure(2, "without-up");
-    assert!(told.contains("add --up"), "{told}");
+    let message = board.ask(&["init", "home", "--name", "pi-1"]).failure(2, "without-up");
+    assert!(message.contains("add --up"), "{message}");
     assert!(!board.home.exists(), "the command must fail before it creates anything");
 }
 
@@ -125,14 +125,14 @@ fn init_accepts_flags_for_a_board_only_with_up() {
 fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() {
     let founder = Board::founder();
     let guest = Board::guest(&founder, "guest");
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     // The root key can be kept offline.
     fs::remove_file(founder.home.join("root.key")).unwrap();
     let placed = founder.json(&["run", &file(&founder, TALKS)]);
     assert_eq!(placed["instance"], "talks");
     // A board that only joined cannot give orders.
-    let told = guest.ask(&["run", &file(&guest, TALKS)]).failure(7, "no-operator");
-    assert!(told.contains("operator.key") && told.contains("hedgerow init"), "{told}");
+    let message = guest.ask(&["run", &file(&guest, TALKS)]).failure(7, "no-operator");
+    assert!(message.contains("operator.key") && message.contains("hedgerow init"), "{message}");
     guest.ask(&["rm", "talks"]).failure(7, "no-operator");
     until("both know it", || guest.ps()[0]["state"] == "running");
 
@@ -144,15 +144,15 @@ fn only_a_folder_with_the_operators_key_gives_orders_and_it_needs_no_root_key() 
     until("it is gone", || guest.ps() == Value::Array(Vec::new()));
 
     fs::remove_file(founder.home.join("operator.credential")).unwrap();
-    let told = founder.ask(&["stop", "talks"]).failure(7, "no-operator");
-    assert!(told.contains("operator.credential"), "{told}");
+    let message = founder.ask(&["stop", "talks"]).failure(7, "no-operator");
+    assert!(message.contains("operator.credential"), "{message}");
 }
 
 #[test]
 fn a_leave_that_is_refused_moves_nothing() {
     let founder = Board::founder();
     let guest = Board::guest(&founder, "guest");
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     founder.json(&["run", &file(&founder, TALKS)]);
     let on_founder = || {
         let it = founder.ps()[0].clone();
@@ -165,8 +165,8 @@ fn a_leave_that_is_refused_moves_nothing() {
     }
     until("it runs on the founder, and is protected", || on_founder().is_some());
     let before = on_founder();
-    let told = founder.ask(&["leave"]).failure(1, "decides-alone");
-    assert!(told.contains("needed to decide"), "{told}");
+    let message = founder.ask(&["leave"]).failure(1, "decides-alone");
+    assert!(message.contains("needed to decide"), "{message}");
     assert_eq!(on_founder(), before);
     // The other board may leave, and its role as standby ends.
     guest.json(&["leave"]);
@@ -178,25 +178,31 @@ fn a_leave_that_is_refused_moves_nothing() {
 #[test]
 fn the_only_board_of_a_service_leaves_only_by_force() {
     let mut founder = Board::founder();
-    until("a master is elected", || reigns(&founder));
+    until("a master is elected", || has_master(&founder));
     founder.json(&["run", &file(&founder, TALKS)]);
-    let told = founder.ask(&["leave"]).failure(1, "services-stay");
-    assert!(told.contains("`talks` needs this board") && told.contains("--force"), "{told}");
+    let message = founder.ask(&["leave"]).failure(1, "services-stay");
+    assert!(
+        message.contains("`talks` needs this board") && message.contains("--force"),
+        "{message}"
+    );
     assert_eq!(founder.json(&["ps"])[0]["state"], "running");
     founder.json(&["leave", "--force"]);
     assert_eq!(founder.ends(), Some(0));
-    let told = founder.ask(&["status"]).failure(3, "no-daemon");
-    assert!(told.contains("has left its mesh") && told.contains("hedgerow join TICKET"), "{told}");
+    let message = founder.ask(&["status"]).failure(3, "no-daemon");
+    assert!(
+        message.contains("has left its mesh") && message.contains("hedgerow join TICKET"),
+        "{message}"
+    );
 }
 
 #[test]
-fn a_bad_service_file_is_told_with_file_line_and_column() {
+fn a_bad_service_file_is_reported_with_file_line_and_column() {
     let board = Board::new();
     board.json(&["init", "home"]);
     let path = file(&board, "name = \"a\"\ncommand = [\"true\"]\n  retsart = {}\n");
-    let told = board.ask(&["run", &path]).failure(6, "service-file");
-    assert!(told.starts_with(&format!("{path}:3:3: unknown field `retsart`")), "{told}");
-    assert!(told.ends_with("did you mean `restart`?"), "{told}");
+    let message = board.ask(&["run", &path]).failure(6, "service-file");
+    assert!(message.starts_with(&format!("{path}:3:3: unknown field `retsart`")), "{message}");
+    assert!(message.ends_with("did you mean `restart`?"), "{message}");
     board.ask(&["run", "/nowhere.toml"]).failure(7, "data-folder");
     let right = file(&board, TALKS);
     board.ask(&["run", &right]).failure(3, "no-daemon");

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::harness::board::{Ended, Place, finish, fits, hedgerow, mode};
 
 /// A folder with the repository `updates`, and the key folder of each person.
-struct Desk(Place);
+struct Workspace(Place);
 
-impl Desk {
+impl Workspace {
     fn new() -> Self {
-        let desk = Self(Place::new());
-        fs::write(desk.path("app"), "content").unwrap();
-        desk
+        let workspace = Self(Place::new());
+        fs::write(workspace.path("app"), "content").unwrap();
+        workspace
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -60,113 +60,113 @@ impl Desk {
 
 #[test]
 fn one_person_is_ready_after_one_command_and_releases_without_the_offline_keys() {
-    let desk = Desk::new();
-    desk.ask("sign").failure(4, "no-repository");
-    assert!(desk.waiting("init").is_empty());
-    desk.ask("init").failure(1, "repository-exists");
+    let workspace = Workspace::new();
+    workspace.ask("sign").failure(4, "no-repository");
+    assert!(workspace.waiting("init").is_empty());
+    workspace.ask("init").failure(1, "repository-exists");
     for role in ["root", "targets", "snapshot", "timestamp", "all"] {
-        assert!(desk.waiting(&format!("rotate {role}")).is_empty());
+        assert!(workspace.waiting(&format!("rotate {role}")).is_empty());
     }
-    assert!(desk.waiting("channel site=barn --signers 2/3").is_empty());
-    fits(&desk.text("keys").out);
-    for name in desk.files("updates-keys").keys().filter(|name| name.ends_with(".key")) {
-        let path = desk.path("updates-keys").join(name);
+    assert!(workspace.waiting("channel site=barn --signers 2/3").is_empty());
+    fits(&workspace.text("keys").out);
+    for name in workspace.files("updates-keys").keys().filter(|name| name.ends_with(".key")) {
+        let path = workspace.path("updates-keys").join(name);
         assert_eq!(mode(&path), 0o600);
         if name.starts_with("root-") || name.starts_with("targets-") {
             fs::remove_file(path).unwrap();
         }
     }
-    assert!(desk.waiting("add app --to app --channel site=barn").is_empty());
-    assert_eq!(desk.waiting("rotate timestamp"), ["root"]);
-    desk.ask("discard").json();
-    assert!(desk.waiting("sign --valid 7d").is_empty());
-    assert_eq!(desk.trusted(), (5, 1));
-    desk.ask("sign --keys nowhere").failure(1, "signing-key");
+    assert!(workspace.waiting("add app --to app --channel site=barn").is_empty());
+    assert_eq!(workspace.waiting("rotate timestamp"), ["root"]);
+    workspace.ask("discard").json();
+    assert!(workspace.waiting("sign --valid 7d").is_empty());
+    assert_eq!(workspace.trusted(), (5, 1));
+    workspace.ask("sign --keys nowhere").failure(1, "signing-key");
 }
 
 #[test]
 fn two_of_three_root_keys_replace_the_third_and_never_share_a_folder() {
-    let desk = Desk::new();
-    let keys =
-        ["a", "b", "c", "d"].map(|name| desk.ask(&format!("keygen {name} --keys {name}")).json());
+    let workspace = Workspace::new();
+    let keys = ["a", "b", "c", "d"]
+        .map(|name| workspace.ask(&format!("keygen {name} --keys {name}")).json());
     let [a, b, c, d] = keys.each_ref().map(|key| key["public"].as_str().unwrap());
     let init = format!("init --signers root:2/3 --key root:{a} --key root:{b} --key root:{c}");
-    assert_eq!(desk.waiting(&init), ["root"]);
-    assert_eq!(desk.waiting("sign --keys a"), ["root"]);
-    assert_eq!(desk.waiting("sign --keys a"), ["root"]);
-    assert_eq!(desk.waiting("sign --keys c"), ["snapshot"]);
-    assert!(desk.waiting("sign").is_empty());
+    assert_eq!(workspace.waiting(&init), ["root"]);
+    assert_eq!(workspace.waiting("sign --keys a"), ["root"]);
+    assert_eq!(workspace.waiting("sign --keys a"), ["root"]);
+    assert_eq!(workspace.waiting("sign --keys c"), ["snapshot"]);
+    assert!(workspace.waiting("sign").is_empty());
 
     let [lost, new] = [2, 3].map(|at| keys[at]["id"].as_str().unwrap());
-    desk.waiting(&format!("rotate root --only {} --key {d}", &lost[..12]));
-    let changes = desk.text("sign --dry-run --keys a").out;
+    workspace.waiting(&format!("rotate root --only {} --key {d}", &lost[..12]));
+    let changes = workspace.text("sign --dry-run --keys a").out;
     assert!(changes.contains(new) && !changes.contains(lost), "{changes}");
-    desk.waiting("sign --keys a");
-    assert_eq!(desk.waiting("sign --keys d"), ["root"]);
-    assert_eq!(desk.waiting("sign --keys b"), ["timestamp"]);
-    assert_eq!(desk.trusted(), (1, 0));
-    assert!(desk.waiting("sign").is_empty());
-    assert_eq!(desk.trusted(), (2, 0));
+    workspace.waiting("sign --keys a");
+    assert_eq!(workspace.waiting("sign --keys d"), ["root"]);
+    assert_eq!(workspace.waiting("sign --keys b"), ["timestamp"]);
+    assert_eq!(workspace.trusted(), (1, 0));
+    assert!(workspace.waiting("sign").is_empty());
+    assert_eq!(workspace.trusted(), (2, 0));
 }
 
 #[test]
 fn an_encrypted_key_needs_its_passphrase_and_its_successor_is_encrypted_too() {
-    let desk = Desk::new();
+    let workspace = Workspace::new();
     // Of two byte order marks, one stays in the passphrase: such keys come from release 0.3.0.
-    fs::write(desk.path("right"), "\u{feff}\u{feff}grüne Hecke\n").unwrap();
-    desk.waiting("init");
-    desk.waiting("rotate all --passphrase-file right");
-    fs::write(desk.path("right"), "\u{feff}grüne Hecke\n").unwrap();
+    fs::write(workspace.path("right"), "\u{feff}\u{feff}grüne Hecke\n").unwrap();
+    workspace.waiting("init");
+    workspace.waiting("rotate all --passphrase-file right");
+    fs::write(workspace.path("right"), "\u{feff}grüne Hecke\n").unwrap();
     for words in ["add app --to app", "rotate all"] {
-        assert!(desk.ask(words).failure(1, "signing-key").contains("--passphrase-file"));
+        assert!(workspace.ask(words).failure(1, "signing-key").contains("--passphrase-file"));
     }
-    let wrong = desk.ask("add app --to app --passphrase-file app");
+    let wrong = workspace.ask("add app --to app --passphrase-file app");
     assert!(wrong.failure(1, "signing-key").contains("is wrong"));
-    for (text, told) in
+    for (text, message) in
         [("\ngrüne Hecke", "first line of bad is empty"), ("grüne Hecke ", "a space")]
     {
-        fs::write(desk.path("bad"), text).unwrap();
-        let wrong = desk.ask("add app --to app --passphrase-file bad");
-        assert!(wrong.failure(1, "signing-key").contains(told), "{wrong:?}");
+        fs::write(workspace.path("bad"), text).unwrap();
+        let wrong = workspace.ask("add app --to app --passphrase-file bad");
+        assert!(wrong.failure(1, "signing-key").contains(message), "{wrong:?}");
     }
-    assert!(desk.waiting("sign").is_empty(), "the timestamp needs only its own key");
-    assert!(desk.waiting("add app --to app --passphrase-file right").is_empty());
-    assert_eq!(desk.trusted(), (1, 1));
+    assert!(workspace.waiting("sign").is_empty(), "the timestamp needs only its own key");
+    assert!(workspace.waiting("add app --to app --passphrase-file right").is_empty());
+    assert_eq!(workspace.trusted(), (1, 1));
 }
 
 #[test]
 fn a_stranger_who_can_write_to_the_repository_gets_no_signature_unseen() {
-    let desk = Desk::new();
-    desk.waiting("init");
-    desk.waiting("add app --to evil --keys stranger");
-    assert_eq!(desk.waiting("add app --to app"), ["all"]);
-    assert!(desk.text("sign --dry-run").out.contains("all/evil/1"));
-    fs::write(desk.path("updates/drafts/all.json"), "{").unwrap();
-    desk.ask("sign").failure(1, "bad-draft");
-    desk.ask("discard").json();
+    let workspace = Workspace::new();
+    workspace.waiting("init");
+    workspace.waiting("add app --to evil --keys stranger");
+    assert_eq!(workspace.waiting("add app --to app"), ["all"]);
+    assert!(workspace.text("sign --dry-run").out.contains("all/evil/1"));
+    fs::write(workspace.path("updates/drafts/all.json"), "{").unwrap();
+    workspace.ask("sign").failure(1, "bad-draft");
+    workspace.ask("discard").json();
 
-    fs::write(desk.path("updates/metadata/1.all.json"), "{}").unwrap();
-    desk.ask("sign").failure(1, "bad-repository");
-    fs::remove_dir_all(desk.path("updates")).unwrap();
-    desk.waiting("init --keys stranger");
-    desk.ask("sign").failure(1, "other-repository");
+    fs::write(workspace.path("updates/metadata/1.all.json"), "{}").unwrap();
+    workspace.ask("sign").failure(1, "bad-repository");
+    fs::remove_dir_all(workspace.path("updates")).unwrap();
+    workspace.waiting("init --keys stranger");
+    workspace.ask("sign").failure(1, "other-repository");
 }
 
 #[test]
 fn the_next_command_completes_a_change_that_was_written_by_half() {
-    let desk = Desk::new();
-    desk.waiting("init");
-    let obstacle = desk.path("updates/metadata/.part");
+    let workspace = Workspace::new();
+    workspace.waiting("init");
+    let obstacle = workspace.path("updates/metadata/.part");
     fs::create_dir(&obstacle).unwrap();
-    desk.ask("rotate timestamp").failure(1, "update-file");
+    workspace.ask("rotate timestamp").failure(1, "update-file");
     fs::remove_dir(obstacle).unwrap();
-    assert_eq!(desk.ask("keys").json()[0]["version"], json!(2));
-    assert_eq!(desk.trusted(), (2, 0));
+    assert_eq!(workspace.ask("keys").json()[0]["version"], json!(2));
+    assert_eq!(workspace.trusted(), (2, 0));
 }
 
 #[test]
 fn wrong_options_create_no_repository() {
-    let desk = Desk::new();
+    let workspace = Workspace::new();
     for options in [
         "--signers root:0/1",
         "--signers root:3/2",
@@ -174,22 +174,22 @@ fn wrong_options_create_no_repository() {
         "--channel ../x",
         "--channel root",
     ] {
-        assert_eq!(desk.ask(&format!("init {options}")).code, Some(2), "{options}");
+        assert_eq!(workspace.ask(&format!("init {options}")).code, Some(2), "{options}");
     }
-    desk.ask("init --key root:app").failure(1, "signing-key");
-    assert!(desk.waiting("init").is_empty());
-    desk.ask("rotate beta").failure(4, "no-role");
-    desk.ask("rotate root --only x").failure(4, "no-key");
+    workspace.ask("init --key root:app").failure(1, "signing-key");
+    assert!(workspace.waiting("init").is_empty());
+    workspace.ask("rotate beta").failure(4, "no-role");
+    workspace.ask("rotate root --only x").failure(4, "no-key");
 }
 
 #[test]
 fn discard_removes_the_content_of_drafts_only() {
-    let desk = Desk::new();
-    desk.waiting("init");
-    desk.waiting("add app --to app");
-    let published = desk.files("updates/targets/all/app");
-    assert_eq!(desk.waiting("add app --to app --keys stranger"), ["all"]);
-    assert_ne!(desk.files("updates/targets/all/app"), published);
-    desk.ask("discard").json();
-    assert_eq!(desk.files("updates/targets/all/app"), published);
+    let workspace = Workspace::new();
+    workspace.waiting("init");
+    workspace.waiting("add app --to app");
+    let published = workspace.files("updates/targets/all/app");
+    assert_eq!(workspace.waiting("add app --to app --keys stranger"), ["all"]);
+    assert_ne!(workspace.files("updates/targets/all/app"), published);
+    workspace.ask("discard").json();
+    assert_eq!(workspace.files("updates/targets/all/app"), published);
 }

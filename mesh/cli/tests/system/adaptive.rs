@@ -27,7 +27,7 @@ fn seen(board: &Board, name: &str) -> Value {
 }
 
 #[test]
-fn only_services_that_name_a_figure_follow_it() {
+fn only_services_that_name_a_capacity_follow_it() {
     let mut board = Board::new();
     board.json(&["init", "home"]);
     fs::write(board.home.join("hedgerow.toml"), "memory = '1 GiB'\nclass = 'Med'").unwrap();
@@ -40,7 +40,7 @@ fn only_services_that_name_a_figure_follow_it() {
     assert_eq!(starts(&board, "slots"), ["127.0.0.1 2"]);
     assert_eq!(starts(&board, "memory"), ["768"]);
 
-    // The next agent must find out with which figures they run.
+    // The next agent must find out with which values they run.
     board.signal(Signal::KILL);
     board.ends();
     board.up("pi");

@@ -67,8 +67,8 @@ impl Receiver {
         accepted.map(|it| serde_json::from_str(&it.body).unwrap()).collect()
     }
 
-    /// What it was told about each problem: `+` for its beginning, `-` for its end.
-    fn told(&self) -> BTreeMap<String, String> {
+    /// The notifications for each problem: `+` for its beginning, `-` for its end.
+    fn notifications(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::<String, String>::new();
         for message in self.messages() {
             for (list, sign) in [("wrong", '+'), ("well", '-')] {
@@ -89,14 +89,14 @@ impl Receiver {
     }
 
     fn present(&self) -> BTreeSet<String> {
-        self.told().into_iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).collect()
+        self.notifications().into_iter().filter(|it| it.1.ends_with('+')).map(|it| it.0).collect()
     }
 
-    /// Waits until nothing is left to tell, and these boards have stored what was told. A sender that dies between a delivery and
+    /// Waits until nothing is left to send, and these boards have stored what was sent. A sender that dies between a delivery and
     /// that moment causes a second message.
     #[track_caller]
     fn agrees_with(&self, boards: &[Board], numbers: &[u8]) {
-        until("the boards have stored what was told", || {
+        until("the boards have stored what was sent", || {
             numbers.iter().map(|it| &boards[usize::from(*it)]).all(|board| {
                 let (status, stored) = (board.status().unwrap(), stored_problems(board));
                 let mut problems = status["problems"].as_array().unwrap().iter().map(key);
@@ -124,7 +124,7 @@ fn key(problem: &Value) -> String {
     format!("{} {}", problem["code"].as_str().unwrap(), problem["subject"].as_str().unwrap())
 }
 
-/// The problems that the file of a board has as told and not over.
+/// The problems that the file of a board lists as reported and not over.
 fn stored_problems(board: &Board) -> BTreeSet<String> {
     let bytes = fs::read(board.home.join(".hedgerow-alerts")).unwrap_or_default();
     let stored: Value = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -151,7 +151,7 @@ fn kill(board: &mut Board) {
 }
 
 #[test]
-fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
+fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
     let (receiver, mut boards) = (Receiver::new(), mesh_of(3));
     for board in &boards {
         board.json(&["alert", "add", &format!("{}/json", receiver.url), "--after", "1s"]);
@@ -172,15 +172,15 @@ fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
     receiver.knows(&[&down(master)]);
     up(&mut boards[usize::from(master)], master);
     receiver.knows(&[]);
-    assert_eq!(receiver.told()[&down(master)], "+-");
+    assert_eq!(receiver.notifications()[&down(master)], "+-");
 
     receiver.agrees_with(&boards, &[0, 1, 2]);
     let sender = number(&senders(&boards[0])[0]["name"]);
-    let before = receiver.told().remove(&down(sender)).unwrap_or_default();
+    let before = receiver.notifications().remove(&down(sender)).unwrap_or_default();
     kill(&mut boards[usize::from(sender)]);
     receiver.knows(&[&down(sender)]);
 
-    // The board that has told this dies, too. The last one tells only the news.
+    // The board that has reported this dies, too. The last one reports only the news.
     let messages = receiver.messages();
     let second = number(&messages.last().unwrap()["board"]);
     let last = 3 - sender - second;
@@ -196,13 +196,16 @@ fn each_death_is_told_once_and_so_is_its_end_whoever_dies() {
     receiver.knows(&[&down(sender)]);
     up(&mut boards[usize::from(sender)], sender);
     receiver.knows(&[]);
-    let told = receiver.told();
-    assert_eq!(told[&down(sender)], before + "+-");
-    assert!(told.values().all(|signs| *signs == "+-".repeat(signs.len() / 2)), "{told:?}");
+    let notifications = receiver.notifications();
+    assert_eq!(notifications[&down(sender)], before + "+-");
+    assert!(
+        notifications.values().all(|signs| *signs == "+-".repeat(signs.len() / 2)),
+        "{notifications:?}"
+    );
 }
 
 #[test]
-fn a_threshold_on_a_board_without_a_target_is_told_although_the_receiver_fails_at_first() {
+fn a_threshold_on_a_board_without_a_target_is_reported_although_the_receiver_fails_at_first() {
     let (receiver, boards) = (Receiver::new(), mesh_of(2));
     receiver.status.store(503, Ordering::SeqCst);
     let target = |path| {
@@ -218,14 +221,14 @@ fn a_threshold_on_a_board_without_a_target_is_told_although_the_receiver_fails_a
     let checked = boards[1].text(&["status", "--check"]);
     assert!(checked.code == Some(12) && checked.prose().contains("answered 503"), "{checked:?}");
     receiver.status.store(200, Ordering::SeqCst);
-    let told = || receiver.told().remove("memory pi-1").unwrap_or_default();
-    until("it is told", || told() == "+");
+    let notifications = || receiver.notifications().remove("memory pi-1").unwrap_or_default();
+    until("it is told", || notifications() == "+");
 
     set(&boards[1], "[thresholds]\nmemory = 'plenty'");
     until("the mistake shows", || has_problem(&boards[0], "settings pi-1"));
     assert!(has_problem(&boards[1], "memory pi-1"), "the former settings stay");
     set(&boards[1], "");
-    until("its end is told", || told() == "+-");
+    until("its end is told", || notifications() == "+-");
     assert!(!has_problem(&boards[0], "alert-failed json") && !receiver.at("/hangs").is_empty());
     let heard =
         boards[1].events() + &fs::read_to_string(boards[1].home.join(".hedgerow-alerts")).unwrap();

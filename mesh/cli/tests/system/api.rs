@@ -79,7 +79,7 @@ fn a_revocation_by_another_root_is_refused() {
 }
 
 #[test]
-fn an_order_that_no_operator_of_this_mesh_signed_is_refused_and_told_why() {
+fn an_order_that_no_operator_of_this_mesh_signed_is_refused_with_the_reason() {
     use hedgerow::proto::bounded::{List, Text};
     use hedgerow::proto::id::{CellId, Keypair, MeshId};
     use hedgerow::proto::order::{Action, Order, SignedOrder};

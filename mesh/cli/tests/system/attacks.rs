@@ -25,7 +25,7 @@ const ONLINE: usize = 1;
 const CHANNEL: [usize; 2] = [2, 3];
 const NEW_ONLINE: usize = 4;
 
-struct Scene {
+struct Fixture {
     boards: [Board; 3],
     ticket: Ticket,
     repository: Repository,
@@ -35,50 +35,50 @@ struct Scene {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn ten_attacks_install_nothing_and_block_no_honest_release() {
-    let mut scene = Scene::new();
-    let first = scene.sign(1, "1");
-    scene.installs("1");
-    let before = scene.repository.clone();
-    scene.sign(2, "2");
-    scene.installs("12");
+    let mut fixture = Fixture::new();
+    let first = fixture.sign(1, "1");
+    fixture.installs("1");
+    let before = fixture.repository.clone();
+    fixture.sign(2, "2");
+    fixture.installs("12");
 
     println!("replay: an old release, unchanged");
-    scene.offer(&first, "version 1 of `timestamp` is older").await;
+    fixture.offer(&first, "version 1 of `timestamp` is older").await;
 
     println!("rollback: the stolen online key presents the old release as new");
     let mut files = first.clone();
-    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = 3.into());
-    scene.offer(&files, "version 1 of `snapshot` is older").await;
+    fixture.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = 3.into());
+    fixture.offer(&files, "version 1 of `snapshot` is older").await;
 
     println!("mix-and-match: a new snapshot with the channel of another signed release");
-    let mut files = scene.fork(scene.repository.clone(), 3, "y");
-    files.extend(scene.fork(scene.repository.clone(), 3, "x").remove_entry("3.all.json"));
-    scene.offer(&files, "`all` is not the expected document").await;
+    let mut files = fixture.fork(fixture.repository.clone(), 3, "y");
+    files.extend(fixture.fork(fixture.repository.clone(), 3, "x").remove_entry("3.all.json"));
+    fixture.offer(&files, "`all` is not the expected document").await;
 
     println!("key compromise: the online key, and one of the two keys of the channel");
     let pin = json!({ "version": 3 });
-    scene.forge(&mut files, "3.all.json", CHANNEL[0], |_| {});
-    scene.forge(&mut files, "3.snapshot.json", ONLINE, |it| it["meta"]["all.json"] = pin.clone());
-    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["meta"]["snapshot.json"] = pin);
-    scene.offer(&files, "has 1 of the 2 valid signatures").await;
+    fixture.forge(&mut files, "3.all.json", CHANNEL[0], |_| {});
+    fixture.forge(&mut files, "3.snapshot.json", ONLINE, |it| it["meta"]["all.json"] = pin.clone());
+    fixture.forge(&mut files, "timestamp.json", ONLINE, |it| it["meta"]["snapshot.json"] = pin);
+    fixture.offer(&files, "has 1 of the 2 valid signatures").await;
 
     println!("equivocation: a second release with the present timestamp version");
-    let files = scene.fork(before, 3, "x");
-    scene.offer(&files, "two different timestamps").await;
+    let files = fixture.fork(before, 3, "x");
+    fixture.offer(&files, "two different timestamps").await;
     let proof =
         |board: &Board| fs::read(board.home.join("updates/equivocation.second.json")).unwrap();
-    assert!(scene.boards.iter().all(|board| proof(board) == files["timestamp.json"]));
+    assert!(fixture.boards.iter().all(|board| proof(board) == files["timestamp.json"]));
 
-    endless_data(&scene).await;
-    wrong_target_and_slow_retrieval(&mut scene).await;
-    freeze(&mut scene).await;
-    fast_forward(&mut scene).await;
+    endless_data(&fixture).await;
+    wrong_target_and_slow_retrieval(&mut fixture).await;
+    freeze(&mut fixture).await;
+    fast_forward(&mut fixture).await;
 }
 
-async fn endless_data(scene: &Scene) {
+async fn endless_data(fixture: &Fixture) {
     println!("endless data: in a document, and in a message");
     let files = [("timestamp.json".into(), vec![b' '; 20_000])].into();
-    for mut member in scene.offer(&files, "exceeds the limit").await {
+    for mut member in fixture.offer(&files, "exceeds the limit").await {
         let mut sent = 0;
         while member.write(&[0xff; 1 << 16]).await {
             sent += 1 << 16;
@@ -87,53 +87,53 @@ async fn endless_data(scene: &Scene) {
     }
 }
 
-async fn wrong_target_and_slow_retrieval(scene: &mut Scene) {
+async fn wrong_target_and_slow_retrieval(fixture: &mut Fixture) {
     println!("wrong target: honest metadata, and other bytes");
-    let files = scene.sign(3, "3");
-    scene.offer(&files, r#""timestamp":3"#).await;
+    let files = fixture.sign(3, "3");
+    fixture.offer(&files, r#""timestamp":3"#).await;
     let index = [&1_u32.to_le_bytes()[..], &Id::of(b"3").0].concat();
     let content = Id::of(&index);
     let chunk = |bytes| frame(Head::Chunk { content, chunk: 0 }, bytes);
     let bytes = [frame(Head::Index { content }, &index), chunk(b"x")].concat();
-    scene.insist(&bytes, "a false chunk").await;
+    fixture.send_until(&bytes, "a false chunk").await;
 
     println!("slow retrieval: the first source of a chunk never ends its message");
     let mut slow =
-        join_all(scene.boards.iter().map(|board| Member::join(board, &scene.ticket))).await;
+        join_all(fixture.boards.iter().map(|board| Member::join(board, &fixture.ticket))).await;
     let have = frame(Head::Have { content, asks: false, starves: false }, &[1]);
     for bytes in [&have[..]; 5].into_iter().chain(chunk(b"3").chunks(2).take(5)) {
         join_all(slow.iter_mut().map(|member| member.write(bytes))).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    scene.installs("123");
+    fixture.installs("123");
 }
 
-async fn freeze(scene: &mut Scene) {
+async fn freeze(fixture: &mut Fixture) {
     println!("freeze: a release is withheld until it has expired, and arrives with its content");
-    scene.add(4, "x");
-    scene.repository.sign_for(&scene.keys, now() - 60, Some(30)).unwrap();
-    scene.offer(&scene.repository.files(), r#""state":"stale""#).await;
-    scene.push();
+    fixture.add(4, "x");
+    fixture.repository.sign_for(&fixture.keys, now() - 60, Some(30)).unwrap();
+    fixture.offer(&fixture.repository.files(), r#""state":"stale""#).await;
+    fixture.push();
     until("all boards have the content and refuse it", || {
-        let status = scene.boards[0].updates();
+        let status = fixture.boards[0].updates();
         status["releases"][0]["boards"].to_string().matches("has expired").count() == 3
     });
-    scene.sign(5, "5");
-    scene.installs("1235");
+    fixture.sign(5, "5");
+    fixture.installs("1235");
 }
 
-async fn fast_forward(scene: &mut Scene) {
+async fn fast_forward(fixture: &mut Fixture) {
     println!("fast-forward: the stolen online key takes the highest version, until a rotation");
-    let mut files = scene.repository.files();
-    scene.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = u64::MAX.into());
-    scene.offer(&files, &format!(r#""timestamp":{}"#, u64::MAX)).await;
-    scene.repository.set_keys("timestamp", &[scene.keys[NEW_ONLINE].public()], 1).unwrap();
-    scene.sign(6, "6");
-    scene.installs("12356");
-    scene.offer(&files, "has 0 of the 1 valid signatures").await;
+    let mut files = fixture.repository.files();
+    fixture.forge(&mut files, "timestamp.json", ONLINE, |it| it["version"] = u64::MAX.into());
+    fixture.offer(&files, &format!(r#""timestamp":{}"#, u64::MAX)).await;
+    fixture.repository.set_keys("timestamp", &[fixture.keys[NEW_ONLINE].public()], 1).unwrap();
+    fixture.sign(6, "6");
+    fixture.installs("12356");
+    fixture.offer(&files, "has 0 of the 1 valid signatures").await;
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let mut boards = [Board::founder(), Board::new(), Board::new()];
         let ticket = boards[0].ticket();
@@ -225,12 +225,15 @@ impl Scene {
     async fn offer(&self, files: &Files, sign: &str) -> Vec<Member> {
         let versions = Versions { root: u64::MAX, ..Versions::default() };
         let summary = frame(Head::Summary { versions, notes: 0, asks: false }, &[]);
-        self.insist(&[summary, frame(Head::Metadata, &encode_files(files))].concat(), sign).await
+        self.send_until(&[summary, frame(Head::Metadata, &encode_files(files))].concat(), sign)
+            .await
     }
 
-    async fn insist(&self, bytes: &[u8], sign: &str) -> Vec<Member> {
-        join_all(self.boards.iter().map(|board| Member::insist(board, &self.ticket, bytes, sign)))
-            .await
+    async fn send_until(&self, bytes: &[u8], sign: &str) -> Vec<Member> {
+        join_all(
+            self.boards.iter().map(|board| Member::send_until(board, &self.ticket, bytes, sign)),
+        )
+        .await
     }
 }
 

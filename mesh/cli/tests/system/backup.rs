@@ -17,13 +17,13 @@ use crate::revisions::operator;
 const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
 
 /// The files of a user, with the passphrase.
-struct Desk(Place);
+struct UserFiles(Place);
 
-impl Desk {
+impl UserFiles {
     fn new() -> Self {
-        let desk = Self(Place::new());
-        fs::write(desk.path("passphrase"), "tulip and aster\n").unwrap();
-        desk
+        let user_files = Self(Place::new());
+        fs::write(user_files.path("passphrase"), "tulip and aster\n").unwrap();
+        user_files
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -91,69 +91,71 @@ fn seen(boards: &[Board]) -> Vec<(String, bool, Vec<u8>)> {
 }
 
 /// Two containers with imports, and ten processes, whose names it returns. One has shards, one a history, and one is stopped.
-fn run_twelve_services(desk: &Desk, old: &[Board]) -> Vec<String> {
+fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     let script = "[ -e /data/mark ] || busybox head -c 5000 /dev/urandom > /data/mark; \
                   trap exit TERM; busybox cat /seed/text > /data/$PASSWORD; busybox sleep 1000 & wait";
-    save_image_with(&desk.0.0, &desk.path("image.tar"), script);
-    fs::create_dir(desk.path("seed")).unwrap();
-    fs::write(desk.path("seed/text"), noise(1, 1)).unwrap();
-    fs::create_dir(desk.path("first")).unwrap();
-    fs::write(desk.path("first/rows"), "imported").unwrap();
+    save_image_with(&user_files.0.0, &user_files.path("image.tar"), script);
+    fs::create_dir(user_files.path("seed")).unwrap();
+    fs::write(user_files.path("seed/text"), noise(1, 1)).unwrap();
+    fs::create_dir(user_files.path("first")).unwrap();
+    fs::write(user_files.path("first/rows"), "imported").unwrap();
     for name in ["shop", "wiki"] {
         let text = format!(
             "name: {name}\nservices:\n  app:\n    image: ./image.tar\n    environment: [PASSWORD=first]\n    \
              volumes: [data:/data, ./seed:/seed:ro]\nvolumes:\n  data:\n"
         );
-        fs::write(desk.path(&format!("{name}.yaml")), text).unwrap();
-        desk.ask(&old[0], &format!("run {name}.yaml --import data=./first")).json();
+        fs::write(user_files.path(&format!("{name}.yaml")), text).unwrap();
+        user_files.ask(&old[0], &format!("run {name}.yaml --import data=./first")).json();
     }
     let processes: Vec<_> = (0..10).map(|number| format!("app-{number}")).collect();
     for name in &processes {
-        desk.run(&old[0], name, if name == "app-0" { "shards = 2" } else { "" });
+        user_files.run(&old[0], name, if name == "app-0" { "shards = 2" } else { "" });
     }
-    desk.run(&old[0], "app-1", "about = \"the second revision\"");
-    desk.ask(&old[0], "scale app-0 3").json();
+    user_files.run(&old[0], "app-1", "about = \"the second revision\"");
+    user_files.ask(&old[0], "scale app-0 3").json();
     seen(old);
-    desk.ask(&old[0], "scale app-0 2").json();
-    desk.ask(&old[0], "stop app-2").json();
+    user_files.ask(&old[0], "scale app-0 2").json();
+    user_files.ask(&old[0], "stop app-2").json();
     processes
 }
 
 /// Without a mesh, the backup `at` gives its keys and files, and a backup of `restored` the history.
-fn check_plain_files(desk: &Desk, restored: &Board, at: &str, root_key: &[u8]) {
-    let history = desk.ask(restored, "backup usb app-1").json();
-    desk.ask(&Board::new(), "restore --from usb app-1 --to history").json();
-    let revisions = fs::read(desk.path("history/services/app-1/revisions.json")).unwrap();
+fn check_plain_files(user_files: &UserFiles, restored: &Board, at: &str, root_key: &[u8]) {
+    let history = user_files.ask(restored, "backup usb app-1").json();
+    user_files.ask(&Board::new(), "restore --from usb app-1 --to history").json();
+    let revisions = fs::read(user_files.path("history/services/app-1/revisions.json")).unwrap();
     let revisions: Value = serde_json::from_slice(&revisions).unwrap();
     assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
 
-    desk.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
-    assert_eq!(fs::read(desk.path("plain/keys/root.key")).unwrap(), root_key);
-    assert!(fs::read(desk.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1));
-    assert!(desk.path("plain/services/wiki/files/wiki.yaml").exists());
+    user_files.ask(&Board::new(), &format!("restore --from usb --at {at} --to plain")).json();
+    assert_eq!(fs::read(user_files.path("plain/keys/root.key")).unwrap(), root_key);
+    assert!(
+        fs::read(user_files.path("plain/services/wiki/state/data/first")).unwrap() == noise(1, 1)
+    );
+    assert!(user_files.path("plain/services/wiki/files/wiki.yaml").exists());
 }
 
 #[test]
 fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let Some(_network) = own_network() else { return };
-    let (desk, mut old) = (Desk::new(), mesh_of(3));
-    let processes = run_twelve_services(&desk, &old);
+    let (user_files, mut old) = (UserFiles::new(), mesh_of(3));
+    let processes = run_twelve_services(&user_files, &old);
     let before = seen(&old);
     assert_eq!(before.len(), 14);
 
     // This leaves the archive of the read-only volume, and removes that of the writable one.
-    desk.ask(&old[0], "prune --yes").json();
-    let warnings = desk.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
+    user_files.ask(&old[0], "prune --yes").json();
+    let warnings = user_files.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
     assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
-    let made = desk.ask(&old[0], "backup usb --images --keys").json();
+    let made = user_files.ask(&old[0], "backup usb --images --keys").json();
     assert_eq!((&made["complete"], &made["warnings"]), (&true.into(), &Value::Array(Vec::new())));
     let root_key = fs::read(old[0].home.join("root.key")).unwrap();
     old.iter().for_each(|board| board.signal(Signal::KILL));
     old.iter_mut().for_each(|board| _ = board.ends());
     drop(old);
-    for file in files(&desk.0.0)
+    for file in files(&user_files.0.0)
         .iter()
-        .filter(|it| !it.starts_with(desk.path("usb")) && !it.ends_with("passphrase"))
+        .filter(|it| !it.starts_with(user_files.path("usb")) && !it.ends_with("passphrase"))
     {
         fs::remove_file(file).unwrap();
     }
@@ -161,7 +163,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     let new = mesh_of(3);
     // The first attempt is killed when it has brought some services back.
     let mut first =
-        desk.command(&new[0], "restore --from usb").stderr(Stdio::null()).spawn().unwrap();
+        user_files.command(&new[0], "restore --from usb").stderr(Stdio::null()).spawn().unwrap();
     until("some services are back", || new[0].ps().as_array().unwrap().len() >= 2);
     first.kill().unwrap();
     first.wait().unwrap();
@@ -171,34 +173,35 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     };
     let of_shop = epoch("shop");
     // A backup of the half restored mesh does not change what the command goes on with.
-    desk.ask(&new[0], "backup usb");
-    let restored = desk.ask(&new[0], "restore --from usb --yes").json();
+    user_files.ask(&new[0], "backup usb");
+    let restored = user_files.ask(&new[0], "restore --from usb --yes").json();
     assert_eq!(restored["services"].as_array().unwrap().len(), 12);
     assert_eq!(seen(&new), before);
     assert_eq!(epoch("shop"), of_shop, "what was done is not done again");
     for name in processes.iter().filter(|name| *name != "app-2") {
-        let got = || fs::read_to_string(desk.path(&format!("{name}.got"))).unwrap_or_default();
+        let got =
+            || fs::read_to_string(user_files.path(&format!("{name}.got"))).unwrap_or_default();
         until("the service has its secret", || got() == format!("secret-of-{name}\n"));
     }
-    assert_eq!(desk.ask(&new[0], "start app-0").json()["done"], "started");
+    assert_eq!(user_files.ask(&new[0], "start app-0").json()["done"], "started");
     assert_eq!(seen(&new), before, "the shard that `scale` took away stays stopped");
-    check_plain_files(&desk, &new[0], made["backup"].as_str().unwrap(), &root_key);
+    check_plain_files(&user_files, &new[0], made["backup"].as_str().unwrap(), &root_key);
 }
 
 #[test]
 fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     let Some(disk) = SmallDisk::new(60 << 10) else { return };
-    let (desk, board) = (Desk::new(), Board::founder());
+    let (user_files, board) = (UserFiles::new(), Board::founder());
     let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/state/data"));
-    let ask = |words: &str| desk.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
-    desk.run(&board, "db", "");
+    let ask = |words: &str| user_files.ask(&board, &words.replace("USB", usb.to_str().unwrap()));
+    user_files.run(&board, "db", "");
     ask("backup USB --existing").failure(4, "no-repository");
     ask("backup USB/not/mounted").failure(4, "no-repository");
     ask("backup USB").json();
 
     fs::write(&data, noise(1, 48)).unwrap();
     let packs = files(&usb.join("data")).len();
-    let mut cut = desk.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
+    let mut cut = user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
     while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
         assert!(cut.try_wait().unwrap().is_none(), "it has ended before the kill");
         std::thread::sleep(std::time::Duration::from_millis(1));
@@ -214,7 +217,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     );
 
     // The first service fits, and the second one does not.
-    desk.run(&board, "cache", "");
+    user_files.run(&board, "cache", "");
     fs::write(board.home.join("services/cache/state/data"), noise(3, 4)).unwrap();
     fs::write(&data, noise(2, 14)).unwrap();
     let before = files(&usb.join("data"));
@@ -224,7 +227,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
     disk.fill();
     ask("backup USB").failure(1, "disk-full");
     ask("restore --from USB --to plain").json();
-    assert!(fs::read(desk.path("plain/services/db/state/data")).unwrap() == noise(1, 48));
+    assert!(fs::read(user_files.path("plain/services/db/state/data")).unwrap() == noise(1, 48));
     ask(&format!("backup prune USB --remove {}", next["backup"].as_str().unwrap())).json();
     assert_eq!(
         ask("backup USB --keep-last 1").json()["pruned"]["removed"].as_array().unwrap().len(),
@@ -239,26 +242,27 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_whole() {
 
 #[test]
 fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
-    let (desk, board) = (Desk::new(), Board::founder());
+    let (user_files, board) = (UserFiles::new(), Board::founder());
     let data = |name: &str| board.home.join("services").join(name).join("state/data");
     for (name, mib) in [("app", 1), ("db", 2)] {
-        desk.run(&board, name, "");
+        user_files.run(&board, name, "");
         fs::write(data(name), noise(1, mib)).unwrap();
     }
-    let id = desk.ask(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
+    let id = user_files.ask(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
     ["app", "db"].iter().for_each(|name| fs::write(data(name), "a mistake").unwrap());
-    desk.ask(&board, "restore --from usb --yes --passphrase-file db.txt")
+    user_files
+        .ask(&board, "restore --from usb --yes --passphrase-file db.txt")
         .failure(1, "wrong-passphrase");
-    desk.ask(&board, "restore --from usb db").failure(2, "not-confirmed");
+    user_files.ask(&board, "restore --from usb db").failure(2, "not-confirmed");
     let list = |passphrase: &str| {
-        fs::write(desk.path("other"), passphrase).unwrap();
-        desk.ask(&board, "backup ls usb --passphrase-file other")
+        fs::write(user_files.path("other"), passphrase).unwrap();
+        user_files.ask(&board, "backup ls usb --passphrase-file other")
     };
     list("\u{feff}tulip and aster\r\n").json();
     assert!(list("").failure(1, "passphrase").contains("first line of other is empty"));
     assert!(list("tulip and aster ").failure(1, "wrong-passphrase").contains("a space"));
 
-    let packs = files(&desk.path("usb/data"));
+    let packs = files(&user_files.path("usb/data"));
     let pack = packs.iter().max_by_key(|it| it.metadata().unwrap().len()).unwrap();
     let (whole, name) = (fs::read(pack).unwrap(), pack.file_name().unwrap().to_str().unwrap());
     let mut flipped = whole.clone();
@@ -268,19 +272,19 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
         for words in
             ["restore --from usb --yes", "restore --from usb --to plain", "backup check usb"]
         {
-            let said = desk.ask(&board, words).failure(1, "backup-damaged");
+            let output = user_files.ask(&board, words).failure(1, "backup-damaged");
             assert!(
-                said.contains(name)
-                    && said.contains(&format!("{kind}. That affects db in the backup {id}.")),
-                "{said}"
+                output.contains(name)
+                    && output.contains(&format!("{kind}. That affects db in the backup {id}.")),
+                "{output}"
             );
         }
         assert_eq!(fs::read(data("app")).unwrap(), b"a mistake");
-        assert!(!desk.path("plain").exists());
+        assert!(!user_files.path("plain").exists());
         let _ = fs::remove_file(pack.with_extension("retired"));
     }
     fs::write(pack, whole).unwrap();
-    let asked = finish(desk.command(&board, "restore --from usb db"), "y\n");
+    let asked = finish(user_files.command(&board, "restore --from usb db"), "y\n");
     assert!(asked.prose().starts_with("Restored 1 service"), "{asked:?}");
     assert!(fs::read(data("db")).unwrap() == noise(1, 2));
     assert_eq!(fs::read(data("app")).unwrap(), b"a mistake");
@@ -288,64 +292,65 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
 
 #[test]
 fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_copy() {
-    let (desk, founder) = (Desk::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder());
     let mut guest = Board::guest(&founder, "guest");
     for (name, board) in [("app", "guest"), ("db", "founder")] {
-        desk.run(
+        user_files.run(
             &founder,
             name,
             &format!("spare = 0\nplace.constraints = [\"node.hostname == {board}\"]"),
         );
     }
-    let good = desk.ask(&founder, "backup usb").json()["backup"].clone();
+    let good = user_files.ask(&founder, "backup usb").json()["backup"].clone();
     guest.signal(Signal::TERM);
     guest.ends();
     for _ in 0..2 {
-        let said = desk.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
-        assert!(said.contains("app: ") && !said.contains("db: "), "{said}");
+        let output = user_files.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+        assert!(output.contains("app: ") && !output.contains("db: "), "{output}");
     }
-    let backups = desk.backups(&founder, "usb");
+    let backups = user_files.backups(&founder, "usb");
     assert_eq!(
         (backups.len(), &backups[0]["backup"], &backups[1]["complete"]),
         (2, &good, &false.into())
     );
-    let services = desk.ask(&founder, "restore --from usb --to plain").json()["services"].clone();
+    let services =
+        user_files.ask(&founder, "restore --from usb --to plain").json()["services"].clone();
     assert_eq!((&services[0]["backup"], &services[1]["backup"]), (&good, &backups[1]["backup"]));
 }
 
 #[test]
 fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
-    let (desk, founder) = (Desk::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder());
     let other = operator(&founder, "other");
     until("a master is elected", || other.status().unwrap()["master"].is_object());
     founder.json(&["drain", "other"]);
-    desk.run(&other, "app", "");
-    desk.run(&founder, "db", "");
-    desk.ask(&founder, "backup before").json();
+    user_files.run(&other, "app", "");
+    user_files.run(&founder, "db", "");
+    user_files.ask(&founder, "backup before").json();
     let key = founder.json(&["history", "app"])[0]["operator"].clone();
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
-    let warnings = desk.ask(&founder, "backup after").json()["warnings"].to_string();
+    let warnings = user_files.ask(&founder, "backup after").json()["warnings"].to_string();
     assert!(warnings.contains("app will be restored only with --trust"), "{warnings}");
 
     // Only the mesh knows of the revocation in the first case, and only the backup in the second.
     let new = Board::founder();
     for (board, dir) in [(&founder, "before"), (&new, "after")] {
-        let said =
-            desk.ask(board, &format!("restore --from {dir} --yes")).failure(11, "incomplete");
-        assert!(said.contains("app: a revoked operator") && !said.contains("db: "), "{said}");
+        let output =
+            user_files.ask(board, &format!("restore --from {dir} --yes")).failure(11, "incomplete");
+        assert!(output.contains("app: a revoked operator") && !output.contains("db: "), "{output}");
     }
     assert_eq!(founder.json(&["history", "app"]).as_array().unwrap().len(), 1);
     assert_eq!(new.ps().as_array().unwrap().len(), 1);
-    desk.ask(&new, "restore --from after app --trust").json();
+    user_files.ask(&new, "restore --from after app --trust").json();
     assert_eq!(new.ps().as_array().unwrap().len(), 2);
 }
 
 #[test]
 fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
-    let (desk, board) = (Desk::new(), Board::founder());
-    desk.run(&board, "db", "shards = 3");
+    let (user_files, board) = (UserFiles::new(), Board::founder());
+    user_files.run(&board, "db", "shards = 3");
     for words in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
-        desk.ask(&board, words).json();
+        user_files.ask(&board, words).json();
         let all = board.ps();
         let stopped = all.as_array().unwrap().iter().filter(|it| it["state"] == "stopped");
         assert_eq!(stopped.count(), if words == "stop db" { 3 } else { 1 }, "{words}: {all}");
@@ -354,29 +359,29 @@ fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
 
 #[test]
 fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
-    let (desk, board) = (Desk::new(), Board::founder());
-    let runs = desk.path("runs");
+    let (user_files, board) = (UserFiles::new(), Board::founder());
+    let runs = user_files.path("runs");
     for (name, schedule) in [("once", "once"), ("paused", "0 3 1 1 *"), ("yearly", "0 3 1 1 *")] {
         let script = format!("echo >> {runs:?}");
         let text = format!(
             "name = {name:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nschedule = {schedule:?}"
         );
-        fs::write(desk.path("job.toml"), text).unwrap();
-        desk.ask(&board, "run job.toml").json();
+        fs::write(user_files.path("job.toml"), text).unwrap();
+        user_files.ask(&board, "run job.toml").json();
     }
-    desk.ask(&board, "stop paused").json();
-    desk.ask(&board, "backup usb").json();
+    user_files.ask(&board, "stop paused").json();
+    user_files.ask(&board, "backup usb").json();
     let new = Board::founder();
-    let services = desk.ask(&new, "restore --from usb").json()["services"].clone();
+    let services = user_files.ask(&new, "restore --from usb").json()["services"].clone();
     assert_eq!((&services[0]["service"], &services[1]), (&"yearly".into(), &Value::Null));
     assert_eq!(fs::read(&runs).unwrap().len(), 1);
-    desk.ask(&new, "restore --from usb once").json();
+    user_files.ask(&new, "restore --from usb once").json();
     assert_eq!(fs::read(&runs).unwrap().len(), 2);
 }
 
 #[test]
 fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
-    let (desk, founder) = (Desk::new(), Board::founder());
+    let (user_files, founder) = (UserFiles::new(), Board::founder());
     let mut guest = Board::guest(&founder, "guest");
     let script =
         "[ -e state/data ] || echo good > state/data; grep -q good state/data && exec sleep 1000";
@@ -384,15 +389,15 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
         let text = format!(
             "name = \"db\"\nstate = \"state\"\nupdate = \"move\"\ncommand = [\"sh\", \"-c\", {script:?}]"
         );
-        fs::write(desk.path("db.toml"), text).unwrap();
-        desk.ask(&founder, "run db.toml").json();
+        fs::write(user_files.path("db.toml"), text).unwrap();
+        user_files.ask(&founder, "run db.toml").json();
         until("the standby is ready", || founder.ps()[0]["ready"] == true);
     };
     run(script);
-    let good = desk.ask(&founder, "backup usb").json()["backup"].clone();
+    let good = user_files.ask(&founder, "backup usb").json()["backup"].clone();
     run("echo migrated > state/data; exec sleep 1000");
     // The saved version fails on the present data.
-    desk.ask(&founder, "restore --from usb --yes").json();
+    user_files.ask(&founder, "restore --from usb --yes").json();
     let is_on_guest = || founder.ps()[0]["active"] == "guest";
     let home = if is_on_guest() { &guest.home } else { &founder.home };
     assert_eq!(fs::read(home.join("services/db/state/data")).unwrap(), b"good\n");
@@ -401,16 +406,16 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
 
     until("the standby is ready", || founder.ps()[0]["ready"] == true);
     if !is_on_guest() {
-        desk.ask(&founder, "failover db").json();
+        user_files.ask(&founder, "failover db").json();
         until("it has moved", || is_on_guest() && founder.ps()[0]["ready"] == true);
     }
     // No board takes over a stopped service.
-    desk.ask(&founder, "stop db").json();
+    user_files.ask(&founder, "stop db").json();
     guest.signal(Signal::KILL);
     guest.ends();
-    let said = desk.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
-    assert!(said.contains("the newest writes of db"), "{said}");
-    assert_eq!(desk.backups(&founder, "usb")[0]["backup"], good);
-    let told = finish(desk.command(&founder, "restore --from usb --to plain"), "");
-    assert!(told.code == Some(0) && told.err.contains(good.as_str().unwrap()), "{told:?}");
+    let output = user_files.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+    assert!(output.contains("the newest writes of db"), "{output}");
+    assert_eq!(user_files.backups(&founder, "usb")[0]["backup"], good);
+    let message = finish(user_files.command(&founder, "restore --from usb --to plain"), "");
+    assert!(message.code == Some(0) && message.err.contains(good.as_str().unwrap()), "{message:?}");
 }

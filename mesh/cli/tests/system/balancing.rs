@@ -18,7 +18,7 @@ use crate::harness::network::Lan;
 use crate::harness::site::{PHONE, wait};
 
 /// The board that the clients know.
-const DOOR: &str = "192.0.2.1:28404";
+const BALANCER: &str = "192.0.2.1:28404";
 /// The floating address.
 const FLOATING: &str = "192.0.2.50";
 const DIES: usize = 2;
@@ -115,7 +115,7 @@ impl Drop for Clients {
 }
 
 fn ask() -> io::Result<String> {
-    let mut stream = TcpStream::connect(DOOR)?;
+    let mut stream = TcpStream::connect(BALANCER)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"hello\n")?;
     let mut answer = String::new();

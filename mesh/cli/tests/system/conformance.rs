@@ -20,13 +20,13 @@ const HOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/schemath
 const RUN_MAX: Duration = Duration::from_secs(600);
 
 /// One board with the API and a service. This thread is in its network.
-struct Scene {
+struct Fixture {
     board: Board,
     place: Place,
     lan: Lan,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Option<Self> {
         let lan = Lan::new(1)?;
         lan.go_to(0);
@@ -57,12 +57,12 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     let Some(tools) = cached("web-tools/pypi/installed").and(cached("web-tools/pypi/bin")) else {
         return skip("schemathesis is not installed (.ci/web-tools)");
     };
-    let Some(scene) = Scene::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let mut run = Command::new(tools.join("schemathesis"));
-    run.current_dir(&scene.place.0).env_clear().env("HOME", &scene.place.0);
+    run.current_dir(&fixture.place.0).env_clear().env("HOME", &fixture.place.0);
     run.env("SCHEMATHESIS_HOOKS", HOOKS).env("PYTHONDONTWRITEBYTECODE", "1");
     run.args(["run", &format!("http://{API}/openapi.json"), "--no-color", "--no-shrink"]);
-    run.args(["--header", &format!("Authorization: Bearer {}", scene.token("operate"))]);
+    run.args(["--header", &format!("Authorization: Bearer {}", fixture.token("operate"))]);
     run.args(["--seed", "1", "--max-examples", "5", "--phases", "coverage,fuzzing"]);
     run.args(["--generation-database", "none", "--suppress-health-check", "all"]);
     run.args(["--request-timeout", "60", "--max-redirects", "0"]);
@@ -74,7 +74,7 @@ fn schemathesis_finds_no_answer_that_differs_from_the_description() {
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
     println!("{}", ended.out);
 
-    let instances = scene.board.ps();
+    let instances = fixture.board.ps();
     let names: Vec<&Value> =
         instances.as_array().unwrap().iter().map(|it| &it["instance"]).collect();
     assert_eq!(names, ["idle"], "no generated order has made or removed a service");
@@ -85,9 +85,9 @@ fn prometheus_scrapes_the_metrics_with_a_token_and_not_without() {
     if !has_programs(&["prometheus", "curl"]) {
         return;
     }
-    let Some(scene) = Scene::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let (token, target) =
-        (scene.token("read"), format!("static_configs: [{{targets: ['{API}']}}]"));
+        (fixture.token("read"), format!("static_configs: [{{targets: ['{API}']}}]"));
     let settings = format!(
         "global: {{scrape_interval: 2s}}
 scrape_configs:
@@ -95,15 +95,15 @@ scrape_configs:
   - {{job_name: stranger, {target}}}
 "
     );
-    let file = scene.place.0.join("prometheus.yml");
+    let file = fixture.place.0.join("prometheus.yml");
     fs::write(&file, settings).unwrap();
     let words = [
         "prometheus",
         &format!("--config.file={}", file.display()),
-        &format!("--storage.tsdb.path={}", scene.place.0.join("samples").display()),
+        &format!("--storage.tsdb.path={}", fixture.place.0.join("samples").display()),
         &format!("--web.listen-address={PROMETHEUS}"),
     ];
-    let _prometheus = Running(scene.lan.spawn(0, &words));
+    let _prometheus = Running(fixture.lan.spawn(0, &words));
 
     for query in [
         r#"up{job="mesh"} == 1"#,
@@ -113,7 +113,7 @@ scrape_configs:
         r#"hedgerow_board_memory_used_bytes{board="pi-0"} > 0"#,
         r#"hedgerow_instance_memory_bytes{service="idle"} > 0"#,
     ] {
-        until(&format!("Prometheus has {query}"), || scene.samples(query).len() == 1);
+        until(&format!("Prometheus has {query}"), || fixture.samples(query).len() == 1);
     }
-    assert_eq!(scene.samples(r#"{job="stranger", __name__=~"hedgerow.*"}"#), [Value::Null; 0]);
+    assert_eq!(fixture.samples(r#"{job="stranger", __name__=~"hedgerow.*"}"#), [Value::Null; 0]);
 }

@@ -90,7 +90,7 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
     assert!(!board.events().contains("fails on"), "a stop is no failure: {}", board.events());
     let first = board.text(&["stats", "--no-stream", "web.0"]).out;
     assert!(!first.contains("web.1"), "{first}");
-    until("it has figures", || board.text(&["stats", "--no-stream", "web.0"]).out.contains("web "));
+    until("it has metrics", || board.text(&["stats", "--no-stream", "web.0"]).out.contains("web "));
 
     board.json(&["stop", "web"]);
     let key = Home::at(&board.home).key(KeyFile::Operator).unwrap().public().to_string();

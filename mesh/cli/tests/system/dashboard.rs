@@ -42,7 +42,7 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
         let (pid, socket) = (board.daemon.as_ref().unwrap().id(), board.home.join("api.sock"));
         json!({"name": board.status().unwrap()["name"], "pid": pid, "socket": socket})
     };
-    let scene = json!({
+    let fixture = json!({
         "link": printed["url"],
         "gateway": laptop.json(&["status"])["name"],
         "boards": home.boards.iter().map(described).collect::<Vec<_>>(),
@@ -50,8 +50,8 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
     });
     let mut node = std::process::Command::new("node");
     node.arg(SCRIPT).env("TMPDIR", &home.place.0);
-    let ended = finish_within(node, &scene.to_string(), VISIT_MAX);
+    let ended = finish_within(node, &fixture.to_string(), VISIT_MAX);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.out, ended.err);
-    // The test runner would hide the figures.
+    // The test runner would hide the measurements.
     let _ = std::io::stderr().write_all(ended.out.as_bytes());
 }

@@ -14,7 +14,7 @@ use crate::harness::machine::SmallDisk;
 /// Enough for a board and some tickets.
 const KIB: u32 = 512;
 
-fn told(message: &str) {
+fn report(message: &str) {
     assert!(message.contains("No space left") && message.contains("free some space"), "{message}");
 }
 
@@ -27,12 +27,12 @@ fn a_full_disk_at_the_start_is_reported_and_harmless() {
     let Some(disk) = SmallDisk::new(KIB) else { return };
     let mut board = disk.board();
     disk.fill();
-    told(&board.ask(&["init", "home"]).failure(7, "data-folder"));
+    report(&board.ask(&["init", "home"]).failure(7, "data-folder"));
     disk.free();
     board.json(&["init", "home"]);
     // The first start must write, too.
     disk.fill();
-    told(&finish(board.up_command("founder"), "").failure(7, "journal"));
+    report(&finish(board.up_command("founder"), "").failure(7, "journal"));
     disk.free();
     board.up("founder");
 }
@@ -49,7 +49,7 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     let before = founder.status().unwrap();
 
     disk.fill();
-    // The last block in use may have room for some more records.
+    // The last block in use may have space for some more records.
     let failed = std::iter::repeat_with(new).find(|ended| match ended.code {
         Some(0) => {
             tickets.push(id_of(&ended.json()));
@@ -57,7 +57,7 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
         }
         _ => true,
     });
-    told(&failed.unwrap().failure(7, "data-folder"));
+    report(&failed.unwrap().failure(7, "data-folder"));
     // The answer to the caller may differ, but it must not be success.
     let done = tickets.iter().take_while(|ticket| {
         let ended = founder.ask(&["ticket", "revoke", ticket]);
@@ -68,11 +68,11 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     assert_eq!(founder.ends(), Some(9), "the node halts");
     let log = founder.log();
     assert!(log.contains("nothing that was promised is lost"), "{log}");
-    told(log.lines().last().unwrap());
+    report(log.lines().last().unwrap());
     until("the guest notices", || guest.sees(&before["node"]) == Some("down".into()));
 
-    // This start is too early: it writes a new journal, for which there is no room.
-    told(&finish(founder.up_command("founder"), "").failure(7, "journal"));
+    // This start is too early: it writes a new journal, for which there is no space.
+    report(&finish(founder.up_command("founder"), "").failure(7, "journal"));
     disk.free();
     founder.up("founder");
     let after = founder.status().unwrap();
@@ -139,15 +139,15 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     let (store, away) = (active.home.join("copies"), active.home.join("away"));
     fs::rename(&store, &away).unwrap();
     fs::write(&store, "no folder").unwrap();
-    let told = |board: &Board| {
+    let report = |board: &Board| {
         let why = board.ps()[0]["why"].as_str().unwrap().to_owned();
         why.matches("cannot copy its state").count()
     };
-    until("both tell it, once", || told(&founder) == 1 && told(&guest) == 1);
+    until("both tell it, once", || report(&founder) == 1 && report(&guest) == 1);
     assert!(founder.text(&["status"]).prose().contains("cannot copy its state"));
     fs::remove_file(&store).unwrap();
     fs::rename(&away, &store).unwrap();
-    until("both see that it is over", || told(&founder) + told(&guest) == 0);
+    until("both see that it is over", || report(&founder) + report(&guest) == 0);
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn results(ended: &Ended, check: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn what_is_missing_is_told_before_the_first_start_and_nothing_is_changed() {
+fn what_is_missing_is_reported_before_the_first_start_and_nothing_is_changed() {
     let board = Board::new();
     let doctor = |listen: &str| {
         let mut command = board.command(&["doctor", "--json"]);

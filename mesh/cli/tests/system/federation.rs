@@ -1,6 +1,6 @@
 //! Federated clusters in the lab. No packet leaves its namespaces.
 
-mod scene;
+mod fixture;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use hedgerow_lab::{Board, Link, Nat};
 use serde_json::Value;
 
-use self::scene::{PROGRAM, Scene, motd, run, ticket, wait};
+use self::fixture::{Fixture, PROGRAM, motd, run, ticket, wait};
 use crate::harness::board::finish_within;
 use crate::harness::loopback::{own_network, save_image_with};
 use crate::harness::machine::{Running, cached, has_programs, skip};
@@ -21,8 +21,8 @@ const CUT_SECONDS: &str = "HEDGEROW_CUT_SECONDS";
 const COMPOSE: &str =
     "name: site\nservices: {web: {image: ./image.tar, volumes: ['data:/data']}}\nvolumes: {data: }";
 
-fn service(scene: &Scene, name: &str, more: &str) -> String {
-    let file = scene.lab.folder().join(format!("{name}.toml"));
+fn service(fixture: &Fixture, name: &str, more: &str) -> String {
+    let file = fixture.lab.folder().join(format!("{name}.toml"));
     let text = format!(
         "name = '{name}'\nstate = 'data'\ncommand = ['sh', '-c', 'echo kept > data/note; exec sleep 9999']\n{more}"
     );
@@ -41,13 +41,13 @@ fn runs(board: &Board, name: &str) -> bool {
 #[test]
 fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
     let Some(_lan) = own_network() else { return };
-    let Some(mut scene) = Scene::new() else { return };
-    let mut barn = scene.cluster("barn", Nat::PortChanging, (3, 2));
-    let mut shed = scene.cluster("shed", Nat::Symmetric, (3, 2));
-    scene.operate(&barn[0]);
-    scene.operate(&shed[0]);
+    let Some(mut fixture) = Fixture::new() else { return };
+    let mut barn = fixture.cluster("barn", Nat::PortChanging, (3, 2));
+    let mut shed = fixture.cluster("shed", Nat::Symmetric, (3, 2));
+    fixture.operate(&barn[0]);
+    fixture.operate(&shed[0]);
 
-    let folder = scene.lab.folder();
+    let folder = fixture.lab.folder();
     save_image_with(
         folder,
         &folder.join("image.tar"),
@@ -57,114 +57,114 @@ fn two_clusters_take_orders_and_releases_from_afar_and_live_on_when_cut_off() {
     for name in ["barn", "shed"] {
         // The founder is no gateway, and stays alive below. The container runs on the board that dies.
         let there = format!("node.hostname != {name}-0");
-        scene.json(&["--mesh", name, "run", "compose.yaml", "--constraint", &there]);
+        fixture.json(&["--mesh", name, "run", "compose.yaml", "--constraint", &there]);
         wait("it logs", || {
-            scene.ask(&["--mesh", name, "logs", "site"]).out.contains("hello from afar")
+            fixture.ask(&["--mesh", name, "logs", "site"]).out.contains("hello from afar")
         });
     }
-    let said = scene
+    let output = fixture
         .ask(&["--mesh", "shed", "--via", "shed-0", "exec", "site", "busybox", "echo", "inside"]);
-    assert_eq!(said.out, "inside\n", "{said:?}");
-    canary_goes_first(&scene, &barn, &shed);
-    dashboard_shows_all(&scene);
+    assert_eq!(output.out, "inside\n", "{output:?}");
+    canary_goes_first(&fixture, &barn, &shed);
+    dashboard_shows_all(&fixture);
 
     let is_ready =
         |board: &Board| board.json(&["status"]).unwrap()["workloads"][0]["ready"] == true;
     wait("both are protected", || is_ready(&barn[0]) && is_ready(&shed[0]));
-    scene.lab.partition(&[barn[0].host.site(), shed[0].host.site()]);
+    fixture.lab.partition(&[barn[0].host.site(), shed[0].host.site()]);
     // The two clusters must not reach each other either.
     barn[0].host.site().set_link(Link { loss: 1.0, ..Link::WAN });
     let cut = Instant::now();
     for boards in [&mut barn, &mut shed] {
-        survives_alone(&scene, boards);
+        survives_alone(&fixture, boards);
     }
     wait("the laptop knows", || {
-        ["barn", "shed"].iter().all(|it| scene.seen(it)["last_heard"].is_u64())
+        ["barn", "shed"].iter().all(|it| fixture.seen(it)["last_heard"].is_u64())
     });
-    let refused = scene.ask(&["--mesh", "barn", "ps"]);
+    let refused = fixture.ask(&["--mesh", "barn", "ps"]);
     assert!(refused.code == Some(3) && refused.err.contains("no gateway of barn"), "{refused:?}");
-    scene.release("fourth", &[]);
-    scene.json(&["update", "push", "--all-clusters"]);
-    scene.move_hub();
+    fixture.release("fourth", &[]);
+    fixture.json(&["update", "push", "--all-clusters"]);
+    fixture.move_hub();
     let seconds = std::env::var(CUT_SECONDS).map_or(0, |it| it.parse().unwrap());
     std::thread::sleep(Duration::from_secs(seconds).saturating_sub(cut.elapsed()));
 
-    scene.lab.heal();
+    fixture.lab.heal();
     barn[0].host.site().set_link(Link::WAN);
     wait("all that live have caught up", || {
         barn.iter().chain(&shed).all(|it| motd(it) == "fourth")
     });
     for name in ["barn", "shed"] {
-        wait("the laptop sees what happened", || scene.seen(name)["services_running"] == 2);
-        assert_eq!(scene.seen(name)["boards_up"], 2);
-        assert!(scene.ask(&["--mesh", name, "ps"]).out.contains("local"));
+        wait("the laptop sees what happened", || fixture.seen(name)["services_running"] == 2);
+        assert_eq!(fixture.seen(name)["boards_up"], 2);
+        assert!(fixture.ask(&["--mesh", name, "ps"]).out.contains("local"));
     }
 }
 
-fn canary_goes_first(scene: &Scene, barn: &[Board], shed: &[Board]) {
+fn canary_goes_first(fixture: &Fixture, barn: &[Board], shed: &[Board]) {
     let all_have = |text: &str| barn.iter().chain(shed).all(|it| motd(it) == text);
-    let push = || scene.ask(&["update", "push", "--all-clusters", "--wait"]);
-    scene.json(&["update", "init"]);
-    scene.release("first", &["--canary", "barn"]);
+    let push = || fixture.ask(&["update", "push", "--all-clusters", "--wait"]);
+    fixture.json(&["update", "init"]);
+    fixture.release("first", &["--canary", "barn"]);
     let pushed = push();
     assert!(pushed.code == Some(0) && all_have("first"), "{pushed:?}");
-    assert_eq!(motd(&scene.hub), "", "the hub's operator has not trusted the repository");
+    assert_eq!(motd(&fixture.hub), "", "the hub's operator has not trusted the repository");
 
-    scene.release("second", &["--canary", "barn", "--health", "false", "--deadline", "1s"]);
+    fixture.release("second", &["--canary", "barn", "--health", "false", "--deadline", "1s"]);
     let pushed = push();
     assert!(pushed.code == Some(1) && pushed.out.contains("halted"), "{pushed:?}");
     wait("the other cluster waits", || {
-        scene.seen("shed")["why_behind"].to_string().contains("where it is halted")
+        fixture.seen("shed")["why_behind"].to_string().contains("where it is halted")
     });
     assert_eq!(
         shed[0].json(&["update", "status"]).unwrap()["releases"][0]["release"]["version"],
         1
     );
 
-    scene.json(&["update", "add", "motd", "--to", "other", "--canary", "shed"]);
+    fixture.json(&["update", "add", "motd", "--to", "other", "--canary", "shed"]);
     let pushed = push();
     assert!(pushed.code == Some(6) && pushed.err.contains("different canaries"), "{pushed:?}");
-    scene.json(&["update", "revoke", "other", "1", "--to", "0"]);
+    fixture.json(&["update", "revoke", "other", "1", "--to", "0"]);
 }
 
-fn dashboard_shows_all(scene: &Scene) {
+fn dashboard_shows_all(fixture: &Fixture) {
     if cached("web-tools/npm/installed").is_none() {
         return skip("Playwright and axe are not installed (.ci/web-tools)");
     } else if !has_programs(&["node", "chromium"]) {
         return;
     }
-    let mut dashboard = scene.command(&["--mesh", "shed", "dashboard", "-o", "json"]);
+    let mut dashboard = fixture.command(&["--mesh", "shed", "dashboard", "-o", "json"]);
     let mut dashboard =
         Running(dashboard.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap());
     let line = BufReader::new(dashboard.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let link = serde_json::from_str::<Value>(&line).unwrap()["url"].as_str().unwrap().to_owned();
-    let mut node = scene.laptop.command("node");
+    let mut node = fixture.laptop.command("node");
     node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/clusters.mjs"));
-    node.env("TMPDIR", scene.lab.folder());
+    node.env("TMPDIR", fixture.lab.folder());
     let ended = finish_within(node, &link, Duration::from_secs(300));
     assert_eq!(ended.code, Some(0), "{}", ended.err);
 }
 
 /// Kills the gateway that runs the container, and gives a local order. Only the living boards stay in the list.
-fn survives_alone(scene: &Scene, boards: &mut Vec<Board>) {
+fn survives_alone(fixture: &Fixture, boards: &mut Vec<Board>) {
     let active = |board: &Board| board.json(&["status"]).unwrap()["workloads"][0]["active"].clone();
     let dead = active(&boards[0]);
     boards.remove(boards.iter().position(|it| dead == it.name()).unwrap()).power_off().unwrap();
     wait("the standby runs it", || active(&boards[0]) != dead && runs(&boards[0], "site"));
-    let file = service(scene, "local", "");
+    let file = service(fixture, "local", "");
     wait("a local order", || boards[0].json(&["run", &file]).is_ok());
 }
 
 #[test]
 fn a_cluster_keeps_backups_of_another_and_gives_the_federation_no_power() {
-    let Some(scene) = Scene::new() else { return };
-    let barn = scene.cluster("barn", Nat::Symmetric, (1, 1)).remove(0);
-    let shed = scene.cluster("shed", Nat::Symmetric, (1, 1)).remove(0);
-    let path = |name: &str| scene.lab.folder().join(name).to_str().unwrap().to_owned();
+    let Some(fixture) = Fixture::new() else { return };
+    let barn = fixture.cluster("barn", Nat::Symmetric, (1, 1)).remove(0);
+    let shed = fixture.cluster("shed", Nat::Symmetric, (1, 1)).remove(0);
+    let path = |name: &str| fixture.lab.folder().join(name).to_str().unwrap().to_owned();
     let (here, there, fetched, phrase) =
         (path("here"), path("there"), path("fetched"), path("phrase"));
     fs::write(&phrase, "correct horse battery staple\n").unwrap();
-    barn.json(&["run", &service(&scene, "notes", "")]).unwrap();
+    barn.json(&["run", &service(&fixture, "notes", "")]).unwrap();
     let backup = |more: &[&str]| {
         let words = ["backup", &here, "--passphrase-file", &phrase, "--copy-to", "shed"];
         run(barn.command(&[&words, more].concat()))
@@ -181,47 +181,47 @@ fn a_cluster_keeps_backups_of_another_and_gives_the_federation_no_power() {
     barn.json(&words).unwrap();
     assert_eq!(fs::read_to_string(path("plain/services/notes/state/note")).unwrap(), "kept\n");
     // The hub has the root key of the federation, and no permission.
-    assert!(scene.hub.json(&["backup", "fetch", "shed", &path("stolen")]).is_err());
+    assert!(fixture.hub.json(&["backup", "fetch", "shed", &path("stolen")]).is_err());
 
-    gives_no_power(&scene, &barn, &shed);
+    gives_no_power(&fixture, &barn, &shed);
     shed.json(&["federation", "leave"]).unwrap();
-    wait("it is gone", || scene.seen("shed").is_null());
+    wait("it is gone", || fixture.seen("shed").is_null());
     assert!(shed.sees_up(1) && shed.json(&["clusters"]).is_err());
-    shed.json(&["federation", "join", &ticket(&scene.hub, &["federation", "ticket"])]).unwrap();
-    wait("it is back", || scene.seen("shed")["is_up"] == true);
+    shed.json(&["federation", "join", &ticket(&fixture.hub, &["federation", "ticket"])]).unwrap();
+    wait("it is back", || fixture.seen("shed")["is_up"] == true);
 }
 
 /// The hub and the laptop have every key of the federation, and none of a cluster.
-fn gives_no_power(scene: &Scene, barn: &Board, shed: &Board) {
+fn gives_no_power(fixture: &Fixture, barn: &Board, shed: &Board) {
     // The program refuses such commands with `--mesh federation`, but a thief has another program.
     let hub = |words: &[&str]| {
-        let mut command = scene.hub.host.command(PROGRAM);
-        command.arg("--home").arg(scene.hub.home().join(".hedgerow-federation")).args(words);
+        let mut command = fixture.hub.host.command(PROGRAM);
+        command.arg("--home").arg(fixture.hub.home().join(".hedgerow-federation")).args(words);
         command
     };
     assert!(run(hub(&["exec", "barn.barn-0", "true"])).err.contains("gives no orders"));
-    assert!(scene.ask(&["--mesh", "federation", "ps"]).err.contains("runs nothing"));
+    assert!(fixture.ask(&["--mesh", "federation", "ps"]).err.contains("runs nothing"));
     let mut order = hub(&["run"]);
-    let file = service(scene, "planted", "port = [{ name = 'http', publish = 7000 }]");
+    let file = service(fixture, "planted", "port = [{ name = 'http', publish = 7000 }]");
     let mut order = order.arg(file).spawn().unwrap();
     let is_ordered =
         || barn.json(&["--mesh", "federation", "status"]).unwrap().to_string().contains("planted");
     wait("the federation has the order", is_ordered);
     std::thread::sleep(Duration::from_secs(2));
-    for board in [barn, shed, &scene.hub] {
+    for board in [barn, shed, &fixture.hub] {
         assert!(board.host.within(|| Ok(TcpStream::connect("127.0.0.1:7000")?)).is_err());
         assert!(!board.home().join(".hedgerow-federation/services/planted").exists());
     }
     order.kill().and(order.wait()).unwrap();
 
     // The operator of one cluster is a stranger in the other one, also through the federation.
-    scene.operate(barn);
-    scene.operate(shed);
+    fixture.operate(barn);
+    fixture.operate(shed);
     // The first mesh has the data folder itself.
-    let of_barn = scene.laptop.folder();
+    let of_barn = fixture.laptop.folder();
     for file in ["operator.key", "operator.credential"] {
         fs::copy(of_barn.join(file), of_barn.join(".hedgerow-meshes/shed").join(file)).unwrap();
     }
-    let refused = scene.ask(&["--mesh", "shed", "ps"]);
+    let refused = fixture.ask(&["--mesh", "shed", "ps"]);
     assert!(refused.err.contains("refuses this client"), "{refused:?}");
 }

@@ -35,16 +35,16 @@ fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
 }
 
 #[test]
-fn an_address_that_cannot_be_had_is_told_and_every_board_answers_on_the_port() {
+fn an_address_that_cannot_be_had_is_reported_and_every_board_answers_on_the_port() {
     let Some((lan, boards)) = boards("sd") else { return };
     // A printer has it.
     lan.ip(OTHER, "addr add 192.0.2.50/24 dev cable");
     run(&boards[0], STORE);
     let why = |board: usize| seen(&boards[board])["why"].as_str().unwrap().to_owned();
-    let told =
+    let message =
         "192.0.2.50 does not lead to the service: another machine on the LAN has this address";
-    until("every board says so", || (0..3).all(|board| why(board).contains(told)));
-    assert!(boards[1].text(&["why", "store"]).prose().contains(told));
+    until("every board says so", || (0..3).all(|board| why(board).contains(message)));
+    assert!(boards[1].text(&["why", "store"]).prose().contains(message));
     assert!(owners(&lan, "192.0.2.50").is_empty());
     assert_eq!(owners(&lan, "fd00::50"), [active(&boards[0])], "the other address is there");
     assert!(asks(&lan, "192.0.2.1", PUT) && asks(&lan, "192.0.2.2", GET));
@@ -55,7 +55,7 @@ fn an_address_that_cannot_be_had_is_told_and_every_board_answers_on_the_port() {
 
     // A new machine is given the same address.
     lan.ip(OTHER, "addr add 192.0.2.50/24 dev cable");
-    until("that is noticed", || why(0).contains(told));
+    until("that is noticed", || why(0).contains(message));
     lan.ip(OTHER, "addr del 192.0.2.50/24 dev cable");
     boards[0].json(&["stop", "store"]);
     until("a stopped service has no address", || {

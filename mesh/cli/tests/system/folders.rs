@@ -64,9 +64,9 @@ fn without_a_tmpfs_the_sockets_are_in_the_data_folder_and_the_agent_says_so() {
     let mut far = long(&place);
     far.json(&["init", "home"]);
     up(&mut far);
-    let told = run(&far, NAME).err;
+    let message = run(&far, NAME).err;
     let why = far.ps()[0]["why"].to_string();
-    assert!(why.contains("choose a shorter data folder"), "{why} {told}");
+    assert!(why.contains("choose a shorter data folder"), "{why} {message}");
     run(&board, "short").json();
     until("it has its sockets", || board.text(&["logs", "short"]).out.ends_with("good\n"));
 }

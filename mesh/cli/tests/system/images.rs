@@ -131,8 +131,8 @@ fn an_image_that_no_registry_has_comes_from_docker_on_this_board() {
 
     let mut missing = command(&image.replace("hello", "other"));
     missing.args(["-o", "json"]);
-    let told = finish_within(missing, "", crate::harness::board::TIMEOUT).failure(1, "image");
-    assert!(told.contains("has no image"), "{told}");
+    let message = finish_within(missing, "", crate::harness::board::TIMEOUT).failure(1, "image");
+    assert!(message.contains("has no image"), "{message}");
 }
 
 const BUILT: &str = r#"
@@ -177,8 +177,11 @@ fn docker_builds_the_project_of_the_current_folder() {
     let finish = |command| finish_within(command, "", crate::harness::board::TIMEOUT * 2);
     let mut without = command(&[]);
     without.env("PATH", &folder);
-    let told = finish(without).failure(1, "image");
-    assert!(told.contains("compose.yaml:8:7: docker or podman must build hello-web"), "{told}");
+    let message = finish(without).failure(1, "image");
+    assert!(
+        message.contains("compose.yaml:8:7: docker or podman must build hello-web"),
+        "{message}"
+    );
 
     let mut images = Vec::new();
     for (words, says) in [(&[][..], "hello one"), (&["."], ""), (&["--build"], "hello two")] {
@@ -190,8 +193,8 @@ fn docker_builds_the_project_of_the_current_folder() {
     }
     assert!(images[0] == images[1] && images[1] != images[2], "only `--build` builds again");
     let broken = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]);
-    let told = finish(broken).failure(1, "image");
-    assert!(told.contains("failed to reach build target missing"), "{told}");
+    let message = finish(broken).failure(1, "image");
+    assert!(message.contains("failed to reach build target missing"), "{message}");
     boards[0].json(&["rm", "hello"]);
 
     let ran = finish(command(&["-f", "compose.yaml", "-f", "all.yaml"])).json();
@@ -222,12 +225,12 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     let compose = "name: idle\nservices: { idle: { image: '192.0.2.2:5000/tools', command: sleep 600, stop_grace_period: 1s } }";
     fs::write(site.path("compose.yaml"), compose).unwrap();
 
-    let told = site.run("compose.yaml").failure(1, "image");
+    let message = site.run("compose.yaml").failure(1, "image");
     let line = r#"insecure_registries = ["192.0.2.2:5000"]"#;
-    assert!(told.contains(line), "{told}");
+    assert!(message.contains(line), "{message}");
     set(&line.replace("registries", "registry"));
-    let told = site.run("compose.yaml").failure(1, "image");
-    assert!(told.contains("hedgerow.toml") && told.contains("line 3"), "{told}");
+    let message = site.run("compose.yaml").failure(1, "image");
+    assert!(message.contains("hedgerow.toml") && message.contains("line 3"), "{message}");
     // The agent runs on.
     set(line);
     assert_eq!(site.run("compose.yaml").json()["state"], "running");

@@ -1,4 +1,4 @@
-//! Jobs: never twice for one due time, and each run that went wrong is told.
+//! Jobs: never twice for one due time, and each run that went wrong is reported.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -110,8 +110,8 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let (mut board, outside) = (Board::founder(), Outside(Place::new()));
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     let path = outside.file(&board, ONCE);
-    let told = board.ask(&["run", &path]).failure(1, "job-failed");
-    assert!(told.contains("exit code 3"), "{told}");
+    let message = board.ask(&["run", &path]).failure(1, "job-failed");
+    assert!(message.contains("exit code 3"), "{message}");
     let it = seen(&board, "once");
     assert!(
         it["state"] == "idle" && it["failing"] == true && it["job"]["went_wrong"] == true,
@@ -128,8 +128,11 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     assert_eq!(board.json(&["run", &path])["failing"], false);
     assert_eq!(outside.runs(), ["1", "2"]);
     for words in [&["exec", "once", "true"], &["cp", "once:x", "-"]] {
-        let told = board.text(&[&["-o", "json"], &words[..]].concat()).failure(1, "not-running");
-        assert!(told.contains("between two runs") && told.contains("export once"), "{told}");
+        let message = board.text(&[&["-o", "json"], &words[..]].concat()).failure(1, "not-running");
+        assert!(
+            message.contains("between two runs") && message.contains("export once"),
+            "{message}"
+        );
     }
     let hourly = outside.file(&board, &TICK.replace("* * * * * *", "0 3 * * * *"));
     let job = &board.json(&["run", "--dry-run", &hourly])["job"];
@@ -149,8 +152,8 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
 
     outside.set("hang", true);
     let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");
-    let told = board.ask(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
-    assert!(told.contains("timed out"), "{told}");
+    let message = board.ask(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
+    assert!(message.contains("timed out"), "{message}");
 }
 
 /// Has a volume with one file.

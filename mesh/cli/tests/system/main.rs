@@ -3,7 +3,7 @@
 //! Several of these tests run at once. So a test uses preset `sd` or `wan`, and ports that the system chooses or a network
 //! namespace of its own. A test that needs the computer for itself belongs into `tests/exclusive`.
 
-#![allow(clippy::unwrap_used, reason = "a test that unwraps in vain has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 #[path = "../harness/mod.rs"]
 mod harness;

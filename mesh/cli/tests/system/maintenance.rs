@@ -166,8 +166,8 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
         .iter()
         .find(|board| roles.iter().all(|state| state["board"] != board.status().unwrap()["name"]));
     if let Some(without) = without.filter(|board| board.home != boards[0].home) {
-        let told = without.ask(&["export", "counts", file]).failure(4, "no-such-state");
-        assert!(told.contains("run this command on one of them"), "{told}");
+        let message = without.ask(&["export", "counts", file]).failure(4, "no-such-state");
+        assert!(message.contains("run this command on one of them"), "{message}");
     }
 
     let epoch = counts(&boards[0])["epoch"].as_u64().unwrap();

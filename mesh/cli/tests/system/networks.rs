@@ -104,7 +104,7 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     site.sees(PHONE, &at_app(&format!("busybox nslookup {caller}")), "proxy-proxy-1.front");
     let stand_in = output(&site, PHONE, &at_app("wget -qO- proxy/cgi-bin/who"));
 
-    // The same command succeeds where the way is open.
+    // The same command succeeds where the route is open.
     site.sees(PHONE, &proxy(&fails("store")), "app");
     for line in [
         proxy(&fails("db")),
@@ -219,9 +219,9 @@ fn a_process_uses_a_port_of_another_one_in_its_network() {
             &format!("node.hostname=={board}"),
         ]);
     };
-    let tell = "command = ['sh', '-c', 'echo at $ECHO_7; exec sleep 600']\nuses = ['echo:7']";
-    run("user", &others[0], &format!("{tell}\nnetworks = ['back']"));
-    run("outsider", &others[0], &format!("{tell}\nnetworks = ['front']"));
+    let send_json = "command = ['sh', '-c', 'echo at $ECHO_7; exec sleep 600']\nuses = ['echo:7']";
+    run("user", &others[0], &format!("{send_json}\nnetworks = ['back']"));
+    run("outsider", &others[0], &format!("{send_json}\nnetworks = ['front']"));
     let echo = "command = ['busybox', 'nc', '-ll', '-p', '7', '-e', 'cat']\nport = [{ name = 'echo', port = 7 }]";
     run("echo", &others[1], &format!("{echo}\nnetworks = ['back']"));
     let home: usize = others[0]["pi-".len()..].parse().unwrap();

@@ -16,8 +16,8 @@ fn orders(board: &Board) {
 }
 
 fn is_refused(board: &Board) {
-    let told = board.ask(&["stop", "shop"]).failure(1, "refused");
-    assert!(told.contains("the operator was revoked: remove operator.key"), "{told}");
+    let message = board.ask(&["stop", "shop"]).failure(1, "refused");
+    assert!(message.contains("the operator was revoked: remove operator.key"), "{message}");
 }
 
 #[test]

@@ -165,7 +165,7 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
 
 /// Mosquitto does this, and reports the error in its own log only.
 #[test]
-fn a_service_that_changes_its_user_itself_and_cannot_write_is_told() {
+fn a_service_that_changes_its_user_itself_and_cannot_write_is_reported() {
     if !is_able() {
         return;
     }

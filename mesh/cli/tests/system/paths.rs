@@ -32,19 +32,19 @@ const BESIDE: &str = ".hedgerow-disk .hedgerow-split .hedgerow-image .hedgerow-s
 const SECRET: &str = "only for the board";
 
 /// A board with the service, and a folder that is none of its business.
-struct Scene {
+struct Fixture {
     board: Board,
     outside: Place,
     /// Reports every use of that folder.
     uses: OwnedFd,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let (board, outside) = (Board::founder(), Place::new());
         fs::write(outside.0.join("secret"), SECRET).unwrap();
         let uses = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
-        // Older kernels also report a look at a name as an open.
+        // Older kernels also report the lookup of a name as an open.
         let all = WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::CLOSE_NOWRITE;
         inotify::add_watch(&uses, &outside.0, all).unwrap();
         until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
@@ -78,7 +78,7 @@ impl Scene {
     }
 
     /// Commands that make `$name` something else than a file or a folder.
-    fn spoils(&self) -> Vec<String> {
+    fn corrupts(&self) -> Vec<String> {
         let outside = self.outside.0.display();
         let mut all = vec![
             format!("ln -s {outside} $name"),
@@ -90,7 +90,7 @@ impl Scene {
         all
     }
 
-    fn spoil(&self, names: &str, how: &str) {
+    fn corrupt(&self, names: &str, how: &str) {
         assert_eq!(self.order(&format!("for name in {names}; do rm -rf $name; {how}; done")), "");
     }
 
@@ -117,9 +117,9 @@ impl Scene {
     }
 
     fn tells_of_the_link(&self) {
-        let told = "is not followed, because the service may have made it";
-        until("`ps` says it", || self.board.json(&["ps"])[0]["why"].to_string().contains(told));
-        assert!(self.board.json(&["why", "nosy"])["findings"].to_string().contains(told));
+        let message = "is not followed, because the service may have made it";
+        until("`ps` says it", || self.board.json(&["ps"])[0]["why"].to_string().contains(message));
+        assert!(self.board.json(&["why", "nosy"])["findings"].to_string().contains(message));
     }
 
     #[track_caller]
@@ -135,90 +135,90 @@ impl Scene {
 
 #[test]
 fn no_path_of_a_service_leads_the_board_astray_or_makes_it_wait() {
-    spoil_all_paths("folder");
-    spoil_all_paths("log");
+    corrupt_all_paths("folder");
+    corrupt_all_paths("log");
 }
 
-fn spoil_all_paths(engine: &str) {
-    let scene = Scene::new();
+fn corrupt_all_paths(engine: &str) {
+    let fixture = Fixture::new();
     let file = format!("{SERVICE}replicate.engine = \"{engine}\"");
-    fs::write(scene.board.home.join("nosy.toml"), file).unwrap();
-    scene.run().json();
-    for how in scene.spoils() {
-        scene.spoil(BESIDE, &how);
-        let state = scene.checkpoint();
-        scene.board.json(&["export", "nosy", scene.path("out.tar").to_str().unwrap()]);
+    fs::write(fixture.board.home.join("nosy.toml"), file).unwrap();
+    fixture.run().json();
+    for how in fixture.corrupts() {
+        fixture.corrupt(BESIDE, &how);
+        let state = fixture.checkpoint();
+        fixture.board.json(&["export", "nosy", fixture.path("out.tar").to_str().unwrap()]);
         let archive =
-            String::from_utf8_lossy(&fs::read(scene.path("out.tar")).unwrap()).into_owned();
+            String::from_utf8_lossy(&fs::read(fixture.path("out.tar")).unwrap()).into_owned();
         assert!(archive.contains("start\n") && !archive.contains(SECRET), "{how}");
 
-        scene.spoil(&format!("{BESIDE} .hedgerow-epoch"), &how);
+        fixture.corrupt(&format!("{BESIDE} .hedgerow-epoch"), &how);
         // These make the board look at the folder. The capture fails without the mark.
-        scene.board.json(&["why", "nosy"]);
-        scene.board.ask(&["checkpoint", "nosy"]);
+        fixture.board.json(&["why", "nosy"]);
+        fixture.board.ask(&["checkpoint", "nosy"]);
         // The state folder is a mount point while it has the write log.
         if !how.starts_with("ln") && engine == "folder" {
-            scene.spoil("state", &how);
+            fixture.corrupt("state", &how);
         }
-        scene.restore(&state);
-        assert!(scene.order("cat state/starts").starts_with("start\nstart\n"), "{how}");
-        scene.is_untouched(&how);
+        fixture.restore(&state);
+        assert!(fixture.order("cat state/starts").starts_with("start\nstart\n"), "{how}");
+        fixture.is_untouched(&how);
     }
     // The mark names the state folder.
-    let outside = scene.outside.0.display();
-    scene.order(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
-    scene.board.ask(&["checkpoint", "nosy"]);
-    scene.stop();
-    scene.is_untouched("a false mark");
+    let outside = fixture.outside.0.display();
+    fixture.order(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
+    fixture.board.ask(&["checkpoint", "nosy"]);
+    fixture.stop();
+    fixture.is_untouched("a false mark");
 }
 
 #[test]
 fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
-    let (mut scene, usb) = (Scene::new(), Place::new());
-    let (disk, state) = (usb.0.join("disk"), scene.path("deep/state"));
+    let (mut fixture, usb) = (Fixture::new(), Place::new());
+    let (disk, state) = (usb.0.join("disk"), fixture.path("deep/state"));
     let file = SERVICE.replace("\"state\"", "\"deep/state\"").replace("state/", "deep/state/");
-    fs::write(scene.board.home.join("nosy.toml"), file).unwrap();
-    fs::create_dir_all(scene.path("")).unwrap();
+    fs::write(fixture.board.home.join("nosy.toml"), file).unwrap();
+    fs::create_dir_all(fixture.path("")).unwrap();
     fs::create_dir(&disk).unwrap();
-    symlink(&disk, scene.path("deep")).unwrap();
-    scene.run().json();
-    let first = scene.checkpoint();
+    symlink(&disk, fixture.path("deep")).unwrap();
+    fixture.run().json();
+    let first = fixture.checkpoint();
 
     // The folder of an earlier release has no marks.
-    scene.board.signal(Signal::KILL);
-    scene.board.ends();
-    fs::remove_dir_all(scene.board.home.join("services/.marks")).unwrap();
-    scene.board.up("founder");
-    until("it runs on", || scene.it()["state"] == "running");
-    scene.restore(&first);
-    assert!(disk.join("state/starts").exists() && scene.path("deep").is_symlink());
+    fixture.board.signal(Signal::KILL);
+    fixture.board.ends();
+    fs::remove_dir_all(fixture.board.home.join("services/.marks")).unwrap();
+    fixture.board.up("founder");
+    until("it runs on", || fixture.it()["state"] == "running");
+    fixture.restore(&first);
+    assert!(disk.join("state/starts").exists() && fixture.path("deep").is_symlink());
 
     // The service makes a link behind that of the operator.
-    let outside = scene.outside.0.display().to_string();
-    scene.order(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
-    scene.tells_of_the_link();
-    scene.board.ask(&["checkpoint", "nosy"]);
-    scene.stop();
-    assert_ne!(scene.run().code, Some(0));
-    scene.tells_of_the_link();
-    scene.board.signal(Signal::KILL);
-    scene.board.ends();
-    scene.board.up("founder");
-    until("it is known again", || !scene.it().is_null());
-    scene.tells_of_the_link();
-    scene.is_untouched("a link of the service");
+    let outside = fixture.outside.0.display().to_string();
+    fixture.order(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
+    fixture.tells_of_the_link();
+    fixture.board.ask(&["checkpoint", "nosy"]);
+    fixture.stop();
+    assert_ne!(fixture.run().code, Some(0));
+    fixture.tells_of_the_link();
+    fixture.board.signal(Signal::KILL);
+    fixture.board.ends();
+    fixture.board.up("founder");
+    until("it is known again", || !fixture.it().is_null());
+    fixture.tells_of_the_link();
+    fixture.is_untouched("a link of the service");
 
     // The operator moves the data to another disk.
     let other = usb.0.join("other");
     fs::remove_file(&state).unwrap();
     fs::rename(disk.join("own"), &state).unwrap();
     fs::rename(&disk, &other).unwrap();
-    fs::remove_file(scene.path("deep")).unwrap();
-    symlink(&other, scene.path("deep")).unwrap();
-    until("it runs", || scene.run().code == Some(0));
-    assert!(scene.order("cat deep/state/starts").starts_with("start\nstart\n"));
-    scene.checkpoint();
-    scene.stop();
+    fs::remove_file(fixture.path("deep")).unwrap();
+    symlink(&other, fixture.path("deep")).unwrap();
+    until("it runs", || fixture.run().code == Some(0));
+    assert!(fixture.order("cat deep/state/starts").starts_with("start\nstart\n"));
+    fixture.checkpoint();
+    fixture.stop();
 }
 
 #[test]
@@ -228,23 +228,23 @@ fn a_service_changes_no_folder_of_the_board_and_gets_no_file_through_a_link() {
         report_skip("this system allows no namespaces");
         return;
     }
-    let scene = Scene::new();
+    let fixture = Fixture::new();
     let folders = ["program", "compose", "files", ".hedgerow-later", "mine", "services/vault"];
-    for folder in folders.map(|name| scene.board.home.join(name)) {
+    for folder in folders.map(|name| fixture.board.home.join(name)) {
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("file"), SECRET).unwrap();
     }
-    scene.run().json();
+    fixture.run().json();
     // The command names this link.
-    scene.order("ln -s ../vault/file named");
-    scene.stop();
-    scene.run().json();
-    let said = scene.order(&format!(
+    fixture.order("ln -s ../vault/file named");
+    fixture.stop();
+    fixture.run().json();
+    let printed = fixture.order(&format!(
         "cd ../..; for it in api {}; do
             [ -r $it/file ] && echo reads $it; touch $it/new 2>/dev/null && echo writes $it
         done",
         folders.join(" ")
     ));
-    assert_eq!(said, "reads files\nreads mine\nwrites mine\n");
-    scene.stop();
+    assert_eq!(printed, "reads files\nreads mine\nwrites mine\n");
+    fixture.stop();
 }

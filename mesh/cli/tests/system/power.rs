@@ -196,7 +196,7 @@ fn a_step_of_load_wakes_a_board_which_sleeps_again_and_no_request_fails() {
 }
 
 #[test]
-fn a_hook_that_hangs_or_fails_is_told_and_another_board_cycles_a_stopped_one_once() {
+fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one_once() {
     let Some(lan) = Lan::new(4) else { return };
     let place = hedgerow_testkit::temp_dir();
     let folder = place.path().display();
@@ -210,8 +210,8 @@ fn a_hook_that_hangs_or_fails_is_told_and_another_board_cycles_a_stopped_one_onc
     let pi = &boards[0];
     assert!(pi.ask(&["power", "pi-2", "sleep"]).failure(1, "still-needed").contains("`suspend`"));
     assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it is up"));
-    let told = pi.ask(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
-    assert!(told.contains("the hook `suspend` has ended with exit status: 3"), "{told}");
+    let message = pi.ask(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
+    assert!(message.contains("the hook `suspend` has ended with exit status: 3"), "{message}");
     until("it is up again", || state(pi, "pi-3") == "up");
 
     boards[3].signal(Signal::STOP);

@@ -39,22 +39,22 @@ fn requests_through_traefik_reach_a_database_after_the_death_of_each_board() {
     programs.run(&lab, &hub, &["postgres", "proxy", "blog", "shop"]);
 
     let phones = [house.host("phone").unwrap(), barn.host("tablet").unwrap()];
-    let ways = [0, 0, 1].map(|site| &phones[site]);
-    let ways: Vec<Way> =
-        ways.iter().zip(&boards).map(|(it, to)| Way(it, to.host.address())).collect();
+    let routes = [0, 0, 1].map(|site| &phones[site]);
+    let routes: Vec<Route> =
+        routes.iter().zip(&boards).map(|(it, to)| Route(it, to.host.address())).collect();
     for application in APPLICATIONS {
-        wait(&hub, application, || ways[0].reads(application));
+        wait(&hub, application, || routes[0].reads(application));
     }
-    an_outsider_is_refused(&hub, &ways[0]);
+    an_outsider_is_refused(&hub, &routes[0]);
     the_standby_gets_the_database(&hub);
     for dead in 0..boards.len() {
-        let way = &ways[(dead + 1) % ways.len()];
+        let route = &routes[(dead + 1) % routes.len()];
         wait(&hub, "all services are protected", || is_protected(&hub));
         boards.iter().for_each(only_the_proxy_is_open);
-        dies(&mut boards[dead], &hub, way);
+        dies(&mut boards[dead], &hub, route);
         mount_cgroups(&boards[dead].host);
         boards[dead].up(&UP).unwrap();
-        wait(&hub, "the board serves again", || ways[dead].reads("shop"));
+        wait(&hub, "the board serves again", || routes[dead].reads("shop"));
     }
 }
 
@@ -117,9 +117,9 @@ impl Programs {
 }
 
 /// A client, and the board in its LAN that it asks.
-struct Way<'a>(&'a Host, Ipv4Addr);
+struct Route<'a>(&'a Host, Ipv4Addr);
 
-impl Way<'_> {
+impl Route<'_> {
     /// What an application says about the database with this name or address.
     fn page(&self, application: &str, database: &str) -> String {
         let mut page = String::new();
@@ -139,13 +139,13 @@ impl Way<'_> {
     }
 }
 
-fn an_outsider_is_refused(hub: &Board, way: &Way<'_>) {
-    let page = way.page("shop", "postgres");
+fn an_outsider_is_refused(hub: &Board, route: &Route<'_>) {
+    let page = route.page("shop", "postgres");
     let address = page.split_whitespace().find(|it| it.parse::<Ipv4Addr>().is_ok()).expect(&page);
-    assert!(way.page("shop", address).contains(WORD));
+    assert!(route.page("shop", address).contains(WORD));
     for database in ["postgres", address] {
         wait(hub, &format!("the outsider is refused at {database}"), || {
-            let page = way.page("outsider", database);
+            let page = route.page("outsider", database);
             assert!(!page.contains(WORD), "{page}");
             page.contains("refused")
         });
@@ -189,16 +189,16 @@ fn only_the_proxy_is_open(board: &Board) {
 }
 
 /// Cuts the power of a board, and prints when its services run elsewhere and when requests work again.
-fn dies(board: &mut Board, hub: &Board, way: &Way<'_>) {
+fn dies(board: &mut Board, hub: &Board, route: &Route<'_>) {
     let name = board.name().to_owned();
     let mut lost = services(hub);
     lost.retain(|it| it["active"] == *name);
-    let usual = until("a request", TIMEOUT, || way.reads("shop")).unwrap();
+    let usual = until("a request", TIMEOUT, || route.reads("shop")).unwrap();
     let death = Instant::now();
     board.power_off().unwrap();
     let mut times = Vec::new();
     thread::scope(|scope| {
-        let asks = APPLICATIONS.map(|it| scope.spawn(move || works_again(it, death, hub, way)));
+        let asks = APPLICATIONS.map(|it| scope.spawn(move || works_again(it, death, hub, route)));
         wait(hub, "the takeovers", || {
             for it in
                 services(hub).iter().filter(|it| it["active"] != *name && it["state"] == "running")
@@ -217,10 +217,10 @@ fn dies(board: &mut Board, hub: &Board, way: &Way<'_>) {
 }
 
 /// Asks an application until it reads the database. Tells how long that took, and the last error that Traefik gave.
-fn works_again(application: &str, death: Instant, hub: &Board, way: &Way<'_>) -> String {
+fn works_again(application: &str, death: Instant, hub: &Board, route: &Route<'_>) -> String {
     let mut error = String::new();
     wait(hub, application, || {
-        let page = way.page(application, "postgres");
+        let page = route.page(application, "postgres");
         if let Some(status) = page.split(' ').nth(1).filter(|it| *it != "200") {
             error = format!(" ({status} until {:.1?})", death.elapsed());
         }

@@ -272,8 +272,8 @@ fn a_service_leaves_its_name_to_a_machine_that_has_it() {
         fs::write(&file, ECHO.replace("\"echo\"", &format!("{name:?}")).replace("28402", port))
             .unwrap();
         board.json(&["run", &file.display().to_string()]);
-        let told = format!("{name}.local does not lead to this service: {owner} has that name");
-        until(&told, || board.ps().to_string().contains(&told));
+        let message = format!("{name}.local does not lead to this service: {owner} has that name");
+        until(&message, || board.ps().to_string().contains(&message));
     }
     assert_eq!(fs::read_to_string(&heard).unwrap(), "listens\n");
     lan.kill_all(1);

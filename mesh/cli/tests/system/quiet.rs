@@ -51,8 +51,8 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     founder.ends();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
-    for told in ["web was ordered", "exit code 3", "web was stopped", "guest is up"] {
-        assert!(events.contains(told), "{told}: {events}");
+    for message in ["web was ordered", "exit code 3", "web was stopped", "guest is up"] {
+        assert!(events.contains(message), "{message}: {events}");
     }
     assert_eq!(events.matches("(founder) started").count(), 2, "{events}");
     assert!(!events.contains("of the table"), "{events}");
@@ -79,13 +79,13 @@ fn a_service_sees_neither_the_history_nor_its_file() {
         &file(&board, &format!("name = 'spy'\ncommand = ['sh', '-c', '{script}']")),
     ]);
     until("the operator sees the order", || board.events().contains("spy was ordered"));
-    let told = place.0.join("told");
+    let message = place.0.join("told");
     for _ in 0..2 {
-        let _ = fs::remove_file(&told);
-        until("the service has asked", || told.exists());
+        let _ = fs::remove_file(&message);
+        until("the service has asked", || message.exists());
     }
-    let told = fs::read_to_string(told).unwrap();
-    assert!(told.contains("spy runs here") && !told.contains("spy was ordered"), "{told}");
+    let message = fs::read_to_string(message).unwrap();
+    assert!(message.contains("spy runs here") && !message.contains("spy was ordered"), "{message}");
     if board.status().unwrap()["exposed"].is_null() {
         assert_eq!(fs::read_to_string(place.0.join("file")).unwrap(), "");
     }

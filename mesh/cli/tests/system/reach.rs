@@ -56,13 +56,13 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     let address = format!("other: {}", address.trim());
     let run = "run: control.sock lease of curious.0";
     for line in ["board: api api.sock services", "services: curious", run, &address] {
-        assert!(log().lines().any(|said| said.ends_with(line)), "{}", log());
+        assert!(log().lines().any(|printed| printed.ends_with(line)), "{}", log());
     }
     assert_eq!(founder.status().unwrap()["exposed"], Value::Null);
 }
 
 #[test]
-fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_told() {
+fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_warned() {
     let mut founder = Board::new();
     founder.json(&["init", "home"]);
     let up = founder.up_command("founder");
@@ -78,12 +78,12 @@ fn where_no_namespaces_are_allowed_a_service_runs_and_the_operator_is_told() {
     founder.up_as(command);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     run(&founder, OTHER);
-    let told = "the system allows no namespaces";
+    let message = "the system allows no namespaces";
     until("`status` says it", || {
-        founder.status().unwrap()["exposed"]["other"].to_string().contains(told)
+        founder.status().unwrap()["exposed"]["other"].to_string().contains(message)
     });
     assert_eq!(founder.json(&["ps"])[0]["state"], "running");
-    assert!(founder.json(&["ps"])[0]["why"].to_string().contains(told));
-    assert!(founder.json(&["why", "other"])["findings"].to_string().contains(told));
+    assert!(founder.json(&["ps"])[0]["why"].to_string().contains(message));
+    assert!(founder.json(&["why", "other"])["findings"].to_string().contains(message));
     assert!(founder.text(&["status"]).prose().contains("it can read the keys of this board"));
 }

@@ -154,7 +154,7 @@ fn why_shows_the_measured_memory_of_a_service() {
     run(&board, LARGE);
     until("its memory is measured", || {
         let why = board.text(&["why", "large"]).prose();
-        // Figures are rounded up, and Python needs some memory itself.
+        // Values are rounded up, and Python needs some memory itself.
         [208, 224, 240]
             .iter()
             .any(|mib| why.contains(&format!("counts {mib} MiB (its measured peak)")))

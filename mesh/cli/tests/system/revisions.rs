@@ -29,9 +29,9 @@ pub(crate) fn operator(founder: &Board, name: &str) -> Board {
 }
 
 /// Prints what the boards know if the test fails.
-struct Explains<'a>(&'a [&'a Board]);
+struct DumpOnFailure<'a>(&'a [&'a Board]);
 
-impl Drop for Explains<'_> {
+impl Drop for DumpOnFailure<'_> {
     fn drop(&mut self) {
         for board in self.0.iter().filter(|_| std::thread::panicking()) {
             println!("{}\n{}", board.text(&["status"]).out, board.log());
@@ -40,9 +40,9 @@ impl Drop for Explains<'_> {
 }
 
 fn says(boards: &[&Board], words: &str) {
-    let said = |it: &&Board| fs::read_to_string(it.home.join("services/greeter/said"));
-    let _explains = Explains(boards);
-    until(words, || boards.iter().flat_map(said).any(|it| it.trim() == words));
+    let output = |it: &&Board| fs::read_to_string(it.home.join("services/greeter/said"));
+    let _explains = DumpOnFailure(boards);
+    until(words, || boards.iter().flat_map(output).any(|it| it.trim() == words));
 }
 
 fn revisions_on(board: &Board) -> usize {

@@ -7,7 +7,7 @@ fn a_master_hands_its_role_over_and_the_service_keeps_its_process() {
     let mut trio = Trio::new("sd");
     let before = trio.instance();
     trio.gap_during(|trio| {
-        // The master stops first. Then the board stops that is left: the first one is still silent, so the heir needs it.
+        // The master stops first. Then the board stops that is left: the first one is still silent, so the successor needs it.
         let mut left = vec![0, 1, 2];
         for is_master in [true, false, true] {
             let reigns = |at: &usize| trio.master(*at)["reigns"] == true;

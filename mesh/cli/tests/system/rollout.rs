@@ -174,7 +174,7 @@ fn a_release_that_cannot_work_is_not_signed() {
     publisher.add("1", &[]);
     publisher.write("tag.toml", "name = 'a'\nimage = 'redis:7'");
     publisher.write("state.toml", "name = 'a'\ncommand = ['a']\nstate = 's'\neverywhere = true");
-    for (words, told) in [
+    for (words, message) in [
         ("add . --to all", "folder of its own"),
         ("add app", "not a service file"),
         ("add app --to app/inner", "belongs to the package app"),
@@ -190,7 +190,7 @@ fn a_release_that_cannot_work_is_not_signed() {
         ("resume other", "no release"),
     ] {
         let ended = publisher.update(&Vec::from_iter(words.split(' ')));
-        assert!(ended.code != Some(0) && ended.err.contains(told), "{words}: {ended:?}");
+        assert!(ended.code != Some(0) && ended.err.contains(message), "{words}: {ended:?}");
     }
 }
 

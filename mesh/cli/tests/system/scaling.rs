@@ -111,9 +111,9 @@ fn instances(board: &Board) -> Vec<Value> {
 }
 
 /// Ends the clients also if the test fails.
-struct Ends<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -134,7 +134,7 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         (0..3).all(|board| ask(board, 28471, "GET / HTTP/1.0\r\n\r\n").contains(" 204 "))
     });
     scope(|threads| {
-        let _ends = Ends(&is_over);
+        let _ends = StopOnDrop(&is_over);
         threads.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
                 threads.spawn(request);
@@ -158,9 +158,9 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
     });
     eprintln!("{asked:?} requests");
     assert_eq!(failed.into_inner(), 0);
-    for told in ["above 85 % for 10 s", "web shrinks from 2 instances to 1: CPU at"] {
+    for message in ["above 85 % for 10 s", "web shrinks from 2 instances to 1: CPU at"] {
         until("each board tells the decision", || {
-            boards.iter().all(|it| it.events().contains(told))
+            boards.iter().all(|it| it.events().contains(message))
         });
     }
 }
@@ -209,8 +209,8 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
 
     fill(third[0]);
     assert_eq!(BTreeSet::from(roles(3)), standbys, "no free board");
-    let told = "store grows from 3 to 4 instances";
-    until("the decision is told", || boards[0].events().contains(told));
+    let message = "store grows from 3 to 4 instances";
+    until("the decision is told", || boards[0].events().contains(message));
 }
 
 #[test]

@@ -43,10 +43,10 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     }
     founder.json(&["run", &path("notes.toml")]);
     let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
-    let told = barn.ask(&["backup", &dir, &passphrase]).failure(7, "no-operator");
-    assert!(told.contains("backup --keys") && !place.0.join("backups").exists(), "{told}");
-    let told = barn.ask(&["join", &founder.operator_ticket()]).failure(7, "locked");
-    assert!(told.contains("copy operator.key"), "{told}");
+    let message = barn.ask(&["backup", &dir, &passphrase]).failure(7, "no-operator");
+    assert!(message.contains("backup --keys") && !place.0.join("backups").exists(), "{message}");
+    let message = barn.ask(&["join", &founder.operator_ticket()]).failure(7, "locked");
+    assert!(message.contains("copy operator.key"), "{message}");
     let schedule =
         ["backup", &dir, &passphrase, "--schedule=0 3 * * *", "--board=barn", "--keep-last=2"];
     let job = founder.json(&schedule);
@@ -64,10 +64,10 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     assert!(founder.text(&["show", "notes", "--secrets"]).out.contains("tulip"));
 
     founder.ask(&["run", &path("impostor.toml")]).failure(1, "job-failed");
-    let told = founder.text(&["logs", "impostor"]).prose();
+    let message = founder.text(&["logs", "impostor"]).prose();
     assert!(
-        told.contains("a service may not give commands") && !told.contains("has 1 service"),
-        "{told}"
+        message.contains("a service may not give commands") && !message.contains("has 1 service"),
+        "{message}"
     );
     founder.json(&["rm", "impostor"]);
 
@@ -107,9 +107,9 @@ fn the_job_of_a_dead_board_is_replaced() {
     barn.signal(Signal::KILL);
     barn.ends();
     until("barn is down", || founder.sees(&dead).is_some_and(|it| it == "down"));
-    let told = founder.ask(&["forget", "barn"]).failure(1, "still-needed");
-    assert!(told.contains("--schedule") && told.contains("rm pinned --force"), "{told}");
-    assert!(!told.contains("recover backup"), "{told}");
+    let message = founder.ask(&["forget", "barn"]).failure(1, "still-needed");
+    assert!(message.contains("--schedule") && message.contains("rm pinned --force"), "{message}");
+    assert!(!message.contains("recover backup"), "{message}");
 
     // Neither another service nor the job for the same board is removed.
     schedule("--job=pinned").failure(4, "no-revision");
@@ -120,6 +120,6 @@ fn the_job_of_a_dead_board_is_replaced() {
 
     founder.json(&["rm", "pinned", "--force"]);
     let _successor = Board::guest(&founder, "barn");
-    let told = founder.text(&["forget", "barn"]).prose();
-    assert!(told.starts_with("The new barn stays. The old barn ("), "{told}");
+    let message = founder.text(&["forget", "barn"]).prose();
+    assert!(message.starts_with("The new barn stays. The old barn ("), "{message}");
 }

@@ -134,8 +134,8 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
     let (before, refused) = (board.ps()[0]["spec"].clone(), run("data", "two", &[]));
     assert!(refused.err.contains("`state`") && refused.err.contains("--set-aside"), "{refused:?}");
     assert_eq!((refused.code, &board.ps()[0]["spec"]), (Some(1), &before));
-    let told = run("data", "two", &["--set-aside"]);
-    assert!(told.err.contains("Set aside"), "{told:?}");
+    let message = run("data", "two", &["--set-aside"]);
+    assert!(message.err.contains("Set aside"), "{message:?}");
     assert!(board.text(&["why", "notes"]).prose().contains("set aside"));
     for word in ["three", "four"] {
         assert!(board.text(&["rm", "notes"]).prose().contains("prune --dry-run notes"));

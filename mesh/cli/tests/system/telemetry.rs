@@ -1,4 +1,4 @@
-//! Telemetry and `stats`: the figures are those of the kernel, and they outlive boards and agents.
+//! Telemetry and `stats`: the metrics are those of the kernel, and they outlive boards and agents.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -44,13 +44,13 @@ fn cpu_seconds(mark: &str) -> f64 {
 }
 
 /// A new sample of a board, and what the kernel has counted before and after it.
-struct Look {
+struct Reading {
     sample: Value,
     before: (Instant, [f64; 2]),
     after: (Instant, [f64; 2]),
 }
 
-impl Look {
+impl Reading {
     /// None if the board has answered with an older sample.
     fn at(board: &Board, marks: &[String; 2]) -> Option<Self> {
         sleep(Duration::from_millis(2500));
@@ -101,13 +101,13 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
     until("the memory is filled", || {
         mib(&ask(&board, "")["boards"][0])[..2].iter().all(|it| *it > 180.0)
     });
-    let mut looks = [None, None];
+    let mut readings = [None, None];
     // After ten seconds, the board would take a sample of its own between them.
     until("two samples follow each other", || {
-        looks = [looks[1].take(), Look::at(&board, &marks)];
-        matches!(&looks, [Some(first), Some(last)] if (last.after.0 - first.before.0).as_secs() < 10)
+        readings = [readings[1].take(), Reading::at(&board, &marks)];
+        matches!(&readings, [Some(first), Some(last)] if (last.after.0 - first.before.0).as_secs() < 10)
     });
-    let [first, last] = looks.map(Option::unwrap);
+    let [first, last] = readings.map(Option::unwrap);
     let counted = [0, 1].map(|load| last.cores_since(&first, load));
     let (cores, mib) = (shown(&last.sample, "cpu"), mib(&last.sample));
     println!("the kernel counts {counted:.3?} cores; shown are {cores:.3?} and {mib:.1?} MiB");
@@ -117,7 +117,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
         assert!(most > 0.0 && (least - margin..=most + margin).contains(&cores[at]));
         assert!((180.0..=220.0).contains(&mib[at]));
     }
-    assert!(cores[3] < 0.01 && mib[3] < 10.0, "each container has its own figures");
+    assert!(cores[3] < 0.01 && mib[3] < 10.0, "each container has its own metrics");
 
     let table = board.text(&["stats", "--no-stream", "shop/app"]).out;
     fits(&table);
@@ -133,7 +133,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
 }
 
 #[test]
-fn the_figures_of_a_board_outlive_its_restart_and_its_death() {
+fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
     let (founder, place) = (Board::founder(), Place::new());
     let mut guest = Board::guest(&founder, "guest");
     let first = board_in(&ask(&founder, ""), "founder");

@@ -36,15 +36,15 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
     let mut board = Board::new();
     let systemd = UnixDatagram::bind(board.home.with_file_name("notify")).unwrap();
     systemd.set_nonblocking(true).unwrap();
-    let told = || {
+    let message = || {
         let mut bytes = [0; 4096];
         let length = systemd.recv(&mut bytes).unwrap_or_default();
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     };
     wait(&mut board, "barn");
     until("it is ready and says what it waits for", || {
-        let told = told();
-        told.contains("READY=1") && told.contains("STATUS=there is no board in")
+        let message = message();
+        message.contains("READY=1") && message.contains("STATUS=there is no board in")
     });
     let refused = board.ask(&["init", "home", "--name", "x"]).failure(2, "without-up");
     assert!(refused.contains("an agent waits for this board"), "{refused}");
@@ -52,8 +52,8 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
     board.ask(&["init", "home", "--up"]).json();
     assert!(board.ticket().starts_with("hedge1"));
     until("it goes on telling how it is", || {
-        let told = told();
-        told.contains("WATCHDOG=1") && told.contains("barn in the mesh home")
+        let message = message();
+        message.contains("WATCHDOG=1") && message.contains("barn in the mesh home")
     });
     board.signal(Signal::TERM);
     assert_eq!(board.ends(), Some(0));

@@ -182,7 +182,7 @@ fn foreign_sites_and_huge_requests_are_refused() {
 }
 
 #[test]
-fn a_thousand_streams_and_silent_clients_leave_room_for_others() {
+fn a_thousand_streams_and_silent_clients_leave_capacity_for_others() {
     let (_board, api) = founder("");
     let replies = (0..1000).map(|_| api.get("/v1/stream?topics=status"));
     let is_open = |it: &http::Reply| {

@@ -39,32 +39,32 @@ while True:
 "#;
 
 /// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.
-struct Farm {
+struct Cluster {
     boards: Vec<Board>,
     notes: Place,
 }
 
-impl Farm {
+impl Cluster {
     fn new() -> Option<Self> {
         if let Err(why) = hedgerow_files::check() {
             report_skip(&why);
             return None;
         }
-        let mut farm = Self { boards: Vec::new(), notes: Place::new() };
+        let mut cluster = Self { boards: Vec::new(), notes: Place::new() };
         has_programs(&["python3", "unshare"]).then_some(())?;
         for number in 0..3 {
             let board = Board::new();
-            match farm.boards.first() {
+            match cluster.boards.first() {
                 None => board.json(&["init", "home"]),
                 Some(founder) => board.joins(&founder.ticket()).json(),
             };
-            farm.boards.push(board);
-            farm.up(number);
+            cluster.boards.push(board);
+            cluster.up(number);
         }
         until("three boards decide", || {
-            farm.boards[0].status().unwrap()["master"]["voters_up"] == 3
+            cluster.boards[0].status().unwrap()["master"]["voters_up"] == 3
         });
-        Some(farm)
+        Some(cluster)
     }
 
     fn up(&mut self, number: usize) {
@@ -168,7 +168,7 @@ impl Farm {
     }
 }
 
-impl Drop for Farm {
+impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for board in &self.boards {
@@ -180,69 +180,69 @@ impl Drop for Farm {
 
 #[test]
 fn no_answered_fsync_is_lost_whatever_is_killed() {
-    let Some(mut farm) = Farm::new() else { return };
-    farm.run("count", "");
-    let (active, standby) = farm.protected("count", 1);
-    assert!(farm.boards[active].text(&["ps"]).prose().contains("loses nothing that was synced"));
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.run("count", "");
+    let (active, standby) = cluster.protected("count", 1);
+    assert!(cluster.boards[active].text(&["ps"]).prose().contains("loses nothing that was synced"));
 
-    farm.kill(standby, "up");
-    let (active, _) = farm.protected("count", 1);
-    farm.kill(active, "up");
-    let (active, _) = farm.protected("count", 1);
-    farm.kill(active, "--serve-files");
-    let (active, _) = farm.protected("count", 2);
-    farm.cut_power(active);
-    farm.up(active);
-    let (active, standby) = farm.protected("count", 3);
-    let home = farm.boards[standby].home.clone();
+    cluster.kill(standby, "up");
+    let (active, _) = cluster.protected("count", 1);
+    cluster.kill(active, "up");
+    let (active, _) = cluster.protected("count", 1);
+    cluster.kill(active, "--serve-files");
+    let (active, _) = cluster.protected("count", 2);
+    cluster.cut_power(active);
+    cluster.up(active);
+    let (active, standby) = cluster.protected("count", 3);
+    let home = cluster.boards[standby].home.clone();
     let inode = |path: &str| fs::metadata(home.join(path)).map(|it| it.ino()).ok();
     until("the standby has a mirror", || inode("copies/count.0/.mirror/count").is_some());
     let mirrored = inode("copies/count.0/.mirror/count");
-    farm.cut_power(active);
-    let (next, _) = farm.protected("count", 4);
+    cluster.cut_power(active);
+    let (next, _) = cluster.protected("count", 4);
     assert_eq!(inode("services/count/state/count"), mirrored, "the state was written again");
     assert_ne!(next, active);
 
-    let starts = farm.lines("count-starts").len();
-    assert_eq!(farm.mounts(next), 1);
-    farm.up(active);
-    farm.boards[0].json(&["failover", "count", "--fast"]);
-    farm.protected("count", starts + 1);
-    assert_eq!(farm.mounts(next), 0);
+    let starts = cluster.lines("count-starts").len();
+    assert_eq!(cluster.mounts(next), 1);
+    cluster.up(active);
+    cluster.boards[0].json(&["failover", "count", "--fast"]);
+    cluster.protected("count", starts + 1);
+    assert_eq!(cluster.mounts(next), 0);
 }
 
 #[test]
 fn without_a_standby_only_a_strict_service_waits() {
-    let Some(mut farm) = Farm::new() else { return };
+    let Some(mut cluster) = Cluster::new() else { return };
     let pair = r#"place = { constraints = ["node.hostname != 0"] }"#;
-    farm.run("strict", &format!("replicate = {{ fsync = \"strict\" }}\n{pair}"));
-    let (active, standby) = farm.protected("strict", 1);
-    farm.run("usual", &format!("replicate = {{ fsync = \"standby\" }}\n{pair}"));
-    if farm.protected("usual", 1).0 != active {
-        farm.boards[0].json(&["failover", "usual"]);
-        farm.protected("usual", 2);
+    cluster.run("strict", &format!("replicate = {{ fsync = \"strict\" }}\n{pair}"));
+    let (active, standby) = cluster.protected("strict", 1);
+    cluster.run("usual", &format!("replicate = {{ fsync = \"standby\" }}\n{pair}"));
+    if cluster.protected("usual", 1).0 != active {
+        cluster.boards[0].json(&["failover", "usual"]);
+        cluster.protected("usual", 2);
     }
 
-    farm.cut_power(standby);
-    farm.shows("strict", "waiting");
-    let acked = farm.acked("strict");
-    farm.shows("usual", "unprotected");
-    farm.goes_on("usual");
+    cluster.cut_power(standby);
+    cluster.shows("strict", "waiting");
+    let acked = cluster.acked("strict");
+    cluster.shows("usual", "unprotected");
+    cluster.goes_on("usual");
     sleep(Duration::from_millis(300));
-    assert_eq!(farm.acked("strict"), acked);
+    assert_eq!(cluster.acked("strict"), acked);
 
     // A process that waits for its fsync can be stopped, and leaves a plain folder.
-    farm.boards[0].json(&["stop", "strict"]);
-    until("only the other service is mounted", || farm.mounts(active) == 1);
-    assert!(farm.boards[active].home.join("services/strict/state/count").exists());
+    cluster.boards[0].json(&["stop", "strict"]);
+    until("only the other service is mounted", || cluster.mounts(active) == 1);
+    assert!(cluster.boards[active].home.join("services/strict/state/count").exists());
 
     // The standby gets what was answered without it, before it may take over.
-    farm.up(standby);
-    let starts = farm.lines("usual-starts").len();
-    assert_eq!(farm.protected("usual", starts).0, active);
-    farm.cut_power(active);
-    until("the standby has started it", || farm.lines("usual-starts").len() > starts);
-    assert!(farm.lines("usual-starts").iter().all(|lost| lost == "0"));
+    cluster.up(standby);
+    let starts = cluster.lines("usual-starts").len();
+    assert_eq!(cluster.protected("usual", starts).0, active);
+    cluster.cut_power(active);
+    until("the standby has started it", || cluster.lines("usual-starts").len() > starts);
+    assert!(cluster.lines("usual-starts").iter().all(|lost| lost == "0"));
 }
 
 #[test]

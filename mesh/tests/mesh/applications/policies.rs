@@ -21,9 +21,9 @@ impl Hosted for Idle {
     }
 }
 
-struct Does(fn(&View) -> Vec<Proposal>);
+struct FnPolicy(fn(&View) -> Vec<Proposal>);
 
-impl Policy for Does {
+impl Policy for FnPolicy {
     fn decide(&mut self, _: Time, view: &View) -> Vec<Proposal> {
         self.0(view)
     }
@@ -48,11 +48,11 @@ fn nonsense(view: &View) -> Vec<Proposal> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_policy_harms_nothing_and_is_told() {
+async fn a_wrong_policy_harms_nothing_and_is_reported() {
     let meshes = boards(3)
-        .policy("panics", || Does(|_| panic!("on purpose")))
-        .policy("hangs", || Does(hang))
-        .policy("nonsense", || Does(nonsense));
+        .policy("panics", || FnPolicy(|_| panic!("on purpose")))
+        .policy("hangs", || FnPolicy(hang))
+        .policy("nonsense", || FnPolicy(nonsense));
     let meshes = meshes.start().await.unwrap();
     let expected = [
         ("panics", "has panicked", 1),
@@ -65,10 +65,11 @@ async fn a_wrong_policy_harms_nothing_and_is_told() {
             mesh.service(name).scale(name, 1..=2).host(Idle).await.unwrap();
         }
     }
-    let tells =
-        async |name, told| meshes[1].why(name).await.is_ok_and(|why| why.concat().contains(told));
-    for (name, told, _) in expected {
-        until(told, async || tells(name, told).await).await;
+    let tells = async |name, message| {
+        meshes[1].why(name).await.is_ok_and(|why| why.concat().contains(message))
+    };
+    for (name, message, _) in expected {
+        until(message, async || tells(name, message).await).await;
     }
     let all = meshes[2].status().await.unwrap().workloads;
     for (name, _, count) in expected {
@@ -85,7 +86,7 @@ async fn a_wrong_policy_harms_nothing_and_is_told() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_needs_a_name_of_its_own() {
     for name in ["reactive", "manual", "auto", "My Policy", ""] {
-        let started = boards(1).policy(name, || Does(hang)).start().await;
+        let started = boards(1).policy(name, || FnPolicy(hang)).start().await;
         assert!(matches!(started, Err(MeshError::Spec(_))), "{name}");
     }
 }

@@ -80,7 +80,7 @@ async fn why(mesh: &Mesh) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_change_without_the_founder_or_the_program_is_told_why_not() {
+async fn settings_change_without_the_founder_or_the_program_learns_why_not() {
     let mut meshes = boards(3).operator(1).start().await.unwrap();
     let record = Arc::<Record>::default();
     let early = record.host(&meshes[2], "old", 0).await;
@@ -163,8 +163,8 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
     assert!(state == 0 && count >= held, "it reads a state without a version: {state} {count}");
 
     until("the standby says no", async || service.view().await.unwrap().unwrap().unable).await;
-    let said = why(&meshes[0]).await;
-    assert!(said.contains("has version 2") && said.contains("up to 0"), "{said}");
+    let output = why(&meshes[0]).await;
+    assert!(output.contains("has version 2") && output.contains("up to 0"), "{output}");
     let refused = service.hand_over().await.unwrap_err();
     assert_eq!(refused.refusal_code(), Some(RefusalCode::StandbyUnable), "{refused}");
 

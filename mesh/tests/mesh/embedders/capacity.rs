@@ -37,7 +37,7 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn new(parent: &Path) -> Self {
-        Self(parent.join(format!("hedgerow-room-{}", std::process::id())))
+        Self(parent.join(format!("hedgerow-capacity-{}", std::process::id())))
     }
 }
 
@@ -53,7 +53,7 @@ fn board(name: &str, folder: &Folder) -> Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_board_without_room_or_without_a_disk_is_named() {
+async fn a_board_without_capacity_or_without_a_disk_is_named() {
     let (disk, memory) = (hedgerow_testkit::temp_root(), Path::new("/dev/shm"));
     if !outlives_power_cut(&disk) || !memory.exists() || outlives_power_cut(memory) {
         hedgerow_testkit::skip("this needs a temporary folder on a disk, and /dev/shm as a tmpfs");
@@ -83,7 +83,7 @@ async fn a_board_without_room_or_without_a_disk_is_named() {
 
     let two = barn.service("two").shards(64).host(Idle).await;
     let Err(MeshError::Refused { code, message }) = two else {
-        panic!("one board has no room for 64 instances")
+        panic!("one board has no capacity for 64 instances")
     };
     assert_eq!(code, "no-room");
     assert!(message.contains("1 full ("), "{message}");

@@ -16,20 +16,20 @@ use crate::host::until;
 
 /// The instructions of a test, and what its services report.
 #[derive(Default)]
-struct Orders {
+struct Controls {
     /// The service may say that it is ready.
     is_open: AtomicBool,
     /// How often the task beside `run` has worked.
     ticks: AtomicU64,
 }
 
-/// A porter tells its clients on which board it runs.
-struct Porter {
+/// A greeter tells its clients on which board it runs.
+struct Greeter {
     mesh: Mesh,
-    orders: Arc<Orders>,
+    controls: Arc<Controls>,
 }
 
-impl Hosted for Porter {
+impl Hosted for Greeter {
     fn checkpoint(&self, _: &mut Checkpoint) -> Result<(), Fault> {
         Ok(())
     }
@@ -42,14 +42,14 @@ impl Hosted for Porter {
         Box::pin(async move {
             let port = ctx.port("tcp").unwrap();
             let listener = ctx.guard(TcpListener::bind(("127.0.0.1", port)).await?);
-            let orders = self.orders.clone();
+            let controls = self.controls.clone();
             ctx.spawn(async move {
                 loop {
-                    orders.ticks.fetch_add(1, Ordering::SeqCst);
+                    controls.ticks.fetch_add(1, Ordering::SeqCst);
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             });
-            while !self.orders.is_open.load(Ordering::SeqCst) {
+            while !self.controls.is_open.load(Ordering::SeqCst) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             ctx.ready();
@@ -83,24 +83,24 @@ async fn ask(client: &mut TcpStream) -> Option<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_with_it() {
     let mut meshes = in_memory(3).await;
-    let orders: Vec<Arc<Orders>> = meshes.iter().map(|_| Arc::default()).collect();
-    for (mesh, orders) in meshes.iter().zip(&orders) {
+    let controls: Vec<Arc<Controls>> = meshes.iter().map(|_| Arc::default()).collect();
+    for (mesh, controls) in meshes.iter().zip(&controls) {
         let make = {
-            let orders = orders.clone();
-            move |mesh| Ok(Porter { mesh, orders: orders.clone() })
+            let controls = controls.clone();
+            move |mesh| Ok(Greeter { mesh, controls: controls.clone() })
         };
         let first = make(mesh.share()).unwrap();
-        let porter = mesh.service("porter").port("tcp", 0).resolve_when_ready();
-        porter.host_with(first, move |_, mesh| make(mesh)).await.unwrap();
+        let greeter = mesh.service("porter").port("tcp", 0).resolve_when_ready();
+        greeter.host_with(first, move |_, mesh| make(mesh)).await.unwrap();
     }
-    let works = |orders: &Arc<Orders>| orders.ticks.load(Ordering::SeqCst) > 0;
-    until("it runs", async || orders.iter().any(works)).await;
+    let works = |controls: &Arc<Controls>| controls.ticks.load(Ordering::SeqCst) > 0;
+    until("it runs", async || controls.iter().any(works)).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     let early = meshes[0].resolve("porter").await;
     assert!(matches!(&early, Err(MeshError::Refused { code, .. }) if code == "not-serving"));
     assert_eq!(meshes[0].services().await.unwrap()[0].state, "running");
 
-    orders.iter().for_each(|orders| orders.is_open.store(true, Ordering::SeqCst));
+    controls.iter().for_each(|controls| controls.is_open.store(true, Ordering::SeqCst));
     let watcher = meshes[0].share();
     let mut places = watcher.follow("porter");
     let first = places.next().await.unwrap();
@@ -119,10 +119,10 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
     let cut = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
     let cut = cut.expect("the connection ends with the service").unwrap_err();
     assert!(matches!(cut.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{cut}");
-    let ticks = orders[active].ticks.load(Ordering::SeqCst);
+    let ticks = controls[active].ticks.load(Ordering::SeqCst);
     let second = places.next().await.unwrap();
     assert_ne!(second.board, first.board);
-    assert_eq!(orders[active].ticks.load(Ordering::SeqCst), ticks, "and so does its task");
+    assert_eq!(controls[active].ticks.load(Ordering::SeqCst), ticks, "and so does its task");
     let mut client = TcpStream::connect(&second.endpoints["tcp"]).await.unwrap();
     assert_eq!(ask(&mut client).await, Some(second.board));
 }

@@ -78,9 +78,9 @@ impl Counter {
 }
 
 /// Counts the running services: its drop shows that a future was dropped.
-struct Runs(Arc<Shared>);
+struct RunGuard(Arc<Shared>);
 
-impl Drop for Runs {
+impl Drop for RunGuard {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, Ordering::SeqCst);
     }
@@ -102,7 +102,7 @@ impl Hosted for Counter {
             let shared = self.shared.clone();
             let now = shared.running.fetch_add(1, Ordering::SeqCst) + 1;
             shared.most.fetch_max(now, Ordering::SeqCst);
-            let _runs = Runs(shared.clone());
+            let _runs = RunGuard(shared.clone());
             assert!(!ctx.lease().left.is_zero());
             loop {
                 tokio::select! {
@@ -317,8 +317,8 @@ async fn a_service_that_blocks_beyond_its_lease_aborts_its_program() {
         .env(IS_CHILD, "yes")
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&child.stderr);
-    assert!(said.contains("has not stopped although its lease is over"), "{said}");
+    let printed = String::from_utf8_lossy(&child.stderr);
+    assert!(printed.contains("has not stopped although its lease is over"), "{printed}");
     assert!(!child.status.success() && child.status.code().is_none(), "{}", child.status);
 }
 
@@ -357,9 +357,9 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
 }
 
 /// A service that says on which board it runs, which no state can hold.
-struct Herald(Topic<String>, String);
+struct Announcer(Topic<String>, String);
 
-impl Hosted for Herald {
+impl Hosted for Announcer {
     fn checkpoint(&self, _: &mut Checkpoint) -> Result<(), Fault> {
         Ok(())
     }
@@ -389,7 +389,7 @@ async fn each_board_gives_its_service_what_no_state_holds() {
     let all = meshes.iter().map(|mesh| mesh.topic::<String>("runs").unwrap().subscribe());
     let mut heard = futures::stream::select_all(all);
     for mesh in meshes.iter() {
-        let make = |mesh: Mesh| Ok(Herald(mesh.topic("runs")?, mesh.name().to_owned()));
+        let make = |mesh: Mesh| Ok(Announcer(mesh.topic("runs")?, mesh.name().to_owned()));
         let first = make(mesh.share()).unwrap();
         mesh.service("herald").host_with(first, move |_, mesh| make(mesh)).await.unwrap();
     }

@@ -40,7 +40,12 @@ impl Member {
     }
 
     /// Repeats `bytes` until the answer to `update status` contains `sign`.
-    pub(super) async fn insist(board: &Board, ticket: &Ticket, bytes: &[u8], sign: &str) -> Self {
+    pub(super) async fn send_until(
+        board: &Board,
+        ticket: &Ticket,
+        bytes: &[u8],
+        sign: &str,
+    ) -> Self {
         let (start, mut member) = (Instant::now(), Self::join(board, ticket).await);
         let shows = || board.updates().to_string().contains(sign);
         while !shows() {

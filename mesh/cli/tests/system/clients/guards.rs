@@ -80,7 +80,7 @@ async fn a_proof_counts_on_one_connection_and_strangers_do_not_push_a_client_out
     for _ in 0..STRANGERS {
         strangers.push(connect(&profile).await.0);
     }
-    assert!(strangers[0].line.receive(0).await.is_err(), "the oldest stranger has made room");
+    assert!(strangers[0].line.receive(0).await.is_err(), "the oldest stranger was evicted");
     signs.read_u8().await.unwrap();
     let (mut stream, mut answer) = (session.open().await.unwrap(), String::new());
     stream.write_all(b"GET /v1/version HTTP/1.0\r\n\r\n").await.unwrap();

@@ -42,7 +42,7 @@ fn meshes_have_names_also_beside_a_board() {
 }
 
 #[test]
-fn a_client_passes_over_a_board_of_0_3() {
+fn a_client_skips_a_board_of_0_3() {
     let Some(program) = released(RELEASE_0_3) else { return };
     let mut old = Board::new();
     old.program = program;

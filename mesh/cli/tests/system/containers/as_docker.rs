@@ -188,7 +188,7 @@ impl Pair {
                 return;
             }
             assert!(began.elapsed() < TIMEOUT, "{name} at place {at} lacks `{words}`:\n{logs}");
-            // Each look starts a program.
+            // Each poll starts a program.
             thread::sleep(Duration::from_millis(500));
         }
     }
@@ -215,7 +215,7 @@ impl Pair {
                 );
                 let seen = String::from_utf8(self.lan.output(from, &ask).stdout).unwrap();
                 let key = ("ports".to_owned(), format!("client from {client} at {port}"));
-                report.insert(key, [without_chance(seen.trim(), at)].into());
+                report.insert(key, [normalized(seen.trim(), at)].into());
             }
         }
     }
@@ -265,12 +265,12 @@ fn read(file: &str, logs: &str, at: usize, report: &mut Report) {
             _ => (*value).to_owned(),
         };
         let key = (format!("{file}/{who}"), (*fact).to_owned());
-        report.entry(key).or_default().insert(without_chance(value.trim(), at));
+        report.entry(key).or_default().insert(normalized(value.trim(), at));
     }
 }
 
 /// Replaces the ids and the addresses that an engine chooses.
-fn without_chance(text: &str, at: usize) -> String {
+fn normalized(text: &str, at: usize) -> String {
     let word = |piece: &str| {
         let word = piece.trim_end_matches([' ', '/']);
         let is_id = word.len() == 12 && word.chars().all(|it| it.is_ascii_hexdigit());

@@ -48,9 +48,9 @@ volumes: { data: }
 fn containers_fail_alone_and_every_board_names_them() {
     let Some(home) = Home::new("sd", "") else { return };
     let exporter = "container exporter-with-a-wrong-password keeps failing (exit code 3)";
-    let told = home.try_run("compose.yaml", SHOP, &[]).failure(1, "not-running");
-    assert!(told.contains(exporter), "{told}");
-    assert!(told.contains("container setup has failed (exit code 4)"), "{told}");
+    let message = home.try_run("compose.yaml", SHOP, &[]).failure(1, "not-running");
+    assert!(message.contains(exporter), "{message}");
+    assert!(message.contains("container setup has failed (exit code 4)"), "{message}");
     for (number, board) in home.boards.iter().enumerate() {
         home.until_why(number, "container db keeps failing (it did not pass its health check");
         let seen = home.service(number);

@@ -31,11 +31,11 @@ fn paths_are_decided_with_one_question_and_stay_so() {
     let line = format!("{program} --home {board} run {file} --local {talk}");
     terminal.args(["-qec", &line, "/dev/null"]);
     let asked = finish(terminal, "2\n");
-    let said = asked.out.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert_eq!((asked.code, said.matches("Which are copied?").count()), (Some(0), 1), "{said}");
+    let output = asked.out.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert_eq!((asked.code, output.matches("Which are copied?").count()), (Some(0), 1), "{output}");
     for decision in ["srv/new is state", "srv/photos is state", "srv/movies belongs to each board"]
     {
-        assert!(said.contains(decision), "{said}");
+        assert!(output.contains(decision), "{output}");
     }
     let write = "cat /old/file; for it in /new /a /b; do echo kept > $it/file; done";
     assert_eq!(shells.inside("one", write), "imported\n");

@@ -72,7 +72,7 @@ fn a_container_that_does_not_work_says_why_and_is_tried_on_another_board() {
 }
 
 #[test]
-fn a_container_that_others_wait_for_in_vain_is_named() {
+fn a_container_that_keeps_others_waiting_is_named() {
     let Some(home) = Home::new("sd", "") else { return };
     let check = "    healthcheck: { test: [CMD, /data/check], interval: 1s }\n  web:";
     let file =

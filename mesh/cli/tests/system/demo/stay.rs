@@ -20,7 +20,7 @@ const STAY: [&str; 5] = ["--stay", "--nodes", "3", "--preset", "wan"];
 fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
     let place = Place::new();
     let mut stay = Stay::start(&place);
-    let ready = stay.until_told("ready", "");
+    let ready = stay.until_event("ready", "");
     let text = |key: &str| ready[key].as_str().unwrap();
     let client = Board::at(text("home").into());
     let (dashboard, code) = text("dashboard").split_once("/#login=").unwrap();
@@ -56,19 +56,19 @@ fn data_dashboard_and_ports_survive_an_unplugged_board_and_nothing_is_left() {
         assert!(!processes.is_empty());
         assert_eq!(ask(&place, &["unplug", &board]).json()["done"], "unplugged");
         until("the board has no process", || !processes.iter().any(|id| lives(*id)));
-        stay.until_told("unplugged", &board);
+        stay.until_event("unplugged", &board);
         if unplugged.is_empty() {
-            stay.until_told("moved", "kv continues on");
+            stay.until_event("moved", "kv continues on");
             assert_ne!(active(), board);
         }
-        stay.until_told("kept", "No write is lost");
+        stay.until_event("kept", "No write is lost");
         until("kv has the value", || http(text("kv"), &get, "", "").as_deref() == Some("hello"));
         until("web answers", || http(text("web"), "GET /", "", "").is_some());
         until("the dashboard shows the dead board", || seen("/v1/status")["down"] == 1);
         assert_eq!(seen("/v1/session")["can_order"], true);
 
         ask(&place, &["plug", &board]).json();
-        stay.until_told("up", &board);
+        stay.until_event("up", &board);
         until("any board may die again", || seen("/v1/status")["survives"] == true);
         unplugged.push(board);
     }
@@ -86,7 +86,7 @@ fn a_killed_demo_leaves_nothing_and_a_start_removes_what_a_crash_has_left() {
         fs::write(folder(&place).join(file), "").unwrap();
     }
     let mut stay = Stay::start(&place);
-    stay.until_told("ready", "");
+    stay.until_event("ready", "");
     assert_eq!(stay.end(Signal::KILL), None);
     until("nothing is left", || processes_in(&place.0).is_empty() && left(&place) == 0);
 }
@@ -142,7 +142,7 @@ impl Stay {
     }
 
     /// Waits for an event since the last `unplugged`.
-    fn until_told(&mut self, event: &str, text: &str) -> Value {
+    fn until_event(&mut self, event: &str, text: &str) -> Value {
         let mut found = None;
         until(&format!("the demo tells `{event}` with `{text}`"), || {
             assert!(self.process.try_wait().unwrap().is_none(), "the demo has ended");

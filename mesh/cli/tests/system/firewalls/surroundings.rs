@@ -1,6 +1,6 @@
 //! Containers on boards whose networks are less simple than one open LAN.
 
-use super::scene::Scene;
+use super::fixture::Fixture;
 use crate::harness::board::{Board, until};
 
 /// Lets in only the port of the mesh and the published port.
@@ -13,18 +13,18 @@ const DNSMASQ: &str =
 #[test]
 fn each_board_answers_on_both_of_its_cards_through_its_firewall() {
     const PHONE: usize = 3;
-    let Some(mut scene) = Scene::new(4, "") else { return };
+    let Some(mut fixture) = Fixture::new(4, "") else { return };
     for place in 0..3 {
         // The other boards have no route to the second card.
-        scene.join(place, PHONE, &format!("second{place}"), place as u8);
-        scene.on(place, WALL);
-        scene.add(Board::new(), place, place == 0);
+        fixture.join(place, PHONE, &format!("second{place}"), place as u8);
+        fixture.on(place, WALL);
+        fixture.add(Board::new(), place, place == 0);
     }
-    until("all are up", || scene.boards.iter().all(|it| it.status().unwrap()["up"] == 3));
-    scene.run(0, "site", ":", &[("web", "ports: ['8080:80'],")]);
+    until("all are up", || fixture.boards.iter().all(|it| it.status().unwrap()["up"] == 3));
+    fixture.run(0, "site", ":", &[("web", "ports: ['8080:80'],")]);
     for place in 0..3 {
         for host in [format!("192.0.2.{}:8080", place + 1), format!("10.{place}.0.1:8080")] {
-            until(&format!("{host} answers"), || scene.gets(PHONE, &host) == "from the image");
+            until(&format!("{host} answers"), || fixture.gets(PHONE, &host) == "from the image");
         }
     }
 }
@@ -32,44 +32,45 @@ fn each_board_answers_on_both_of_its_cards_through_its_firewall() {
 #[test]
 fn a_late_name_server_a_small_mtu_and_a_taken_port_53_do_not_matter() {
     let (board, router, far, behind) = (0, 1, 2, 3);
-    let Some(mut scene) = Scene::new(4, "dnsmasq") else { return };
+    let Some(mut fixture) = Fixture::new(4, "dnsmasq") else { return };
     let names = |at: &str, answer: &str| {
         format!("{DNSMASQ} --bind-interfaces --listen-address={at} --address=/nas.test/{answer}")
     };
     let ask =
         |server: &str| format!("busybox timeout 1 busybox nslookup -type=a nas.test {server} || :");
-    scene.on(board, &names("127.0.0.53", "10.9.9.1"));
-    scene.on(router, &names("192.0.2.2", "10.9.9.2"));
-    scene.add(Board::new(), board, true);
+    fixture.on(board, &names("127.0.0.53", "10.9.9.1"));
+    fixture.on(router, &names("192.0.2.2", "10.9.9.2"));
+    fixture.add(Board::new(), board, true);
     let own = format!("echo root:x:0: > /etc/group; {DNSMASQ} --address=/nas.test/10.9.9.3");
-    scene.run(0, "site", &own, &[("web", "ports: ['53:53/udp'],")]);
+    fixture.run(0, "site", &own, &[("web", "ports: ['53:53/udp'],")]);
 
-    until("port 53 answers", || scene.on(router, &ask("192.0.2.1")).contains("10.9.9.3"));
-    assert!(scene.on(board, &ask("127.0.0.53")).contains("10.9.9.1"));
+    until("port 53 answers", || fixture.on(router, &ask("192.0.2.1")).contains("10.9.9.3"));
+    assert!(fixture.on(board, &ask("127.0.0.53")).contains("10.9.9.1"));
 
     // The lease of DHCP comes after the container has started.
-    scene.on(board, "ip route add default via 192.0.2.2; echo nameserver 192.0.2.2 > resolv.conf");
-    until("the container finds names", || scene.inside("web", &ask("")).contains("10.9.9.2"));
+    fixture
+        .on(board, "ip route add default via 192.0.2.2; echo nameserver 192.0.2.2 > resolv.conf");
+    until("the container finds names", || fixture.inside("web", &ask("")).contains("10.9.9.2"));
 
     // A router on the way has a small MTU. Its message about that must reach the container.
-    scene.join(router, far, "line", 1);
-    scene.on(
+    fixture.join(router, far, "line", 1);
+    fixture.on(
         router,
         "echo 1 > /proc/sys/net/ipv4/ip_forward; ip route add 10.1.0.2 dev line mtu lock 1000",
     );
-    scene.on(far, "ip link del cable; ip route add default via 10.1.0.1");
-    scene.serve(far);
+    fixture.on(far, "ip link del cable; ip route add default via 10.1.0.1");
+    fixture.serve(far);
     let long = format!("10.1.0.2 -H X-Long:{}", "x".repeat(4000));
-    assert_eq!(scene.fetches("web", &long), "hello");
+    assert_eq!(fixture.fetches("web", &long), "hello");
 
     // A card of the board has a small MTU. The computer behind it would send segments that get lost in silence.
-    scene.join(board, behind, "narrow", 2);
-    scene.lan.ip(board, "link set narrow mtu 1000");
-    scene.on(
+    fixture.join(board, behind, "narrow", 2);
+    fixture.lan.ip(board, "link set narrow mtu 1000");
+    fixture.on(
         behind,
         "nft 'table ip mss { chain input { type filter hook input priority 0
               tcp flags syn tcp option maxseg size > 960 drop; }; }'",
     );
-    scene.serve(behind);
-    assert_eq!(scene.fetches("web", "10.2.0.2"), "hello");
+    fixture.serve(behind);
+    assert_eq!(fixture.fetches("web", "10.2.0.2"), "hello");
 }

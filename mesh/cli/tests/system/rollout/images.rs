@@ -103,10 +103,10 @@ fn a_compose_project_is_released_with_its_files_and_removed() {
         until("it has ended", || boards.iter().all(|it| it.ps()[0].is_null()));
     };
     let placed = "    volumes: ['data:/data', './word:/etc/word:ro']\nvolumes: { data: }";
-    for (word, said) in [("one", "+one=one"), ("two", "+one+two=two")] {
+    for (word, output) in [("one", "+one=one"), ("two", "+one+two=two")] {
         add_project(&publisher, word, placed);
         publisher.installs();
-        until(said, || boards.iter().any(|it| runs(it, said)));
+        until(output, || boards.iter().any(|it| runs(it, output)));
         until("the standby is ready", || publisher.board.ps()[0]["ready"] == true);
     }
     removes();

@@ -43,7 +43,7 @@ fn a_board_gives_a_path_to_one_package_only() {
 }
 
 #[test]
-fn resume_and_revoke_pass_over_the_versions_that_a_revocation_covers() {
+fn resume_and_revoke_skip_the_versions_that_a_revocation_covers() {
     let publisher = Publisher::new();
     ["1", "2", "3", "4"].iter().for_each(|text| publisher.add(text, &[]));
     publisher.update(&["revoke", "app", "3", "--to", "1"]).json();

@@ -36,8 +36,8 @@ fn a_service_leaves_all_its_channels_together() {
         publisher.update(&["channel", channel]).json();
         publisher.update(&["add", "job.toml", "--channel", channel]).json();
     }
-    let told = publisher.update(&["remove", "job", "--channel", "canary"]).failure(6, "release");
-    assert!(told.contains("the channel stable has it too"), "{told}");
+    let message = publisher.update(&["remove", "job", "--channel", "canary"]).failure(6, "release");
+    assert!(message.contains("the channel stable has it too"), "{message}");
     publisher.update(&["remove", "job"]).json();
     publisher.update(&["remove", "job", "--channel", "canary"]).failure(4, "no-release");
     publisher.update(&["add", "job.toml", "--to", "job", "--channel", "canary"]).json();

@@ -33,8 +33,8 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     let path = publisher.write("job.toml", &file("one", ""));
     let run = ["run", path.to_str().unwrap()];
     for option in [["--drill", "1h"], ["--keep", "disk"], ["--update", "move"]] {
-        let told = publisher.board.ask(&[run, option].concat()).failure(2, "usage");
-        assert!(told.contains(option[0]), "{told}");
+        let message = publisher.board.ask(&[run, option].concat()).failure(2, "usage");
+        assert!(message.contains(option[0]), "{message}");
     }
     assert_eq!(publisher.board.json(&run)["active"], "everywhere");
     let late = publisher.guest("late");

@@ -67,12 +67,12 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     write("conf/a.conf", "changed\n");
     write("pages/logo", "newer\0");
     let before = site.service();
-    let told = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
+    let message = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
     for part in ["`db`", "`conf/a.conf`", "`pages`", "--set-aside"] {
-        assert!(told.contains(part), "{told}");
+        assert!(message.contains(part), "{message}");
     }
-    let told = run(&site, "store", ALL, &[]).failure(1, "leaves-data");
-    assert!(told.contains("name: shop") && told.contains("`app-data`"), "{told}");
+    let message = run(&site, "store", ALL, &[]).failure(1, "leaves-data");
+    assert!(message.contains("name: shop") && message.contains("`app-data`"), "{message}");
     let now = site.service();
     assert_eq!((&now["spec"], &now["state"]), (&before["spec"], &before["state"]));
 

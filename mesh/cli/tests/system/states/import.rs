@@ -61,8 +61,8 @@ fn postgres_runs_on_with_the_volume_out_of_an_exported_state() {
     board.json(&["export", "old", folder.join("old.tar").to_str().unwrap()]);
     board.json(&["rm", "old"]);
 
-    let told = run("new", &["--import", "data=old.tar:db"]).failure(1, "image");
-    assert!(told.contains("Its folders: data"), "{told}");
+    let message = run("new", &["--import", "data=old.tar:db"]).failure(1, "image");
+    assert!(message.contains("Its folders: data"), "{message}");
     run("new", &["--import", "data=old.tar"]).json();
     assert_eq!(sql("SELECT word FROM words"), "blackthorn\n");
     assert!(board.text(&["logs", "new"]).out.contains("regular file"));

@@ -13,7 +13,7 @@ const OF_BOARDS: &str = "cpu cores frequency memory memory_total disk disk_total
                          network_out temperature throttled disk_write disk_written";
 
 /// A data folder whose socket gives this telemetry, and asks `real` for all else.
-fn stand_in(real: &Board, telemetry: Value) -> Board {
+fn with_telemetry(real: &Board, telemetry: Value) -> Board {
     let (folder, home) = (Board::new(), real.home.clone());
     std::fs::create_dir(&folder.home).unwrap();
     let socket = UnixListener::bind(folder.home.join("api.sock")).unwrap();
@@ -51,9 +51,9 @@ fn telemetry(node: &Value) -> Value {
 }
 
 #[test]
-fn figures_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
+fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
     let real = Board::founder();
-    let folder = stand_in(&real, telemetry(&real.id()));
+    let folder = with_telemetry(&real, telemetry(&real.id()));
     let mut dashboard = Dashboard::start(&folder, &[]);
     let api = dashboard.log_in().0;
 

@@ -13,7 +13,7 @@ use crate::harness::board::{Board, until};
 
 const GROWTH_KIB_MAX: u64 = 8 * 1024;
 
-pub(super) struct Scene {
+pub(super) struct Fixture {
     /// The target comes first. It has the root key.
     pub(super) boards: Vec<Board>,
     pub(super) ticket: Ticket,
@@ -27,12 +27,12 @@ pub(super) fn size<T>(quick: T, full: T) -> T {
 }
 
 /// Checks that the mesh withstands this peer: the service keeps its lease and answers, and the memory stays bounded.
-pub(super) fn withstands(peer: impl AsyncFnOnce(&Scene)) {
-    let scene = Scene::new();
-    let target = &scene.boards[0];
+pub(super) fn withstands(peer: impl AsyncFnOnce(&Fixture)) {
+    let fixture = Fixture::new();
+    let target = &fixture.boards[0];
     let service: SocketAddr = target.text(&["resolve", "kv"]).out.trim().parse().unwrap();
     until("the service answers", || ask(service).is_ok());
-    let (lease, memory, start) = (scene.lease(), scene.memory_kib(), Instant::now());
+    let (lease, memory, start) = (fixture.lease(), fixture.memory_kib(), Instant::now());
     let (mut peak, mut answers) = (memory, 0);
     std::thread::scope(|scope| {
         let (running, ended) = mpsc::channel::<()>();
@@ -40,29 +40,29 @@ pub(super) fn withstands(peer: impl AsyncFnOnce(&Scene)) {
             let ended = ended;
             while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
                 ask(service).unwrap();
-                (peak, answers) = (peak.max(scene.memory_kib()), answers + 1);
+                (peak, answers) = (peak.max(fixture.memory_kib()), answers + 1);
             }
         });
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap()
-            .block_on(peer(&scene));
+            .block_on(peer(&fixture));
         drop(running);
     });
-    let growth = peak.max(scene.memory_kib()) - memory;
+    let growth = peak.max(fixture.memory_kib()) - memory;
     println!("{:.1?}, memory {memory} + {growth} KiB, {answers} answers", start.elapsed());
     ask(service).unwrap();
-    assert_eq!(scene.lease(), lease, "{}", target.log());
+    assert_eq!(fixture.lease(), lease, "{}", target.log());
     assert!(growth <= GROWTH_KIB_MAX);
-    for board in &scene.boards {
+    for board in &fixture.boards {
         let nodes = board.nodes();
         let honest = nodes.as_array().unwrap().iter().filter(|node| node["name"] != "stranger");
         assert!(honest.into_iter().all(|node| node["state"] != "down"), "{nodes}");
     }
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let mut boards: Vec<Board> = Vec::new();
         for name in ["target", "second", "third"] {

@@ -8,14 +8,14 @@ use crate::harness::board::{Board, Ended, Place, finish, until};
 use crate::harness::machine::skip;
 use crate::harness::network::Lan;
 
-pub(super) struct Scene {
+pub(super) struct Fixture {
     pub(super) boards: Vec<Board>,
     pub(super) lan: Lan,
     places: usize,
     place: Place,
 }
 
-impl Scene {
+impl Fixture {
     /// None if that is not possible, with a message. The image also has these programs of this computer.
     pub(super) fn new(places: usize, programs: &str) -> Option<Self> {
         let (lan, place) = (Lan::new(places)?, Place::new());
@@ -178,7 +178,7 @@ impl Scene {
     }
 }
 
-impl Drop for Scene {
+impl Drop for Fixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.boards.iter().for_each(|board| eprintln!("{}", board.log()));

@@ -13,7 +13,7 @@ use crate::harness::board::{Ended, finish_within};
 pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_hedgerow");
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(super) struct Scene {
+pub(super) struct Fixture {
     pub(super) hub: Board,
     pub(super) laptop: Host,
     /// What all hosts have as `/etc/hosts`.
@@ -43,7 +43,7 @@ fn host(site: &Site, name: &str, hosts: &Path) -> Host {
     host
 }
 
-impl Scene {
+impl Fixture {
     /// A federation with its hub, and the laptop as its client. None if there is no lab, with a message.
     pub(super) fn new() -> Option<Self> {
         let lab = Lab::or_skip()?;
@@ -55,10 +55,11 @@ impl Scene {
         let hub = Board::found_mesh("hub", Path::new(PROGRAM), first, &["--announce", "hub.test"])
             .unwrap();
         hub.json(&["federation", "init", "farm"]).unwrap();
-        let scene = Self { hub, laptop: host(&site(Nat::Symmetric), "laptop", &hosts), hosts, lab };
-        let ticket = ticket(&scene.hub, &["federation", "ticket", "--role", "operator"]);
-        scene.json(&["federation", "join", "--client", &ticket]);
-        Some(scene)
+        let fixture =
+            Self { hub, laptop: host(&site(Nat::Symmetric), "laptop", &hosts), hosts, lab };
+        let ticket = ticket(&fixture.hub, &["federation", "ticket", "--role", "operator"]);
+        fixture.json(&["federation", "join", "--client", &ticket]);
+        Some(fixture)
     }
 
     /// A cluster behind a NAT. Its last `gateways` boards join the federation.
