@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::message::Versions;
-use crate::{Id, Phase, Release, Status, Updater};
+use crate::{Id, Phase, Release, RolloutState, Status, Updater};
 
 /// The key in the `custom` field of a target. It is beside `hedgerow`, where a board without a federation does not look.
 pub const CANARIES_KEY: &str = "hedgerow-canaries";
@@ -120,9 +120,14 @@ impl ClusterRollout {
         all.collect()
     }
 
+    /// The field `state` as an enum.
+    pub fn rollout_state(&self) -> RolloutState {
+        RolloutState::from_name(&self.state)
+    }
+
     /// Whether the cluster has tried the release with success.
     pub fn has_passed(&self) -> bool {
-        self.state == "done" && self.committed > 0
+        self.rollout_state() == RolloutState::Done && self.committed > 0
     }
 }
 
@@ -187,15 +192,21 @@ fn verdict<'a>(
     let target = release.target();
     let same = || all.iter().filter(|it| it.target == target && it.round >= release.round);
     // A gateway that is cut off from the board that failed sees no failure.
-    if let Some(it) = same().find(|it| matches!(&*it.state, "halted" | "paused")) {
+    if let Some(it) =
+        same().find(|it| matches!(it.rollout_state(), RolloutState::Halted | RolloutState::Paused))
+    {
         return Err(Some(it.state.clone()));
     }
     let mut siblings = siblings.map(Release::target);
     let is_tried =
         siblings.any(|target| all.iter().any(|it| it.target == target && it.has_passed()));
-    match same().any(|it| it.has_passed() || it.state == "no-board" && is_tried) {
+    match same()
+        .any(|it| it.has_passed() || it.rollout_state() == RolloutState::NoBoard && is_tried)
+    {
         true => Ok(()),
-        false => Err(same().map(|it| it.state.clone()).find(|state| state != "spreading")),
+        false => Err(same()
+            .find(|it| it.rollout_state() != RolloutState::Spreading)
+            .map(|it| it.state.clone())),
     }
 }
 

@@ -44,5 +44,5 @@ pub use metadata::{METADATA_BYTES_MAX, decode_files, encode_files, read_metadata
 pub use notes::{Author, Decree, Notary, Note, Phase, Report, Statement};
 pub use release::{Hooks, Kind, Release, Rollout, Wave, Window};
 pub use rollout::{Cost, Fleet, Member};
-pub use status::{BoardStatus, ReleaseStatus, Status};
+pub use status::{BoardStatus, ReleaseStatus, RolloutState, Status};
 pub use updater::{Abilities, Effect, Error, Now, Updater};

@@ -44,6 +44,64 @@ pub struct ReleaseStatus {
     pub boards: Vec<BoardStatus>,
 }
 
+impl ReleaseStatus {
+    /// The field `state` as an enum.
+    pub fn rollout_state(&self) -> RolloutState {
+        RolloutState::from_name(&self.state)
+    }
+}
+
+/// The state of a rollout.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RolloutState {
+    /// Boards are fetching or installing the release.
+    Spreading,
+    /// The rollout waits for no board.
+    Done,
+    /// Too many boards have failed.
+    Halted,
+    /// An operator has paused the rollout.
+    Paused,
+    /// The metadata of the release has expired.
+    Stale,
+    /// No remaining board can start to install.
+    Stuck,
+    /// The release applies to no board.
+    NoBoard,
+    /// A newer board has reported a state that this program does not know.
+    Unknown,
+}
+
+impl RolloutState {
+    /// The name of the state in JSON and in messages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Spreading => "spreading",
+            Self::Done => "done",
+            Self::Halted => "halted",
+            Self::Paused => "paused",
+            Self::Stale => "stale",
+            Self::Stuck => "stuck",
+            Self::NoBoard => "no-board",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    pub(crate) fn from_name(name: &str) -> Self {
+        let known = [
+            Self::Spreading,
+            Self::Done,
+            Self::Halted,
+            Self::Paused,
+            Self::Stale,
+            Self::Stuck,
+            Self::NoBoard,
+        ];
+        known.into_iter().find(|state| state.as_str() == name).unwrap_or(Self::Unknown)
+    }
+}
+
 /// One board in a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -109,21 +167,21 @@ impl Updater {
         let is_open = |seat: &Seat<'_>| seat.is_awaited() || seat.phase == Phase::Installing;
         let deadlock = plan.deadlock();
         let state = match stop {
-            Some(Hold::Halted { .. }) => "halted",
-            _ if plan.seats().next().is_none() => "no-board",
-            _ if deadlock.is_none() && !plan.seats().any(is_open) => "done",
-            Some(_) => "paused",
-            None if stale_since.is_some() => "stale",
-            None if deadlock.is_some() => "stuck",
-            None => "spreading",
+            Some(Hold::Halted { .. }) => RolloutState::Halted,
+            _ if plan.seats().next().is_none() => RolloutState::NoBoard,
+            _ if deadlock.is_none() && !plan.seats().any(is_open) => RolloutState::Done,
+            Some(_) => RolloutState::Paused,
+            None if stale_since.is_some() => RolloutState::Stale,
+            None if deadlock.is_some() => RolloutState::Stuck,
+            None => RolloutState::Spreading,
         };
         let waves = plan.waves.iter().zip(1..);
         ReleaseStatus {
             release: release.clone(),
-            state: state.to_owned(),
+            state: state.as_str().to_owned(),
             why: stop
                 .map(|hold| hold.to_string())
-                .or(deadlock.filter(|_| state == "stuck"))
+                .or(deadlock.filter(|_| state == RolloutState::Stuck))
                 .unwrap_or_default(),
             stale_since,
             boards: waves
