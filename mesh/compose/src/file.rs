@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::text::decode_utf16;
+
 use crate::budget::Budget;
 use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
@@ -53,15 +55,10 @@ fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
         return Err(whole.error("this file has more than 1 MiB: is it the right one?"));
     }
     budget.spend_at(bytes.len(), &whole)?;
-    // PowerShell and older versions of Notepad write UTF-16.
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        char::decode_utf16(units).collect::<Result<String, _>>().ok()
-    };
-    let text = match bytes[..] {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => std::str::from_utf8(&bytes)
+    // An odd last byte of UTF-16 is ignored.
+    let text = match decode_utf16(&bytes[..bytes.len() / 2 * 2]) {
+        Some(characters) => characters.collect::<Result<String, _>>().ok(),
+        None => std::str::from_utf8(&bytes)
             .ok()
             .map(|text| text.strip_prefix('\u{feff}').unwrap_or(text).to_owned()),
     };

@@ -14,6 +14,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 
 use hedgerow_sys::beneath::{Access, Folder};
+use hedgerow_sys::frame;
 use rustix::param::page_size;
 
 use self::slots::Slots;
@@ -25,7 +26,7 @@ const BUFFER: usize = 256 * 1024;
 /// Pages that are in the image, and not only mentioned.
 const PRESENT: u64 = 1 << 2;
 /// An entry of an index is a few numbers.
-const ENTRY_BYTES_MAX: u32 = 1024;
+const ENTRY_BYTES_MAX: usize = 1024;
 /// A table has a number for each block. This is enough for a process with 128 GiB.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
@@ -182,11 +183,9 @@ fn entry(file: &mut impl Read) -> io::Result<Option<Fields>> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     }
-    let length = u32::from_le_bytes(length);
-    if length > ENTRY_BYTES_MAX {
-        return Err(io::Error::other("an index of memory pages is damaged"));
-    }
-    let mut bytes = vec![0; length as usize];
+    let length = frame::body_len(length, ENTRY_BYTES_MAX)
+        .map_err(|_| io::Error::other("an index of memory pages is damaged"))?;
+    let mut bytes = vec![0; length];
     file.read_exact(&mut bytes)?;
     let (mut rest, mut fields) = (&bytes[..], Vec::new());
     while !rest.is_empty() {

@@ -55,6 +55,8 @@ use hedgerow_core::policy::paths::PathNews;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
+#[doc(hidden)]
+pub use self::frame::read_frame;
 pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
 use self::peers::{Claim, Hub, Lane};
 use self::protocol::StreamKind;

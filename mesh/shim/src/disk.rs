@@ -22,7 +22,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::net::{SendFlags, send};
 
 use super::client::{after, ready_before};
-use super::frames::{Frames, framed};
+use super::frames::Frames;
 use super::init::{gate, receive};
 use super::instance::{Beside, Files, replace};
 use super::logs::{Logs, Stream};
@@ -145,7 +145,7 @@ impl Disk {
     }
 
     fn push(&mut self, kind: u8, bytes: &[u8]) {
-        self.unsent.extend(framed(&[&[kind], bytes].concat()));
+        self.unsent.extend(hedgerow_sys::frame::encode(&[&[kind], bytes].concat()));
         self.flush();
     }
 

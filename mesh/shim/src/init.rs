@@ -27,7 +27,7 @@ use rustix::process::{
 use serde::{Deserialize, Serialize};
 
 use super::contain::Own;
-use super::frames::{Frames, frame, framed};
+use super::frames::{Frames, frame};
 use super::owner::Owner;
 use super::view::View;
 use super::{program, tree};
@@ -288,7 +288,7 @@ pub(crate) fn receive(from: &mut UnixStream, frames: &mut Frames) -> io::Result<
 
 /// Passes the body of a frame on unchanged.
 fn send(to: &mut UnixStream, body: &[u8]) -> io::Result<()> {
-    to.write_all(&framed(body))
+    to.write_all(&hedgerow_sys::frame::encode(body))
 }
 
 /// Longest frame at a gate: command and environment, escaped as JSON.

@@ -6,6 +6,10 @@ pub mod addresses;
 pub mod beneath;
 pub mod clock;
 pub mod files;
+#[doc(hidden)]
+pub mod frame;
+#[doc(hidden)]
+pub mod text;
 
 use zeroize::Zeroizing;
 

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::{Member, Protocol};
+use hedgerow_sys::frame;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -252,9 +253,7 @@ impl Door {
         value: &impl Serialize,
         mut socket: Option<BorrowedFd<'_>>,
     ) -> io::Result<()> {
-        let json = serde_json::to_vec(value)?;
-        let length = u32::try_from(json.len()).map_err(io::Error::other)?;
-        let frame = [&length.to_le_bytes()[..], &json].concat();
+        let frame = frame::encode(&serde_json::to_vec(value)?);
         let mut rest = &frame[..];
         while !rest.is_empty() {
             let send = || {
@@ -278,13 +277,9 @@ impl Door {
 
     /// Receives one frame. If the future is dropped, the connection is of no further use.
     pub async fn receive<T: DeserializeOwned>(&self) -> io::Result<(T, Option<OwnedFd>)> {
-        let mut length = [0; 4];
-        let socket = self.fill(&mut length).await?;
-        let length = u32::from_le_bytes(length) as usize;
-        if length > FRAME_BYTES_MAX {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let mut json = vec![0; length];
+        let mut prefix = [0; frame::PREFIX_BYTES];
+        let socket = self.fill(&mut prefix).await?;
+        let mut json = vec![0; frame::body_len(prefix, FRAME_BYTES_MAX)?];
         self.fill(&mut json).await?;
         Ok((serde_json::from_slice(&json)?, socket))
     }

@@ -9,7 +9,8 @@ mod dial;
 use std::future::poll_fn;
 use std::{fmt, io};
 
-use futures::{AsyncReadExt as _, AsyncWriteExt as _};
+use futures::AsyncWriteExt as _;
+use hedgerow_sys::frame;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -17,7 +18,7 @@ use yamux::{Config, Connection, Mode};
 
 pub use self::dial::{DialError, Dialled, dial, dial_over, discover};
 use super::compat::Compat;
-use super::frame;
+use super::frame::read_frame;
 
 /// The streams of one session. Yamux ends the session at this limit.
 const STREAMS_MAX: usize = 256;
@@ -48,9 +49,7 @@ impl Line {
     /// # Errors
     /// The stream has ended.
     pub async fn send(&mut self, message: &[u8]) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        frame::append(&mut bytes, message);
-        self.stream.write_all(&bytes).await?;
+        self.stream.write_all(&frame::encode(message)).await?;
         self.stream.flush().await
     }
 
@@ -59,15 +58,7 @@ impl Line {
     /// # Errors
     /// The stream has ended, or the message is longer than `bytes_max`.
     pub async fn receive(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
-        let mut prefix = [0; frame::PREFIX_BYTES];
-        self.stream.read_exact(&mut prefix).await?;
-        let length = u32::from_le_bytes(prefix) as usize;
-        if length > bytes_max {
-            return Err(io::ErrorKind::InvalidData.into());
-        }
-        let mut message = vec![0; length];
-        self.stream.read_exact(&mut message).await?;
-        Ok(message)
+        read_frame(&mut self.stream, bytes_max).await
     }
 
     /// Begins the session, on the current tokio runtime.

@@ -19,13 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::frame::{PREFIX_BYTES, append};
 use libp2p::swarm::ConnectionId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
-use super::frame::{PREFIX_BYTES, append};
 use super::limits::{Conduct, Traffic};
 use super::paths::{Plan, Seen};
 use super::protocol::StreamKind;

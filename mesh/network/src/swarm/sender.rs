@@ -11,11 +11,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncWrite};
+use hedgerow_sys::frame::append;
 use libp2p::Stream;
 use libp2p::swarm::ConnectionId;
 use tokio::time::{Sleep, sleep};
 
-use super::frame::{append, poll_write_all};
+use super::frame::poll_write_all;
 use super::peers::{Lane, Peer, WRITE_BYTES};
 use super::receipts::Window;
 
