@@ -1,7 +1,7 @@
 //! What the tests share: noise, states in memory, scratch folders.
 #![allow(dead_code, reason = "each test file uses its part")]
 
-pub(crate) mod disk;
+pub(crate) mod writes;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

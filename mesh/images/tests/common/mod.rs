@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use hedgerow_images::Blobs;
+use hedgerow_images::{Blobs, Imported, Store};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
@@ -179,4 +180,31 @@ pub fn installed(programs: &[&str]) -> bool {
     assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{text}");
     println!("{text}");
     false
+}
+
+/// Runs the test in a process of its own, which has no credentials or proxies of the person who runs it. True: this is that
+/// process, and `home` is where it looks for credentials and certificates. It has no certificates at first.
+pub fn in_own_process(home: &Path) -> bool {
+    const INNER: &str = "HEDGEROW_IMAGES_TEST";
+    if std::env::var_os(INNER).is_some() {
+        return true;
+    }
+    let mut inner = Command::new(std::env::current_exe().unwrap());
+    inner
+        .args(["--exact", std::thread::current().name().unwrap(), "--nocapture"])
+        .env(INNER, "1")
+        .env("DOCKER_CONFIG", home);
+    inner.env("SSL_CERT_FILE", home.join("trusted.pem")).env("SSL_CERT_DIR", home);
+    for proxy in ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"] {
+        inner.env_remove(proxy).env_remove(proxy.to_lowercase());
+    }
+    assert!(inner.status().unwrap().success());
+    false
+}
+
+pub fn check_imported(store: &Store, imported: &Imported) {
+    assert!(store.get(&imported.digest).is_none());
+    let image = store.fetch("", &imported.digest, &(), &|_| {}).unwrap();
+    assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "text");
+    assert_eq!(store.get(&imported.digest).unwrap().root, image.root);
 }

@@ -1,0 +1,66 @@
+//! Projects of several files, with builds, networks and ports. The expected values are those of `docker compose config`.
+
+mod builds;
+mod merging;
+mod networks;
+mod variables;
+
+use std::fs;
+use std::path::PathBuf;
+
+use hedgerow_compose::{Compose, Files, Known, Options};
+use hedgerow_core::service::containers::Container;
+
+/// A folder with files.
+struct Folder(PathBuf);
+
+impl Folder {
+    fn new(name: &str, files: &[(&str, &str)]) -> Self {
+        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("projects").join(name);
+        let _ = fs::remove_dir_all(&folder);
+        for (name, text) in files {
+            let path = folder.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        Self(folder)
+    }
+
+    /// Reads a file or a folder in this one.
+    fn read(&self, path: &str) -> Result<Compose, String> {
+        let read = hedgerow_compose::read(&self.0.join(path), &|_| None, &Options::default());
+        read.map_err(|error| self.short(&error.to_string()))
+    }
+
+    /// Reads exactly these files.
+    fn listed(&self, first: &str, others: &[&str]) -> Compose {
+        let files = Files::listed(self.0.join(first), others.iter().map(|it| self.0.join(it)));
+        hedgerow_compose::read_files(&files, &|_| None, &Options::default(), &Known::default())
+            .unwrap()
+    }
+
+    fn short(&self, text: &str) -> String {
+        text.replace(&format!("{}/", self.0.display()), "")
+    }
+}
+
+/// Reads a project of one file.
+fn read(name: &str, text: &str) -> Result<Compose, String> {
+    Folder::new(name, &[("compose.yaml", text)]).read("")
+}
+
+fn container<'a>(compose: &'a Compose, name: &str) -> &'a Container {
+    compose.containers.containers.iter().find(|it| it.name == name).unwrap()
+}
+
+fn names(compose: &Compose) -> Vec<&str> {
+    compose.containers.containers.iter().map(|it| &*it.name).collect()
+}
+
+fn env(container: &Container) -> Vec<String> {
+    container.env.iter().map(|(name, value)| format!("{name}={value}")).collect()
+}
+
+fn volumes(container: &Container) -> Vec<&str> {
+    container.mounts.iter().filter_map(|it| it.source.volume()).collect()
+}

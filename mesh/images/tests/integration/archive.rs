@@ -1,0 +1,210 @@
+//! Images from files and folders.
+
+use std::fs;
+
+use hedgerow_images::{ImageError, Imported, Store};
+use serde_json::{Value, json};
+use tar::EntryType;
+
+use crate::common::{
+    self, Folder, Parts, architecture, archive, check_imported, digest, entry, file, gzip, link,
+};
+
+fn layout() -> (Parts, String) {
+    let mut parts = Parts::default();
+    let image = parts.image(architecture(), &[archive(&[file("a", "text")])]);
+    (parts, image)
+}
+
+/// An archive as `docker save` writes it since 2024, with an OCI layout.
+fn saved(parts: &Parts, image: &str) -> Vec<u8> {
+    let files = parts.layout(image, "docker.io/library/test:1");
+    let entries: Vec<_> =
+        files.iter().map(|(name, content)| entry(EntryType::Regular, name, "", content)).collect();
+    archive(&entries)
+}
+
+fn import(home: &Folder, content: &[u8]) -> Result<(Store, Imported), ImageError> {
+    let path = home.0.join("image.tar");
+    fs::write(&path, content).unwrap();
+    let store = Store::open(&home.0.join("images"))?;
+    store.import(&path).map(|imported| (store, imported))
+}
+
+#[test]
+fn takes_in_the_oci_layout_as_file_and_folder() {
+    let (parts, image) = layout();
+    let expected =
+        Imported { name: Some("docker.io/library/test:1".into()), digest: image.clone() };
+    let plain = saved(&parts, &image);
+    let zstd = zstd::encode_all(&plain[..], 1).unwrap();
+    for (name, content) in [("plain", plain.clone()), ("gzip", gzip(&plain)), ("zstd", zstd)] {
+        let home = Folder::new(&format!("layout-{name}"));
+        let (store, imported) = import(&home, &content).unwrap();
+        assert_eq!(imported, expected, "{name}");
+        check_imported(&store, &imported);
+    }
+    let home = Folder::new("layout-folder");
+    common::write(&home.0.join("layout"), &parts.layout(&image, "1"));
+    let store = Store::open(&home.0.join("images")).unwrap();
+    let imported = store.import(&home.0.join("layout")).unwrap();
+    // A tag alone is no name.
+    assert_eq!(imported, Imported { name: None, ..expected });
+    check_imported(&store, &imported);
+}
+
+#[test]
+fn takes_in_the_old_format_of_docker() {
+    let home = Folder::new("old");
+    let layer = archive(&[file("a", "text")]);
+    let empty = archive(&[]);
+    let plain = [digest(&layer), digest(&empty), digest(&empty)];
+    let configuration = json!({
+        "architecture": architecture(), "os": "linux", "rootfs": { "type": "layers", "diff_ids": plain },
+    });
+    let manifest = json!([{
+        "Config": "c.json", "RepoTags": ["test:1"], "Layers": ["1/layer.tar", "2/layer.tar", "3/layer.tar"],
+    }]);
+    let content = archive(&[
+        entry(EntryType::Regular, "1/layer.tar", "", &layer),
+        entry(EntryType::Regular, "2/layer.tar", "", &empty),
+        link("3/layer.tar", "../2/layer.tar"),
+        file("c.json", &configuration.to_string()),
+        file("manifest.json", &manifest.to_string()),
+    ]);
+    let (store, imported) = import(&home, &content).unwrap();
+    assert_eq!(imported.name.as_deref(), Some("test:1"));
+    check_imported(&store, &imported);
+}
+
+#[test]
+fn explains_what_is_wrong_with_a_file() {
+    let (parts, image) = layout();
+    let whole = saved(&parts, &image);
+    let home = Folder::new("wrong");
+    let fails = |content: &[u8]| {
+        import(&home, content).map(|(_, imported)| imported).unwrap_err().to_string()
+    };
+    let error = fails(&whole[..whole.len() / 2 / 512 * 512 + 100]);
+    assert!(error.ends_with("image.tar is damaged: it is cut short. Get it again"), "{error}");
+    let packed = gzip(&whole);
+    assert!(fails(&packed[..packed.len() / 2]).contains("it is cut short"));
+    assert!(fails(b"Hello").contains("is damaged"));
+    assert!(
+        fails(&archive(&[file("readme", "x")]))
+            .contains("is not a container image: it has no index.json")
+    );
+    let mut missing = parts;
+    missing.0.retain(|_, part| !part.starts_with(&[0x1f, 0x8b]));
+    // Parts that are in the store already need not be in the file.
+    let home = Folder::new("missing");
+    let error = import(&home, &saved(&missing, &image)).map(|(_, imported)| imported).unwrap_err();
+    assert!(error.to_string().contains("is missing"), "{error}");
+}
+
+#[test]
+fn names_the_processors_of_an_image_for_others() {
+    let mut parts = Parts::default();
+    let layer = archive(&[file("a", "text")]);
+    let mut variants = Vec::new();
+    for processor in ["s390x", "mips64le"] {
+        let image = parts.image(processor, std::slice::from_ref(&layer));
+        let mut variant = parts.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
+        variant["platform"] = json!({ "os": "linux", "architecture": processor });
+        variants.push(variant);
+    }
+    let alone = variants[0]["digest"].as_str().unwrap().to_owned();
+    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": variants }));
+    let home = Folder::new("processors");
+    let store = Store::open(&home.0).unwrap();
+    let error = store.fetch("", &index, &parts, &|_| {}).unwrap_err().to_string();
+    assert!(error.contains("It has: linux/s390x, linux/mips64le"), "{error}");
+    let error = store.fetch("", &alone, &parts, &|_| {}).unwrap_err().to_string();
+    assert!(error.contains("It has: linux/s390x"), "{error}");
+
+    let image = parts.image(architecture(), &[layer]);
+    let mut variant = parts.descriptor(&image, "application/vnd.oci.image.manifest.v1+json");
+    variant["platform"] = json!({ "os": "linux", "architecture": architecture() });
+    variants.push(variant);
+    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": variants }));
+    let root = store.fetch("", &index, &parts, &|_| {}).unwrap().root;
+    // The index and its manifest mean the same image.
+    assert_eq!(store.get(&image).unwrap().root, root);
+}
+
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// The entry of an index for an image on this processor.
+fn variant(parts: &Parts, image: &str, processor: &str) -> Value {
+    let mut variant = parts.descriptor(image, MANIFEST);
+    variant["platform"] = json!({ "os": "linux", "architecture": processor });
+    variant
+}
+
+/// The entry of an index for a manifest with the empty configuration, as attestations and signatures have it.
+fn note(parts: &mut Parts, annotations: Value) -> Value {
+    let (empty, statement) = (parts.json(&json!({})), parts.json(&annotations));
+    let manifest = parts.json(&json!({
+        "schemaVersion": 2,
+        "config": parts.descriptor(&empty, "application/vnd.oci.empty.v1+json"),
+        "layers": [parts.descriptor(&statement, "application/vnd.in-toto+json")],
+    }));
+    let mut note = parts.descriptor(&manifest, MANIFEST);
+    note["annotations"] = annotations;
+    note
+}
+
+#[test]
+fn an_attestation_in_an_archive_is_skipped() {
+    let (mut parts, image) = layout();
+    let marks = json!({ "vnd.docker.reference.type": "attestation-manifest" });
+    let manifests = [variant(&parts, &image, architecture()), note(&mut parts, marks)];
+    let index = parts.json(&json!({ "schemaVersion": 2, "manifests": manifests }));
+    let home = Folder::new("attestation");
+    let (store, imported) = import(&home, &saved(&parts, &index)).unwrap();
+    check_imported(&store, &imported);
+}
+
+#[test]
+fn a_signature_in_an_archive_is_no_second_image() {
+    let (mut parts, image) = layout();
+    let signature = note(&mut parts, json!({ "io.containerd.manifest.subject": image }));
+    let mut files = parts.layout(&image, "1");
+    let mut index: Value = serde_json::from_slice(&files[1].1).unwrap();
+    index["manifests"].as_array_mut().unwrap().insert(0, signature);
+    files[1].1 = index.to_string().into_bytes();
+    let home = Folder::new("signature");
+    common::write(&home.0.join("layout"), &files);
+    let store = Store::open(&home.0.join("images")).unwrap();
+    let imported = store.import(&home.0.join("layout")).unwrap();
+    assert_eq!(imported.digest, image);
+    check_imported(&store, &imported);
+}
+
+#[test]
+fn the_index_tells_the_processor_and_32_bits_are_the_last_choice() {
+    let home = Folder::new("fallback");
+    let store = Store::open(&home.0).unwrap();
+    let chosen = |variants: &[(&str, Option<&str>)]| {
+        let mut parts = Parts::default();
+        let entries = variants.iter().map(|(built_on, listed)| {
+            let image = parts.image(built_on, &[archive(&[file("a", built_on)])]);
+            listed.map_or(parts.descriptor(&image, MANIFEST), |it| variant(&parts, &image, it))
+        });
+        let entries: Vec<_> = entries.collect();
+        let index = parts.json(&json!({ "schemaVersion": 2, "manifests": entries }));
+        let image = store.fetch("", &index, &parts, &|_| {});
+        image.map(|image| fs::read_to_string(image.root.join("a")).unwrap()).ok()
+    };
+    let own = architecture();
+    assert_eq!(chosen(&[("s390x", Some(own))]).unwrap(), "s390x");
+    assert_eq!(chosen(&[(own, None)]).unwrap(), own);
+    assert_eq!(chosen(&[("s390x", None)]), None);
+    let small = match own {
+        "amd64" => "386",
+        "arm64" => "arm",
+        _ => return,
+    };
+    assert_eq!(chosen(&[(small, Some(small))]).unwrap(), small);
+    assert_eq!(chosen(&[(small, Some(small)), (own, Some(own))]).unwrap(), own);
+}

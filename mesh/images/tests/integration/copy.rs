@@ -1,0 +1,195 @@
+//! The two ends of `cp`.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hedgerow_images::copy::{CopyError, Shape, name_of, pack, unpack};
+use hedgerow_sys::beneath::Folder;
+use tar::{EntryType, Header};
+
+/// A root with some files, and a secret beside it.
+struct Scene {
+    scratch: tempfile::TempDir,
+    root: Folder,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let scratch = tempfile::tempdir().unwrap();
+        for folder in ["root/src/sub", "root/dest", "outside"] {
+            fs::create_dir_all(scratch.path().join(folder)).unwrap();
+        }
+        for name in ["root/src/a", "root/src/sub/b", "root/old", "outside/secret"] {
+            fs::write(scratch.path().join(name), name).unwrap();
+        }
+        symlink("/src/a", scratch.path().join("root/link")).unwrap();
+        Self { root: Folder::open_root(scratch.path().join("root")).unwrap(), scratch }
+    }
+
+    fn path(&self, inside: &str) -> PathBuf {
+        self.scratch.path().join("root").join(inside)
+    }
+
+    fn packed(&self, from: &str, follow: bool) -> Result<Vec<u8>, CopyError> {
+        let mut stream = Vec::new();
+        pack(&self.root, (from, name_of(from)), follow, &mut stream).map(|()| stream)
+    }
+
+    fn copy(&self, from: &str, to: &str, follow: bool) -> Result<(), CopyError> {
+        let stream = self.packed(from, follow)?;
+        unpack(&self.root, to, (Shape::One(name_of(from)), false), &stream[..])
+    }
+
+    fn names(&self, folder: &str) -> Vec<String> {
+        let all = fs::read_dir(self.path(folder)).unwrap();
+        let mut names: Vec<_> =
+            all.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+}
+
+/// An archive whose names no library would write.
+fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (kind, name, link) in entries {
+        let mut header = Header::new_gnu();
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_link_name_literal(link).unwrap();
+        header.set_entry_type(*kind);
+        header.set_mode(0o4755);
+        header.set_size(0);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        header.set_cksum();
+        bytes.extend(header.as_bytes());
+    }
+    bytes
+}
+
+#[test]
+fn the_destination_is_chosen_as_by_docker() {
+    for (from, to, then) in [
+        ("/src/a", "/new", "new"),
+        ("/src/a", "/old", "old"),
+        ("src/a", "dest", "dest/a"),
+        ("/src", "/new", "new/a"),
+        ("/src", "/new/", "new/a"),
+        ("/src/", "/dest", "dest/src/a"),
+        ("/src/.", "/dest", "dest/a"),
+        ("/src/.", "/new", "new/a"),
+        ("/src/sub/..", "/dest/", "dest/a"),
+    ] {
+        let scene = Scene::new();
+        scene.copy(from, to, false).unwrap();
+        assert_eq!(fs::read_to_string(scene.path(then)).unwrap(), "root/src/a", "{from} {to}");
+    }
+    for (from, to, why) in [
+        ("/none", "/dest", "/none does not exist"),
+        ("/src/a", "/new/", "/new/ does not exist"),
+        ("/src", "/new/deeper", "/new does not exist"),
+        ("/src", "/old", "/old is not a folder"),
+    ] {
+        assert_eq!(Scene::new().copy(from, to, false).unwrap_err().to_string(), why);
+    }
+}
+
+#[test]
+fn links_modes_and_times_come_along() {
+    let scene = Scene::new();
+    scene.copy("/link", "/dest", false).unwrap();
+    assert_eq!(fs::read_link(scene.path("dest/link")).unwrap(), Path::new("/src/a"));
+    scene.copy("/link", "/dest", true).unwrap();
+    assert_eq!(fs::read_to_string(scene.path("dest/link")).unwrap(), "root/src/a");
+
+    fs::hard_link(scene.path("src/a"), scene.path("src/sub/same")).unwrap();
+    fs::set_permissions(scene.path("src/a"), PermissionsExt::from_mode(0o4751)).unwrap();
+    fs::set_permissions(scene.path("src/sub"), PermissionsExt::from_mode(0o750)).unwrap();
+    fs::File::open(scene.path("src/sub")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    scene.copy("/src", "/new", false).unwrap();
+    let [file, folder] = ["new/a", "new/sub"].map(|it| fs::metadata(scene.path(it)).unwrap());
+    assert_eq!((file.nlink(), file.mode() & 0o7777), (2, 0o751), "without set-user-id");
+    assert_eq!((folder.mtime(), folder.mode() & 0o7777), (0, 0o750));
+}
+
+#[test]
+fn a_stream_writes_nothing_beside_its_copy() {
+    use EntryType::{Directory, Link, Regular, Symlink};
+    let top = (Directory, "top", "");
+    for entries in [
+        &[top, (Regular, "top/../evil", "")][..],
+        &[top, (Regular, "evil", "")],
+        &[top, (Regular, "/evil", "")],
+        &[top, (Symlink, "top/up", ".."), (Regular, "top/up/evil", "")],
+        &[(Symlink, "top", "."), (Regular, "top/evil", "")],
+        &[top, (Link, "top/evil", "../old")],
+        &[top, (Link, "top/evil", "mine")],
+    ] {
+        let scene = Scene::new();
+        fs::write(scene.path("dest/mine"), "").unwrap();
+        let stream = archive(entries);
+        let ended = unpack(&scene.root, "/dest", (Shape::One("asked"), false), &stream[..]);
+        assert!(ended.is_err() && !scene.path("dest/asked/evil").exists(), "{entries:?}");
+        assert_eq!(scene.names("dest"), ["asked", "mine"], "{entries:?}");
+    }
+}
+
+#[test]
+fn a_broken_stream_leaves_the_old_file() {
+    let scene = Scene::new();
+    let (stream, before) = (scene.packed("/src/a", false).unwrap(), scene.names(""));
+    for to in ["/old", "/new"] {
+        unpack(&scene.root, to, (Shape::One("a"), false), &stream[..515]).unwrap_err();
+    }
+    assert_eq!(fs::read_to_string(scene.path("old")).unwrap(), "root/old");
+    assert_eq!(scene.names(""), before);
+}
+
+#[test]
+fn a_file_that_shrinks_does_not_look_complete() {
+    /// Empties the file as soon as its header is written.
+    struct Shrinks(PathBuf, Vec<u8>);
+    impl Write for Shrinks {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            fs::write(&self.0, "").and_then(|()| self.1.write(bytes))
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let scene = Scene::new();
+    let mut stream = Shrinks(scene.path("src/a"), Vec::new());
+    pack(&scene.root, ("/src/a", "a"), false, &mut stream).unwrap_err();
+    unpack(&scene.root, "/dest", (Shape::One("a"), false), &stream.1[..]).unwrap_err();
+    assert!(scene.names("dest").is_empty());
+}
+
+#[test]
+fn no_link_leads_out_of_the_root_while_links_are_swapped() {
+    let (scene, is_done) = (Scene::new(), AtomicBool::new(false));
+    let outside = scene.scratch.path().join("outside");
+    symlink(&outside, scene.path("src/other")).unwrap();
+    let stream = archive(&[(EntryType::Regular, "sub/evil", "")]);
+    let leaked = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                scene.root.exchange("src/sub", &scene.root, "src/other").unwrap();
+            }
+        });
+        let leaked = (0..100).any(|_| {
+            for to in ["/src", "/src/sub"] {
+                let _ = unpack(&scene.root, to, (Shape::Archive, false), &stream[..]);
+            }
+            let read = ["/src", "/src/sub", "/src/sub/secret"].map(|it| scene.packed(it, true));
+            read.iter().flatten().any(|it| it.windows(14).any(|part| part == b"outside/secret"))
+        });
+        is_done.store(true, Ordering::Relaxed);
+        leaked
+    });
+    assert!(!leaked);
+    assert_eq!(fs::read_dir(outside).unwrap().count(), 1);
+}

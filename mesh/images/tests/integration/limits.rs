@@ -1,0 +1,22 @@
+//! Images that are too large.
+
+use std::fs;
+
+use hedgerow_images::{LAYERS_MAX, Store};
+
+use crate::common::{Folder, Parts, architecture, archive, file};
+
+#[test]
+fn thousands_of_layers_become_one_root_and_more_are_refused() {
+    let home = Folder::new("layers");
+    let store = Store::open(&home.0).unwrap();
+    let mut layers = vec![archive(&[file("a", "below")]); LAYERS_MAX];
+    layers.push(archive(&[file("a", "on top")]));
+    let mut parts = Parts::default();
+    let too_many = parts.image(architecture(), &layers);
+    let error = store.fetch("./deep", &too_many, &parts, &|_| {}).unwrap_err();
+    assert_eq!(error.to_string(), "the image ./deep is too large: at most 4096 layers are allowed");
+    let most = parts.image(architecture(), &layers[1..]);
+    let image = store.fetch("./deep", &most, &parts, &|_| {}).unwrap();
+    assert_eq!(fs::read_to_string(image.root.join("a")).unwrap(), "on top");
+}

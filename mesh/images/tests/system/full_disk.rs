@@ -1,0 +1,41 @@
+//! An image that does not fit on the disk.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use hedgerow_images::{ImageError, Store};
+
+use crate::common::{Folder, Parts, architecture, archive, file};
+
+#[test]
+fn an_image_without_room_is_refused_and_gives_the_room_back() {
+    const DISK: &str = "HEDGEROW_SMALL_DISK";
+    let Some(disk) = std::env::var_os(DISK).map(PathBuf::from) else {
+        // The test runs again, in a process that has a disk of 80 MiB.
+        let home = Folder::new("room");
+        let with_disk = || {
+            let mut command = Command::new("unshare");
+            let script = format!(r#"mount -t tmpfs -o size=80m disk "${DISK}" && exec "$@""#);
+            command
+                .args(["--map-root-user", "--mount", "sh", "-c", &script, "sh"])
+                .env(DISK, &home.0);
+            command
+        };
+        if !with_disk().arg("true").status().is_ok_and(|status| status.success()) {
+            return println!("SKIPPED: mount namespaces are not allowed here; nothing was tested");
+        }
+        let again = with_disk()
+            .arg(std::env::current_exe().unwrap())
+            .args(["--exact", std::thread::current().name().unwrap()])
+            .status();
+        return assert!(again.unwrap().success());
+    };
+    let store = Store::open(&disk).unwrap();
+    let mut parts = Parts::default();
+    let large = parts.image(architecture(), &[archive(&[file("a", &"0".repeat(17 << 20))])]);
+    let error = store.fetch("./large", &large, &parts, &|_| {}).unwrap_err();
+    assert!(matches!(error, ImageError::NoRoom { .. }), "{error}");
+    assert!(store.get(&large).is_none());
+    let small = parts.image(architecture(), &[archive(&[file("a", "fits")])]);
+    store.fetch("./small", &small, &parts, &|_| {}).unwrap();
+}

@@ -1,0 +1,217 @@
+//! A child process that changes a folder with random system calls.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, SystemTime};
+
+use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
+use memmap2::MmapMut;
+use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{ckpt, noise};
+
+/// How many states each program is captured in.
+pub(crate) const STATES: u64 = 60;
+/// Tells this test program to be the program that writes, in which folder and with which seed.
+const FOLDER: &str = "HEDGEROW_TEST_WRITES";
+/// Names are few, so that the calls meet the same files again and again.
+const NAMES: u64 = 6;
+const PAGE: usize = 4096;
+
+/// Small reproducible choices.
+pub(crate) struct Dice(pub(crate) u64);
+
+impl Dice {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+        self.0 =
+            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % limit
+    }
+}
+
+/// The program. It keeps some files open and mapped, and goes on until it is killed.
+#[test]
+fn program() {
+    let Ok(what) = std::env::var(FOLDER) else { return };
+    let (seed, root) = what.split_once(' ').unwrap();
+    let (mut dice, root) = (Dice(seed.parse().unwrap()), PathBuf::from(root));
+    let mut kept: Vec<(File, Option<MmapMut>)> = Vec::new();
+    loop {
+        // Any call may fail, because another one has removed its file.
+        let _ = write_somehow(&mut dice, &root, &mut kept);
+        if dice.below(8) == 0 {
+            std::thread::sleep(Duration::from_micros(dice.below(3_000)));
+        }
+    }
+}
+
+#[expect(clippy::too_many_lines, reason = "a list of calls")]
+fn write_somehow(
+    dice: &mut Dice,
+    root: &Path,
+    kept: &mut Vec<(File, Option<MmapMut>)>,
+) -> std::io::Result<()> {
+    let any = |dice: &mut Dice| {
+        let folder =
+            if dice.below(3) == 0 { format!("folder{}/", dice.below(2)) } else { String::new() };
+        root.join(format!("{folder}{}", dice.below(NAMES)))
+    };
+    let (path, other) = (any(dice), any(dice));
+    let bytes = noise(dice.below(u64::MAX >> 33), 1 + dice.below(3 * PAGE as u64) as usize);
+    let at = dice.below(10 * PAGE as u64);
+    let open =
+        || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
+    match dice.below(21) {
+        0 | 1 => open()?.write_all_at(&bytes, at)?,
+        2 => {
+            let file = open()?;
+            file.set_len(file.metadata()?.len().max(8 * PAGE as u64))?;
+            #[expect(unsafe_code, reason = "a mapping is what this tests")]
+            // SAFETY: a file that is cut short meanwhile ends this program, and the test starts another one.
+            let map = unsafe { MmapMut::map_mut(&file)? };
+            kept.push((file, Some(map)));
+        }
+        // Through a mapping that may be old: the most usual way to change a file without a trace.
+        3..=6 => {
+            let count = kept.len().max(1) as u64;
+            if let Some((file, Some(map))) = kept.get_mut(dice.below(count) as usize) {
+                let end = (file.metadata()?.len() as usize).min(map.len());
+                let at = dice.below(end.saturating_sub(8).max(1) as u64) as usize;
+                map.get_mut(at..at + 8).unwrap_or_default().fill(bytes[0]);
+            }
+        }
+        7 if !kept.is_empty() => drop(kept.swap_remove(dice.below(kept.len() as u64) as usize)),
+        // The mapping ends, and the file stays open.
+        8 => drop(kept.last_mut().and_then(|(_, map)| map.take())),
+        9 => {
+            let direct = OFlags::DIRECT.bits().cast_signed();
+            let file = OpenOptions::new().write(true).custom_flags(direct).open(&path)?;
+            let buffer = vec![bytes[0]; 2 * PAGE];
+            let start = buffer.as_ptr().align_offset(PAGE);
+            file.write_all_at(&buffer[start..start + PAGE], at / PAGE as u64 * PAGE as u64)?;
+        }
+        10 => {
+            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(open()?, hole, at, 2 * PAGE as u64)?;
+        }
+        11 => fallocate(open()?, FallocateFlags::ZERO_RANGE, at, 100)?,
+        12 => {
+            // Files that are mapped are not cut short: the program would die.
+            if kept.is_empty() {
+                open()?.set_len(at)?;
+            }
+        }
+        13 => {
+            let new = root.join("new");
+            fs::write(&new, &bytes)?;
+            fs::rename(&new, &path)?;
+        }
+        14 => fs::hard_link(&path, &other)?,
+        15 => fs::rename(&path, &other)?,
+        16 => fs::remove_file(&path)?,
+        17 => {
+            let (from, to) = (root.join("folder0"), root.join("folder1"));
+            match dice.below(4) {
+                0 => fs::rename(from, to)?,
+                1 => fs::remove_dir_all(to)?,
+                _ => {
+                    fs::create_dir_all(&from)?;
+                    fs::create_dir_all(&to)?;
+                }
+            }
+        }
+        18 => {
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600 + dice.below(64) as u32))?
+        }
+        19 => symlink(OsStr::from_bytes(b"nowhere"), &path)?,
+        // A file that gets its name when it is open already.
+        _ => {
+            let file = File::from(rustix::fs::open(
+                root,
+                OFlags::TMPFILE | OFlags::RDWR,
+                rustix::fs::Mode::from_raw_mode(0o600),
+            )?);
+            use std::os::fd::AsRawFd;
+            let link = format!("/proc/self/fd/{}", file.as_raw_fd());
+            let (here, follow) = (rustix::fs::CWD, rustix::fs::AtFlags::SYMLINK_FOLLOW);
+            rustix::fs::linkat(here, link, here, &path, follow)?;
+            kept.push((file, None));
+        }
+    }
+    if let Some((file, None)) = kept.last_mut()
+        && dice.below(4) == 0
+    {
+        file.write_all_at(&bytes, at)?;
+    }
+    if kept.len() > 4 {
+        kept.remove(0);
+    }
+    Ok(())
+}
+
+/// Ends with the test, also if that fails.
+pub(crate) struct Program(pub(crate) Child);
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+pub(crate) fn start(root: &Path, seed: u64) -> Program {
+    let child = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "common::writes::program", "--nocapture"])
+        .env(FOLDER, format!("{seed} {}", root.display()))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn();
+    Program(child.unwrap())
+}
+
+pub(crate) fn stand_still(child: &Child) {
+    let pid = child.id();
+    kill_process(Pid::from_child(child), Signal::STOP).unwrap();
+    let stands = || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+        threads.map(|thread| thread.unwrap().path().join("stat")).all(|stat| {
+            let stat = fs::read_to_string(stat).unwrap_or_default();
+            stat.rsplit(") ").next().is_none_or(|rest| !rest.starts_with(['R', 'S', 'D']))
+        })
+    };
+    while !stands() {
+        std::thread::yield_now();
+    }
+}
+
+pub(crate) fn now_ns() -> i64 {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    i64::try_from(now.as_nanos()).unwrap()
+}
+
+/// Everything in the folder, read again.
+pub(crate) fn as_it_is(root: &Path, seq: u64) -> SealedManifest {
+    let options = CaptureOptions {
+        ckpt: ckpt(seq),
+        layer: Layer::Instance,
+        page_bytes: 4096,
+        now_ns: now_ns(),
+        previous: None,
+        full: true,
+    };
+    capture(root, &options, &mut MemChunks::default()).unwrap().manifest
+}
+
+pub(crate) fn are_same(found: &SealedManifest, real: &SealedManifest, what: &str) {
+    for (found, real) in found.entries.iter().zip(&real.entries) {
+        assert_eq!(found, real, "{what}");
+    }
+    assert_eq!(found.entries.len(), real.entries.len(), "{what}");
+    assert_eq!(found.root, real.root, "{what}");
+}

@@ -1,0 +1,96 @@
+//! The write log: from a folder through writer and inbox to a replay, and to the next capture.
+
+mod folders;
+mod inbox;
+mod looks;
+mod replays;
+mod service;
+mod writer;
+
+use std::path::Path;
+
+use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::log::{Change, Inbox, Position, read};
+use hedgerow_replication::manifest::Manifest;
+use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, capture};
+
+use crate::common::ckpt;
+
+/// Random numbers that are the same for the same seed (SplitMix64).
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, limit: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % limit
+    }
+
+    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len() as u64) as usize].clone()
+    }
+}
+
+fn start(seq: u64) -> Position {
+    Position::of(ckpt(seq))
+}
+
+fn write<'a>(path: &'a str, offset: u64, bytes: &'a [u8]) -> Change<'a> {
+    Change::Write { path: path.as_bytes(), inode: 7, offset, bytes, mtime_ns: 5 }
+}
+
+/// The log between two positions, in the pieces that a target would get.
+fn pieces(log: &Path, mut at: Position, to: Position, max: usize) -> Vec<(Position, Vec<u8>)> {
+    let mut all = Vec::new();
+    while at < to {
+        let (bytes, behind) = read(log, at, to, max).unwrap().unwrap();
+        all.push((std::mem::replace(&mut at, behind), bytes));
+    }
+    all
+}
+
+fn ship(log: &Path, to: Position, max: usize, inbox: &mut Inbox) {
+    for (at, bytes) in pieces(log, inbox.end(), to, max) {
+        inbox.append(at, &bytes).unwrap();
+    }
+    assert_eq!(inbox.sync().unwrap(), to);
+}
+
+/// Reads every byte of a folder.
+fn full_capture(root: &Path) -> SealedManifest {
+    let options = CaptureOptions {
+        ckpt: ckpt(0),
+        layer: Layer::Instance,
+        page_bytes: 4096,
+        now_ns: 0,
+        previous: None,
+        full: true,
+    };
+    capture(root, &options, &mut MemChunks::default()).unwrap().manifest
+}
+
+#[track_caller]
+fn assert_same(found: &Manifest, expected: &Manifest, what: &str) {
+    assert_eq!(found.root, expected.root, "{what}");
+    for (found, expected) in found.entries.iter().zip(&expected.entries) {
+        assert_eq!(found, expected, "{what}");
+    }
+    assert_eq!(found.entries.len(), expected.entries.len(), "{what}");
+}
+
+/// A record as the documentation describes it.
+fn framed(at: Position, body: &[u8]) -> Vec<u8> {
+    let record = [&(body.len() as u32).to_le_bytes(), body].concat();
+    let place = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
+    let sum = blake3::hash(&[record.as_slice(), &place].concat());
+    [&record, &sum.as_bytes()[..8]].concat()
+}
+
+/// A segment with these bodies, whatever they are.
+fn segment_of(seq: u64, bodies: &[&[u8]]) -> Vec<u8> {
+    bodies.iter().fold(Vec::new(), |mut all, body| {
+        all.extend(framed(Position { offset: all.len() as u64, ..start(seq) }, body));
+        all
+    })
+}

@@ -1,0 +1,149 @@
+//! A folder that rests is checked while its service runs. No way to write may pass that check.
+
+#![expect(unsafe_code, reason = "mappings are what this tests")]
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, UNIX_EPOCH};
+
+use hedgerow_replication::Layer;
+use hedgerow_replication::capture::{
+    Look, OpenFiles, RACY_NS, RACY_OPEN_NS, TrackedFolder, shared_mappings,
+};
+use hedgerow_replication::chunk::MemChunks;
+use memmap2::MmapMut;
+
+use crate::common::ckpt;
+
+/// This process as a service. It holds the file `inner/open` open, and has closed `closed`.
+struct Service {
+    root: PathBuf,
+    open: File,
+    folder: TrackedFolder,
+    chunks: MemChunks,
+}
+
+impl Service {
+    fn new(name: &str) -> Self {
+        let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("rest-{name}"));
+        let _ = fs::remove_dir_all(&root);
+        fs::create_dir_all(root.join("inner")).unwrap();
+        for name in ["inner/open", "closed"] {
+            fs::write(root.join(name), [1; 4096]).unwrap();
+        }
+        let folder = TrackedFolder::new(&root, 4096, true).unwrap();
+        Self {
+            open: writable(&root.join("inner/open")),
+            root,
+            folder,
+            chunks: MemChunks::default(),
+        }
+    }
+
+    /// A capture by a clock that is `ahead_ns` ahead. Returns whether it has found a change.
+    fn capture(&mut self, ahead_ns: i64) -> bool {
+        let me = [i32::try_from(std::process::id()).unwrap()];
+        let now_ns = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_nanos()).unwrap() + ahead_ns;
+        for still in [false, true] {
+            let look = Look { now_ns, open: &OpenFiles::of(me), still, full: false };
+            self.folder.look(look, &mut self.chunks).unwrap();
+        }
+        self.folder.rest(now_ns, || shared_mappings(me));
+        let has_changed = self.folder.has_changed();
+        self.folder.seal(ckpt(1), Layer::Instance, None).unwrap();
+        has_changed
+    }
+
+    /// Whether the folder rests after some idle seconds.
+    fn comes_to_rest(&mut self) -> bool {
+        self.capture(0);
+        std::thread::sleep(Duration::from_nanos(RACY_NS.unsigned_abs()));
+        assert!(!self.capture(RACY_OPEN_NS) && !self.capture(RACY_OPEN_NS));
+        self.folder.is_unchanged()
+    }
+
+    fn notices(&mut self, what: &str) {
+        assert!(!self.folder.is_unchanged(), "{what} has left no trace");
+        assert!(self.capture(0), "{what} is in no state");
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.root);
+    }
+}
+
+/// Whether the test has its own process. If not, runs it again in one: a capture inspects all open files of the process.
+fn in_own_process() -> bool {
+    const INSIDE: &str = "HEDGEROW_TEST_OWN_PROCESS";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", std::thread::current().name().unwrap()]).env(INSIDE, "1");
+    assert!(command.status().unwrap().success());
+    false
+}
+
+fn writable(path: &Path) -> File {
+    File::options().read(true).write(true).open(path).unwrap()
+}
+
+fn map(file: &File) -> MmapMut {
+    // SAFETY: no test cuts a file short.
+    unsafe { MmapMut::map_mut(file) }.unwrap()
+}
+
+#[test]
+fn each_write_ends_the_rest_and_no_read_does() {
+    if !in_own_process() {
+        return;
+    }
+    type Write = fn(&Service);
+    let writes: [(&str, Write); 7] = [
+        ("a write", |it| it.open.write_all_at(&[2], 0).unwrap()),
+        ("a mapping that came and went", |it| map(&it.open)[0] = 3),
+        ("a new file", |it| fs::write(it.root.join("inner/new"), "").unwrap()),
+        ("a new name", |it| fs::rename(it.root.join("inner/new"), it.root.join("new")).unwrap()),
+        ("a removal", |it| fs::remove_file(it.root.join("new")).unwrap()),
+        ("a mode", |it| fs::set_permissions(&it.root, Permissions::from_mode(0o711)).unwrap()),
+        ("another folder", |it| {
+            fs::remove_dir_all(&it.root).unwrap();
+            fs::create_dir(&it.root).unwrap();
+        }),
+    ];
+    let mut service = Service::new("writes");
+    for (what, write) in writes {
+        assert!(service.comes_to_rest(), "before {what}");
+        fs::read(service.root.join("closed")).unwrap();
+        assert!(service.folder.is_unchanged());
+        write(&service);
+        service.notices(what);
+    }
+}
+
+#[test]
+fn a_store_into_a_new_mapping_ends_the_rest_and_a_mapped_file_has_none() {
+    if !in_own_process() {
+        return;
+    }
+    let mut service = Service::new("mapped");
+    assert!(service.comes_to_rest());
+    let mut mapped = map(&writable(&service.root.join("closed")));
+    mapped[0] = 2;
+    service.notices("the first store");
+    assert!(!service.comes_to_rest());
+    mapped[0] = 3;
+    service.notices("the second store");
+
+    let mapped = mapped.make_read_only().unwrap();
+    assert!(!service.comes_to_rest());
+    let mut mapped = mapped.make_mut().unwrap();
+    mapped[0] = 4;
+    service.notices("a store after mprotect");
+    drop(mapped);
+    assert!(service.comes_to_rest());
+}

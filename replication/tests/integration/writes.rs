@@ -1,0 +1,102 @@
+//! A program writes in every way that Linux has, and captures run meanwhile. Each state must hold exactly what
+//! the folder holds at that moment.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use hedgerow_replication::capture::{Look, OpenFiles, TrackedFolder};
+use hedgerow_replication::chunk::{ChunkId, ChunkSink, MemChunks};
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::{Layer, SealedManifest};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::common::writes::{Dice, STATES, are_same, as_it_is, now_ns, stand_still, start};
+use crate::common::{Scratch, ckpt};
+
+fn states_are_exact(place: &Path, seed: u64) {
+    let mut program = start(place, seed);
+    let mut chunks = MemChunks::default();
+    let mut folder = TrackedFolder::new(place, 4096, true).unwrap();
+    let (mut dice, mut last) = (Dice(seed), None::<SealedManifest>);
+    for seq in 1..=STATES {
+        std::thread::sleep(Duration::from_millis(dice.below(30)));
+        if program.0.try_wait().unwrap().is_some() {
+            program = start(place, seed + seq);
+            continue;
+        }
+        let mut look = |still: bool| {
+            let (now_ns, open) =
+                (now_ns(), OpenFiles::of([i32::try_from(program.0.id()).unwrap()]));
+            folder.look(Look { now_ns, open: &open, still, full: false }, &mut chunks).unwrap();
+        };
+        look(false);
+        stand_still(&program.0);
+        look(true);
+        let has_changed = folder.has_changed();
+        let captured = folder.seal(ckpt(seq), Layer::Instance, None).unwrap();
+        let before = last.replace(captured.clone());
+        assert!(has_changed || before.is_some_and(|before| before.entries == captured.entries));
+        let real = as_it_is(place, seq);
+        kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
+        are_same(&captured, &real, &format!("seed {seed}, state {seq}"));
+    }
+}
+
+#[test]
+fn a_state_is_what_the_folder_holds_however_it_was_written() {
+    for seed in 1..=4 {
+        let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("writes-{seed}"));
+        let _ = fs::remove_dir_all(&place);
+        fs::create_dir_all(&place).unwrap();
+        states_are_exact(&place, seed);
+        fs::remove_dir_all(&place).unwrap();
+    }
+}
+
+#[test]
+fn in_memory_too_where_times_tell_less() {
+    let place = Scratch::new();
+    states_are_exact(&place.join(""), 11);
+}
+
+/// A disk that is full for a while.
+struct Full(MemChunks, bool);
+
+impl ChunkSink for Full {
+    fn holds(&self, id: &ChunkId) -> bool {
+        self.0.holds(id)
+    }
+
+    fn put(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
+        match self.1 {
+            true => Err(StoreError::DiskFull { path: "pack".to_owned() }),
+            false => self.0.put(id, bytes),
+        }
+    }
+}
+
+#[test]
+fn after_a_look_that_failed_no_file_is_forgotten() {
+    let place = Scratch::new();
+    let root = place.join("");
+    for name in ["a", "b", "c"] {
+        fs::write(root.join(name), name).unwrap();
+    }
+    let mut sink = Full(MemChunks::default(), false);
+    let mut folder = TrackedFolder::new(&root, 4096, true).unwrap();
+    let mut look = |folder: &mut TrackedFolder, full: bool| {
+        sink.1 = full;
+        let (now_ns, open) = (now_ns(), OpenFiles::none());
+        folder.look(Look { now_ns, open: &open, still: true, full: false }, &mut sink)
+    };
+    look(&mut folder, false).unwrap();
+    for name in ["a", "b", "d"] {
+        fs::write(root.join(name), format!("new {name}")).unwrap();
+    }
+    look(&mut folder, true).unwrap_err();
+    folder.doubt();
+    look(&mut folder, false).unwrap();
+    let captured = folder.seal(ckpt(1), Layer::Instance, None).unwrap();
+    assert_eq!(captured.entries, as_it_is(&root, 1).entries);
+}

@@ -1,0 +1,109 @@
+//! A state gets onto a disk with exFAT, which has no owners, modes, attributes or links.
+
+use std::fs::{self, Permissions};
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_replication::{CaptureOptions, Layer, capture, restore};
+use rustix::fs::XattrFlags;
+
+use crate::common::{Scratch, ckpt};
+
+/// Mounts the disk for a normal user, as a desktop does, until its input ends.
+const MOUNT: &str = r#"
+    cd "$1" && mkdir disk && truncate -s 16M image && mkfs.exfat image || exit 1
+    loop=$(losetup --find --show image) || exit 1
+    mount.exfat-fuse "$loop" disk -o uid=12345,gid=12345,umask=022
+    losetup --detach "$loop"
+    mountpoint -q disk && echo mounted >&2 && cat
+    umount disk
+"#;
+
+/// A disk with exFAT in a mount namespace of its own.
+struct ExFat {
+    holder: Child,
+    _image: Scratch,
+    folder: PathBuf,
+}
+
+impl ExFat {
+    /// None if this computer cannot mount one, with a message.
+    fn mount() -> Option<Self> {
+        if fs::metadata("/proc/self").unwrap().uid() != 0 {
+            eprintln!("SKIPPED: only root may mount exFAT; nothing was tested");
+            return None;
+        }
+        let installed = |program| Command::new(program).arg("-V").output().is_ok();
+        if !["mkfs.exfat", "mount.exfat-fuse"].into_iter().all(installed) {
+            let in_ci = std::env::var_os("CI").is_some_and(|ci| ci == "true");
+            assert!(!in_ci, "in CI, `.ci/setup` installs exfat-fuse and exfatprogs");
+            eprintln!("SKIPPED: exfat-fuse or exfatprogs is not installed; nothing was tested");
+            return None;
+        }
+        let image = Scratch::new();
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", MOUNT, "sh"]).arg(image.join(""));
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut holder = command.spawn().unwrap();
+        let said = BufReader::new(holder.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let said: Vec<String> = said.take_while(|line| line != "mounted").collect();
+        let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
+        let folder = root.join(image.join("disk").strip_prefix("/").unwrap());
+        let disk = Self { holder, _image: image, folder };
+        if fs::metadata(&disk.folder).map_or(0, |meta| meta.uid()) != 12_345 {
+            // A container without loop devices or FUSE cannot be fixed by installing something.
+            eprintln!("SKIPPED: exFAT cannot be mounted here ({said:?}); nothing was tested");
+            return None;
+        }
+        Some(disk)
+    }
+}
+
+impl Drop for ExFat {
+    fn drop(&mut self) {
+        drop(self.holder.stdin.take());
+        let _ = self.holder.wait();
+    }
+}
+
+/// Puts what is in `live` in the place of `target`.
+fn replace(live: &Path, target: &Path) -> Result<(), String> {
+    let mut chunks = MemChunks::default();
+    let (ckpt, layer) = (ckpt(1), Layer::Instance);
+    let options =
+        CaptureOptions { ckpt, layer, page_bytes: 4096, now_ns: 0, previous: None, full: true };
+    let captured = capture(live, &options, &mut chunks).unwrap();
+    restore(&captured.manifest, &chunks, target, RestoreOptions::default())
+        .map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_state_is_replaced_on_exfat_and_a_link_is_refused_with_the_reason() {
+    let Some(disk) = ExFat::mount() else { return };
+    let scratch = Scratch::new();
+    let (live, target) = (scratch.join("live"), disk.folder.join("state"));
+    fs::create_dir_all(live.join("shared")).unwrap();
+    fs::set_permissions(live.join("shared"), Permissions::from_mode(0o2770)).unwrap();
+    fs::write(live.join("file"), "1").unwrap();
+    fs::hard_link(live.join("file"), live.join("twin")).unwrap();
+    // Some file systems in memory have no attributes.
+    let _ = rustix::fs::setxattr(live.join("file"), "user.mark", b"kept", XattrFlags::empty());
+    for content in ["1", "2"] {
+        fs::write(live.join("file"), content).unwrap();
+        replace(&live, &target).unwrap();
+        for name in ["file", "twin"] {
+            assert_eq!(fs::read_to_string(target.join(name)).unwrap(), content);
+        }
+        assert!(target.join("shared").is_dir());
+        assert_eq!(fs::read_dir(&disk.folder).unwrap().count(), 1, "nothing else is left");
+    }
+
+    symlink("file", live.join("link")).unwrap();
+    let refused = replace(&live, &target).unwrap_err();
+    assert!(refused.contains("symbolic links") && refused.contains("ext4"), "{refused}");
+    assert!(target.join("file").exists(), "the old state stays");
+}

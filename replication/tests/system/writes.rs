@@ -1,0 +1,68 @@
+//! Snapshots of a folder that a program changes with random system calls.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use hedgerow_replication::btrfs::{Snapshots, subvolume};
+use hedgerow_replication::chunk::MemChunks;
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_replication::{CaptureOptions, Layer};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::common::ckpt;
+use crate::common::writes::{
+    Dice, Program, STATES, are_same, as_it_is, now_ns, stand_still, start,
+};
+use crate::disk::Disk;
+
+/// The active and its standby hold states as snapshots, and only what differs is read and written.
+#[test]
+fn a_snapshot_is_what_the_folder_held_on_both_boards() {
+    let Some(disk) = Disk::new() else { return };
+    let [mut active, mut standby] = ["a", "b"].map(|board| {
+        fs::create_dir(disk.at(board)).unwrap();
+        Snapshots::open(&disk.at(board)).unwrap()
+    });
+    active.begin_empty().unwrap();
+    let (mut program, mut dice) = (start(&active.live(), 21), Dice(21));
+    let (mut chunks, mut last) = (MemChunks::default(), None);
+    for seq in 1..=2 * STATES {
+        std::thread::sleep(Duration::from_millis(dice.below(30)));
+        if program.0.try_wait().unwrap().is_some() {
+            program = start(&active.live(), 21 + seq);
+            continue;
+        }
+        subvolume::sync(&active.live()).unwrap();
+        stand_still(&program.0);
+        active.take(ckpt(seq)).unwrap();
+        let real = as_it_is(&active.live(), seq);
+        kill_process(Pid::from_child(&program.0), Signal::CONT).unwrap();
+
+        let options = CaptureOptions {
+            ckpt: ckpt(seq),
+            layer: Layer::Instance,
+            page_bytes: 4096,
+            now_ns: now_ns(),
+            previous: None,
+            full: false,
+        };
+        let (state, _) = active.read(&options, last.as_ref(), &mut chunks).unwrap();
+        are_same(&state, &real, &format!("state {seq}"));
+        standby.put(last.as_ref(), &state, &chunks, RestoreOptions::default()).unwrap();
+        active.keep(&[ckpt(seq)]).unwrap();
+        standby.keep(&[ckpt(seq)]).unwrap();
+        if dice.below(8) == 0 {
+            // The standby takes over.
+            program = Program(Command::new("true").spawn().unwrap());
+            std::mem::swap(&mut active, &mut standby);
+            active.begin_from(ckpt(seq)).unwrap();
+            are_same(
+                &as_it_is(&active.live(), seq),
+                &real,
+                &format!("taken over with state {seq}"),
+            );
+        }
+        last = Some(state);
+    }
+}
